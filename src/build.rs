@@ -1,5 +1,5 @@
-//! Gives the binary its commit, and orders the functions of a release build. Emits `--cfg glocal_guards` for the one build in which tests
-//! may switch single guards off, as glocal-core's does.
+//! Gives the binary its commit, and orders the functions of a release build. Emits `--cfg glocal_guards` for the one
+//! build in which tests may switch single guards off, as glocal-core's does.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,7 +11,8 @@ fn main() {
         let profile = variable("PROFILE");
         assert!(profile == "debug", "GLOCAL_GUARDS_BUILD=1 is for debug builds only, never for {profile}");
         println!("cargo:rustc-cfg=glocal_guards");
-        // The tests start thousands of processes. At a fixed address, none of them has to relocate 280,000 pointers first.
+        // The tests start thousands of processes. At a fixed address, none of them has to relocate 280,000 pointers
+        // first.
         if variable("TARGET").ends_with("-linux-gnu") {
             println!("cargo:rustc-link-arg=-no-pie");
         }
@@ -24,7 +25,8 @@ fn main() {
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown commit"));
 }
 
-/// Puts the functions of a single message on few pages. Not every linker reads such a script, and the program works without it.
+/// Puts the functions of a single message on few pages. Not every linker reads such a script, and the program works
+/// without it.
 fn gather_hot_code() {
     println!("cargo:rerun-if-changed=src/hot_code.ld");
     let argument = format!("-T{}/src/hot_code.ld", variable("CARGO_MANIFEST_DIR"));

@@ -1,5 +1,5 @@
-//! `glocal bench`: puts load on a fabric and measures it. `glocal-load` does the work. This module parses the options and prints
-//! the results.
+//! `glocal bench`: puts load on a fabric and measures it. `glocal-load` does the work. This module parses the options
+//! and prints the results.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! Code that `glocal kv` and `glocal object` share: managing *buckets*, the streams that hold keys or files, and advice about
-//! errors.
+//! Code that `glocal kv` and `glocal object` share: managing *buckets*, the streams that hold keys or files, and advice
+//! about errors.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -76,7 +76,8 @@ pub(super) struct Buckets<'h> {
 }
 
 impl Buckets<'_> {
-    /// Creates a bucket, or compares the existing one with the given settings. `config` has those of [`settings::Bucket`].
+    /// Creates a bucket, or compares the existing one with the given settings. `config` has those of
+    /// [`settings::Bucket`].
     pub(super) async fn create(self, settings: Settings, config: BucketConfig) -> anyhow::Result<ExitCode> {
         let Settings { bucket, update, mirror, sites } = settings;
         sites.check(self.home).await?;
@@ -134,7 +135,8 @@ impl Buckets<'_> {
         Ok(code)
     }
 
-    /// Refuses a mark before any change, if the bucket cannot have it, or if it changes an existing one without `--update`.
+    /// Refuses a mark before any change, if the bucket cannot have it, or if it changes an existing one without
+    /// `--update`.
     async fn check_mark(
         self,
         bucket: &str,

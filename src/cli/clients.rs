@@ -107,8 +107,8 @@ pub(super) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<Cl
     }
 }
 
-/// Warns of clients that are not confined to subjects of their own by their tenant's *rules for fleets*, which have placeholders such as
-/// `{agent}`. `advice` is for those without a rule.
+/// Warns of clients that are not confined to subjects of their own by their tenant's *rules for fleets*, which have
+/// placeholders such as `{agent}`. `advice` is for those without a rule.
 pub(super) fn warn_of_confinement<'c>(clients: impl Iterator<Item = &'c ClientInfo> + Clone, advice: &str) {
     let unconfined = |client: &ClientInfo| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?));
     let free = some(clients.clone().filter_map(unconfined));

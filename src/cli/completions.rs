@@ -1,4 +1,5 @@
-//! `glocal completions` and `glocal man` generate the shell completions and manual pages that a package installs with the binary.
+//! `glocal completions` and `glocal man` generate the shell completions and manual pages that a package installs with
+//! the binary.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

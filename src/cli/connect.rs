@@ -67,8 +67,8 @@ impl ConnectArgs {
         self.context.is_some() && self.context != std::env::var("GLOCAL_CONTEXT").ok()
     }
 
-    /// Returns the flags that a further command needs to connect in the same way, each with a space before it. It leaves out what
-    /// the environment says anyway.
+    /// Returns the flags that a further command needs to connect in the same way, each with a space before it. It
+    /// leaves out what the environment says anyway.
     pub(crate) fn flags(&self) -> String {
         let servers: Vec<_> = self.server.iter().map(ToString::to_string).collect();
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.clone().into_os_string());
@@ -216,8 +216,8 @@ fn each_error(error: &ConnectError) -> &[ConnectError] {
     }
 }
 
-/// Returns a hint if a refused client certificate has malformed names. If a tenant's own CA has issued it, the broker's TLS alert only says
-/// that it is untrusted.
+/// Returns a hint if a refused client certificate has malformed names. If a tenant's own CA has issued it, the broker's
+/// TLS alert only says that it is untrusted.
 fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
     let chain = options.identity.as_ref()?.chain().ok()?;
@@ -230,7 +230,8 @@ fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<Str
     ))
 }
 
-/// Returns a hint if a refused client certificate was sent without its region's CA. One from a tenant's own CA needs no chain.
+/// Returns a hint if a refused client certificate was sent without its region's CA. One from a tenant's own CA needs no
+/// chain.
 fn advice_on_chain(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
     let chain = glocal_enroll::Chain::of(options).ok()?;

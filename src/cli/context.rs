@@ -1,4 +1,5 @@
-//! `glocal context`: manages *contexts*, named sets of a broker's address, a certificate and a key that commands connect with.
+//! `glocal context`: manages *contexts*, named sets of a broker's address, a certificate and a key that commands
+//! connect with.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
-//! Shared code of the commands that change a running fabric. They run on the machine of the *controller*, the broker that manages
-//! the fabric, sign the change there, and wait for the brokers to get it.
+//! Shared code of the commands that change a running fabric. They run on the machine of the *controller*, the broker
+//! that manages the fabric, sign the change there, and wait for the brokers to get it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,8 @@ const LOOK: Duration = Duration::from_millis(50);
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) installation: DirArgs,
-    /// Private key of the root, if you have taken it offline. Only a new region, 'fabric renew-ca' and 'fabric rekey' need it.
+    /// Private key of the root, if you have taken it offline. Only a new region, 'fabric renew-ca' and 'fabric rekey'
+    /// need it.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// Seals a tenant, or gives it its own CA or a site, even if a broker has not reported that it supports this.
@@ -100,7 +101,8 @@ impl ChangeArgs {
         Ok(control)
     }
 
-    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey command still passes the old root's key.
+    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey command still passes the old
+    /// root's key.
     pub(crate) fn control_of_rekey(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.installation.installation()?)?;
         if control.directory.exists() {
@@ -190,7 +192,8 @@ impl Control {
         decision(Issuer { directory: &self.directory, plan: &plan, bundle: &bundle, now: now() })
     }
 
-    /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of JSON.
+    /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of
+    /// JSON.
     pub(crate) fn conclude(
         &self,
         changed: &Changed,

@@ -242,7 +242,8 @@ impl Counted {
 /// Compares the counters of brokers and clients after the last message has arrived.
 async fn books(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let deadline = Instant::now() + PATIENCE;
-    // The counters are read one after the other while the last messages may be under way, so they are read until they agree.
+    // The counters are read one after the other while the last messages may be under way, so they are read until they
+    // agree.
     let (counted, traffic) = loop {
         let mut counted = Vec::new();
         for node in NODES {

@@ -37,8 +37,8 @@ The client may connect again. 'glocal revoke --agent' keeps it out.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart of the broker.
-    /// A number alone is a session of this machine's broker.
+    /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart
+    /// of the broker. A number alone is a session of this machine's broker.
     #[arg(value_parser = session, required_unless_present = "stored")]
     #[arg(conflicts_with_all = ["stored", "client_id", "all", "at"])]
     session: Option<Session>,

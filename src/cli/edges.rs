@@ -1,4 +1,5 @@
-//! `glocal edges`: shows the *edges* of a broker on this machine, its links to other brokers, with their state, queues and losses.
+//! `glocal edges`: shows the *edges* of a broker on this machine, its links to other brokers, with their state, queues
+//! and losses.
 
 use std::process::ExitCode;
 

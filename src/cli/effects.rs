@@ -1,7 +1,7 @@
 //! Decides what a closed standard output means for each command.
 //!
-//! For a command that prints data, it is the ordinary end of a pipe. A command that changes something must not stop halfway, and report
-//! success. `docs/reference/exit-codes.md` has the promise of each.
+//! For a command that prints data, it is the ordinary end of a pipe. A command that changes something must not stop
+//! halfway, and report success. `docs/reference/exit-codes.md` has the promise of each.
 
 use clap::ArgMatches;
 

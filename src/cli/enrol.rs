@@ -1,7 +1,7 @@
 //! `glocal enrol`: gives each device of a list a folder with its key and certificate, and renews these in a later run.
 //!
-//! The whole list and all folders are checked before the first call. [`glocal_devices`] does the work, with tokens whose secrets never
-//! leave this process.
+//! The whole list and all folders are checked before the first call. [`glocal_devices`] does the work, with tokens
+//! whose secrets never leave this process.
 
 mod report;
 
@@ -75,13 +75,16 @@ pub(crate) struct Args {
     /// Directory for the folders.
     #[arg(long, value_name = "DIR", value_parser = super::failure::new_path)]
     out: PathBuf,
-    /// Heading or number of the column with the names. By default, a heading such as 'name' or 'device', or else the first column.
+    /// Heading or number of the column with the names. By default, a heading such as 'name' or 'device', or else the
+    /// first column.
     #[arg(long)]
     column: Option<String>,
-    /// Validity of new devices' certificates and of their renewals, up to the plan's leaf_days_max; leaf_days by default.
+    /// Validity of new devices' certificates and of their renewals, up to the plan's leaf_days_max; leaf_days by
+    /// default.
     #[arg(long, value_name = "DAYS", value_parser = units::long_life)]
     days: Option<u32>,
-    /// Certificate requests of devices that make their own keys: a directory with NAME.csr for each, or the file of the only one.
+    /// Certificate requests of devices that make their own keys: a directory with NAME.csr for each, or the file of the
+    /// only one.
     #[arg(long, value_name = "PATH", conflicts_with = "key_type")]
     csr: Option<PathBuf>,
     /// Kind of new keys; ec by default. 'ec' is ECDSA with P-256, and 'rsa' has 2048 bits.
@@ -89,7 +92,8 @@ pub(crate) struct Args {
     key_type: Option<KeyType>,
     #[command(flatten)]
     forms: FormArgs,
-    /// Proxy through which 'glocal renew' on a device reaches the controller, such as its site's --enroll-proxy-port; or 'none'.
+    /// Proxy through which 'glocal renew' on a device reaches the controller, such as its site's --enroll-proxy-port;
+    /// or 'none'.
     #[arg(long, value_name = "URL", value_parser = device_proxy)]
     device_proxy: Option<DeviceProxy>,
     /// Also renews certificates that are not due.

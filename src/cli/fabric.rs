@@ -1,5 +1,5 @@
-//! `glocal fabric`: manages a *fabric*, a set of brokers that belong together. It changes a running one, or makes certificates,
-//! configurations and the bundle from a *plan*, the file that describes a fabric.
+//! `glocal fabric`: manages a *fabric*, a set of brokers that belong together. It changes a running one, or makes
+//! certificates, configurations and the bundle from a *plan*, the file that describes a fabric.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

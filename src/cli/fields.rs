@@ -1,5 +1,5 @@
-//! Helpers that turn the fields of a JSON value into table cells, and tidy it for `--json`. Reports of the operators' socket are
-//! structs, see [`super::socket`].
+//! Helpers that turn the fields of a JSON value into table cells, and tidy it for `--json`. Reports of the operators'
+//! socket are structs, see [`super::socket`].
 
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Signals for a command that is the first process of a container.
 //!
-//! Linux drops a signal to process 1 unless the process has a handler. A `join` that waits for its controller would then ignore
-//! Ctrl-C and `docker stop`. This module ends such a command as the signal would end any other process.
+//! Linux drops a signal to process 1 unless the process has a handler. A `join` that waits for its controller would
+//! then ignore Ctrl-C and `docker stop`. This module ends such a command as the signal would end any other process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -65,7 +65,8 @@ pub(crate) struct Args {
     /// Context that reads the stream; the current one by default.
     #[arg(long, env = "GLOCAL_CONTEXT", value_name = "CONTEXT", value_parser = context_store::name)]
     from: Option<String>,
-    /// Context that publishes at the receiver, that of --from by default; or a database, as postgresql://ROLE@HOST/DATABASE.
+    /// Context that publishes at the receiver, that of --from by default; or a database, as
+    /// postgresql://ROLE@HOST/DATABASE.
     #[arg(long, value_name = "CONTEXT|URL", value_parser = receiver)]
     to: Option<To>,
     /// Tenant that receives the messages under its request grant; that of --to by default.

@@ -21,7 +21,8 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for your shell", &["completions", "man"]),
 ];
 
-/// Commands with the shared flags that have no effect on them. They still accept these flags, because scripts may pass them.
+/// Commands with the shared flags that have no effect on them. They still accept these flags, because scripts may pass
+/// them.
 const IDLE_FLAGS: [(&str, &[&str]); 13] = [
     ("revoke", &["root_key", "upgraded"]),
     ("token list", &["root_key", "upgraded", "wait"]),

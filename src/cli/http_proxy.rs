@@ -1,5 +1,5 @@
-//! HTTP proxy settings of a saved connection (*context*) or of `glocal join`: their flags, their defaults from the environment, and
-//! the keys that save them.
+//! HTTP proxy settings of a saved connection (*context*) or of `glocal join`: their flags, their defaults from the
+//! environment, and the keys that save them.
 //!
 //! No saved URL has a password, so no command can print one.
 
@@ -84,7 +84,8 @@ impl ProxyArgs {
         Ok(ProxyKeys { proxy: proxy.as_ref().map(Proxy::to_string), ..keys })
     }
 
-    /// Returns the proxy for a join at this controller, and says which it is. Without flags and variables, it is the `saved` one.
+    /// Returns the proxy for a join at this controller, and says which it is. Without flags and variables, it is the
+    /// `saved` one.
     pub(crate) fn for_join(
         &self,
         controller: &HostPort,

@@ -1,5 +1,5 @@
-//! `glocal init`: creates a new fabric with one broker, and starts it. That broker is the *controller*, through which other
-//! machines join.
+//! `glocal init`: creates a new fabric with one broker, and starts it. That broker is the *controller*, through which
+//! other machines join.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener, UdpSocket};
@@ -121,7 +121,8 @@ pub(crate) struct PortArgs {
     /// TCP port of MQTT clients, which expect 8883; none by default.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) mqtt_port: Option<u16>,
-    /// One more TCP port, such as 443, that serves other brokers, native clients and, on the controller, machines that join.
+    /// One more TCP port, such as 443, that serves other brokers, native clients and, on the controller, machines that
+    /// join.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) single_port: Option<u16>,
 }
@@ -284,8 +285,8 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     })
 }
 
-/// Warns of a typing error in an address. It is no error, because a router may forward the address. Names are not looked up:
-/// they need to resolve only on other machines.
+/// Warns of a typing error in an address. It is no error, because a router may forward the address. Names are not
+/// looked up: they need to resolve only on other machines.
 fn warn_of_foreign_addresses(hosts: &[String]) {
     for address in hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()) {
         if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
@@ -364,7 +365,8 @@ fn write_config(installation: &Installation, node: &NodePlan) -> anyhow::Result<
     installation.write_config(&node.id, &settings_of(node, "operator"), &paths, &more)
 }
 
-/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that client.
+/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that
+/// client.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
     let root =
         control.installation.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;

@@ -1,5 +1,5 @@
-//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`. They go to the
-//! socket of this machine's broker, or to any broker over a client connection.
+//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`.
+//! They go to the socket of this machine's broker, or to any broker over a client connection.
 
 mod inquirer;
 

@@ -1,7 +1,7 @@
 //! Locates and starts the broker that is installed on this machine: its directory, its configuration and its user.
 //!
-//! With the package's service, the directory is `/var/lib/glocal`, and the configuration is in `/etc/glocal`. Otherwise all files are
-//! in one directory, which can be moved.
+//! With the package's service, the directory is `/var/lib/glocal`, and the configuration is in `/etc/glocal`. Otherwise
+//! all files are in one directory, which can be moved.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -79,8 +79,8 @@ impl DirArgs {
     }
 }
 
-/// Refuses a directory that `glocal restore` has not completed. A broker there would confirm messages without its streams, and
-/// `init` would make a new fabric.
+/// Refuses a directory that `glocal restore` has not completed. A broker there would confirm messages without its
+/// streams, and `init` would make a new fabric.
 pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
     if !dir.join(RESTORING).exists() {
         return Ok(());
@@ -281,7 +281,8 @@ impl Installation {
     }
 }
 
-/// Returns the first listener whose port another program has, with that port. The broker's start reports all other errors.
+/// Returns the first listener whose port another program has, with that port. The broker's start reports all other
+/// errors.
 pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16)> {
     ports.fixed().find(|&(listener, port)| {
         let error = match listener.transport() {

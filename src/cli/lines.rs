@@ -1,9 +1,9 @@
 //! Input with one message per line, for `--lines`.
 //!
-//! A text gives the same messages whichever editor has saved it: byte order marks, the CR of CRLF and empty lines are left
-//! out, and UTF-16 becomes UTF-8. All other bytes stay, because a payload need not be UTF-8. Raw input is only split at
-//! line feeds. UTF-16 without a mark and lines that end with CR alone are errors, because they could be binary data as well.
-//! A line is returned as soon as it is complete, and at most one line is in memory.
+//! A text gives the same messages whichever editor has saved it: byte order marks, the CR of CRLF and empty lines are
+//! left out, and UTF-16 becomes UTF-8. All other bytes stay, because a payload need not be UTF-8. Raw input is only
+//! split at line feeds. UTF-16 without a mark and lines that end with CR alone are errors, because they could be binary
+//! data as well. A line is returned as soon as it is complete, and at most one line is in memory.
 
 use anyhow::{Context as _, anyhow};
 use glocal_core::text::ByteOrder;
@@ -111,7 +111,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         Ok(bytes)
     }
 
-    /// Refuses a line without a line feed in which text follows a CR. Before a line feed, such a CR is part of the payload.
+    /// Refuses a line without a line feed in which text follows a CR. Before a line feed, such a CR is part of the
+    /// payload.
     fn check_line_end(&self, line: &[u8]) -> anyhow::Result<()> {
         if self.is_raw || line.contains(&b'\n') || !line.trim_ascii_end().contains(&b'\r') {
             return Ok(());
@@ -124,7 +125,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         with_hint(anyhow!("line {} of standard input {finding}", self.number), OTHER_ENCODING)
     }
 
-    /// Reads on to the end of a line in UTF-16, in which the byte 0x0a is only half of a unit, and not always a line feed.
+    /// Reads on to the end of a line in UTF-16, in which the byte 0x0a is only half of a unit, and not always a line
+    /// feed.
     async fn complete_utf16(&mut self, bytes: &mut Vec<u8>, order: ByteOrder) -> anyhow::Result<()> {
         loop {
             if bytes.len() % 2 == 1 {
@@ -142,7 +144,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     }
 }
 
-/// Returns true if input without a byte order mark has its first line feed in UTF-16. This holds for text in any script.
+/// Returns true if input without a byte order mark has its first line feed in UTF-16. This holds for text in any
+/// script.
 fn begins_as_utf16(input: &[u8]) -> bool {
     let (units, _) = input.as_chunks::<2>();
     let first_end = units.iter().find(|unit| unit.contains(&b'\n'));

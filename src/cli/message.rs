@@ -103,7 +103,8 @@ impl Received {
         self.opened.as_ref().map_or(self.message.payload(), Opened::payload)
     }
 
-    /// Works as [`Message::sender`]. For a sealed message it returns the signer, because a broker can put any sender on it.
+    /// Works as [`Message::sender`]. For a sealed message it returns the signer, because a broker can put any sender on
+    /// it.
     pub(crate) fn sender(&self) -> Option<&str> {
         match self.opened.as_ref().map(Opened::sender) {
             None => self.message.sender(),

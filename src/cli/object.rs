@@ -253,7 +253,8 @@ fn members(object: &ObjectInfo) -> Value {
     }))
 }
 
-/// Returns a display of transferred bytes. It is drawn only if standard error is a terminal, and erased when it is dropped.
+/// Returns a display of transferred bytes. It is drawn only if standard error is a terminal, and erased when it is
+/// dropped.
 pub(crate) fn progress(total_bytes: Option<u64>) -> ProgressBar {
     let (bar, template) = match total_bytes {
         Some(total) => {

@@ -159,7 +159,8 @@ pub(crate) fn complain(kind: &str, text: &str) {
     };
 }
 
-/// Writes a plain text and a line end to standard error. Unprintable characters are escaped, except line feeds and tabs.
+/// Writes a plain text and a line end to standard error. Unprintable characters are escaped, except line feeds and
+/// tabs.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(text.as_bytes()));
 }

@@ -1,4 +1,5 @@
-//! `glocal proxy`: ports for programs that cannot use a certificate. This file starts the one for NATS, and [`mqtt`] those for devices.
+//! `glocal proxy`: ports for programs that cannot use a certificate. This file starts the one for NATS, and [`mqtt`]
+//! those for devices.
 
 mod login;
 mod mqtt;

@@ -219,7 +219,8 @@ fn report(client: &Client, args: &Args, mut out: Out, totals: Totals) -> anyhow:
     let statistics = client.statistics();
     let unreached = client.unreached();
     if statistics.denied > unreached.failed {
-        // Events about unreachable brokers can push the event of a refusal out of the bounded channel, so the counters are checked, too.
+        // Events about unreachable brokers can push the event of a refusal out of the bounded channel, so the counters
+        // are checked, too.
         anyhow::bail!("the broker has refused {} of the messages", statistics.denied - unreached.failed);
     }
     if statistics.unacknowledged > 0 {

@@ -1,5 +1,5 @@
-//! Asks the *controller*, the broker that manages the fabric, which of a tenant's brokers have received a change. The commands of
-//! tenants' administrators wait with it.
+//! Asks the *controller*, the broker that manages the fabric, which of a tenant's brokers have received a change. The
+//! commands of tenants' administrators wait with it.
 
 use std::time::{Duration, Instant};
 
@@ -41,8 +41,8 @@ impl Reporter {
         }
     }
 
-    /// Waits for the tenant's brokers, and returns those that have not confirmed a version. Returns `None` if the controller does
-    /// not say, as after an administrator has revoked itself.
+    /// Waits for the tenant's brokers, and returns those that have not confirmed a version. Returns `None` if the
+    /// controller does not say, as after an administrator has revoked itself.
     pub(super) async fn pending(&self, version: u64) -> Option<Vec<String>> {
         let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
         loop {

@@ -11,13 +11,14 @@ use super::output::complain;
 use super::retry::when_ready;
 use super::{forms, spare};
 
-/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is 2.4 s by
-/// satellite, and a lost packet adds a second or two.
+/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is
+/// 2.4 s by satellite, and a lost packet adds a second or two.
 pub(super) const EARLY_PATIENCE: Duration = Duration::from_secs(5);
 /// The same if it has expired. A controller waits up to a minute after its start.
 const LATE_PATIENCE: Duration = Duration::from_secs(70);
 
-/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in memory.
+/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in
+/// memory.
 pub(super) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
     let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
     let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
@@ -41,7 +42,8 @@ pub(super) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
     options
 }
 
-/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it matters.
+/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it
+/// matters.
 pub(super) async fn before_use(options: &ConnectOptions) {
     let Ok(chain) = Chain::of(options) else { return };
     let (patience, verb) =
@@ -84,7 +86,8 @@ pub(super) async fn keep_renewed(options: ConnectOptions) {
     tokio::join!(glocal_enroll::keep_renewed(options.clone()), forms::keep_updated(&options));
 }
 
-/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey has finished.
+/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey
+/// has finished.
 fn has_several_roots(options: &ConnectOptions) -> bool {
     let roots = options.root_certificates().unwrap_or_default();
     let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);

@@ -140,7 +140,8 @@ async fn answer(args: &Args, request: &Received, max: usize) -> anyhow::Result<V
     }
 }
 
-/// Returns the sender for a command. Only a subscription that has asked for the header can trust it, and a seal proves more.
+/// Returns the sender for a command. Only a subscription that has asked for the header can trust it, and a seal proves
+/// more.
 fn sender(args: &Args, request: &Received) -> String {
     let headers = request.message.headers();
     let is_verified = args.subject.starts_with(SENDER_PREFIX) && request.opened.is_none();

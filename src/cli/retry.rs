@@ -1,4 +1,5 @@
-//! Retries calls to the *controller*, the broker that enrols machines and renews certificates, and adds advice to their errors.
+//! Retries calls to the *controller*, the broker that enrols machines and renews certificates, and adds advice to their
+//! errors.
 
 use glocal_client::dial::DialError;
 use glocal_enroll::{EnrollError, retry};

@@ -162,7 +162,8 @@ struct RevokedAgent {
 }
 
 impl RevokedAgent {
-    /// Looks for schedules, and prints the result. That needs the user's contexts, which the broker's own user cannot read.
+    /// Looks for schedules, and prints the result. That needs the user's contexts, which the broker's own user cannot
+    /// read.
     fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
         let left = Left::of(actor, &self.tenant, &[self.place]);
         left.add_to(&mut self.details);
@@ -318,8 +319,8 @@ fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) 
     anyhow::bail!("nothing was revoked")
 }
 
-/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script with a typing error would believe that the intended
-/// client is revoked.
+/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script with a typing error would believe
+/// that the intended client is revoked.
 fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> anyhow::Result<()> {
     for token in tokens {
         known.push(token.purpose.name.clone());

@@ -1,5 +1,5 @@
-//! Formats a tenant's permissions as JSON: *rules* for its own clients, and *grants* for other tenants. It also has a reminder that
-//! commands print after a revocation.
+//! Formats a tenant's permissions as JSON: *rules* for its own clients, and *grants* for other tenants. It also has a
+//! reminder that commands print after a revocation.
 
 use glocal_core::access::bundle::{AgentRule, Grant};
 use glocal_core::name::Label;

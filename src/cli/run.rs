@@ -134,7 +134,8 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the controller.
+/// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the
+/// controller.
 fn caught_up(
     config: Config,
     define: &[(String, String)],
@@ -169,7 +170,8 @@ fn caught_up(
     })
 }
 
-/// Tells commands and the service manager that the broker waits. Returns only if the operators' socket cannot be opened.
+/// Tells commands and the service manager that the broker waits. Returns only if the operators' socket cannot be
+/// opened.
 async fn show_wait(
     config: &Config,
     wait: &RefCell<Wait>,
@@ -187,7 +189,8 @@ async fn show_wait(
     }
 }
 
-/// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not count.
+/// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not
+/// count.
 async fn release_command(wait: &RefCell<Wait>) -> Infallible {
     tokio::time::sleep(START_PATIENCE).await;
     while !wait.borrow().has_failed() {

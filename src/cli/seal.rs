@@ -1,5 +1,5 @@
-//! `glocal seal` and `glocal open`: encrypt a payload for its recipients and sign it (*seal* it), and decrypt it again. They work
-//! on files, and neither connects to a broker.
+//! `glocal seal` and `glocal open`: encrypt a payload for its recipients and sign it (*seal* it), and decrypt it again.
+//! They work on files, and neither connects to a broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! End-to-end encryption (*sealing*) of payloads in the commands that send and receive: the flags `--to`, `--open` and `--from`.
+//! End-to-end encryption (*sealing*) of payloads in the commands that send and receive: the flags `--to`, `--open` and
+//! `--from`.
 //!
 //! With these flags, a command never sends or prints a payload that is not sealed.
 
@@ -22,7 +23,8 @@ const HEADING: &str = "Sealing";
 /// The flag `--to`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ToArgs {
-    /// Seals the payload for this recipient: <region>/<name> of your tenant, or a file with its certificate; repeat for more.
+    /// Seals the payload for this recipient: <region>/<name> of your tenant, or a file with its certificate; repeat for
+    /// more.
     #[arg(long, value_name = "CLIENT|FILE", help_heading = HEADING)]
     to: Vec<String>,
 }

@@ -120,7 +120,8 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     out.lines(advice(survey, common))
 }
 
-/// Cuts a table to the width of the terminal, because wrapped rows cannot be read. Returns true if figures are left out.
+/// Cuts a table to the width of the terminal, because wrapped rows cannot be read. Returns true if figures are left
+/// out.
 fn narrow(header: &mut Vec<&str>, rows: &mut [Vec<String>], sort: Sort, width: u16) -> bool {
     let columns = view::fitting_columns(header, rows, view::title(sort), width);
     let cut = |row: &[String], (column, width): (usize, u16)| {

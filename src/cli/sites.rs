@@ -1,4 +1,5 @@
-//! Chooses the name of a *site*, a tenant's further stream store on one broker, and describes a site as text and as JSON.
+//! Chooses the name of a *site*, a tenant's further stream store on one broker, and describes a site as text and as
+//! JSON.
 
 use glocal_core::access::bundle::Site;
 use glocal_core::name::{NodeId, SiteName};

@@ -1,5 +1,5 @@
-//! Client of the operators' Unix socket, through which commands reach a broker on this machine. [`glocal_node::ops::protocol`] has
-//! its requests and reports.
+//! Client of the operators' Unix socket, through which commands reach a broker on this machine.
+//! [`glocal_node::ops::protocol`] has its requests and reports.
 
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};

@@ -1,5 +1,5 @@
-//! Keeps writable copies of read-only client certificates, in `renewed/` beside the saved connections (*contexts*). Commands renew
-//! and use the copy.
+//! Keeps writable copies of read-only client certificates, in `renewed/` beside the saved connections (*contexts*).
+//! Commands renew and use the copy.
 //!
 //! A copy is named after the fingerprint of its original, so a new certificate in the original's place ends its use.
 
@@ -14,8 +14,8 @@ use glocal_fabric::apply::now;
 use super::context_store::Store;
 use super::owner::as_owner;
 
-/// Returns the options with the copy of their certificate, if it has or needs one. `may_renew` is true if the command may renew a
-/// certificate that is not due yet.
+/// Returns the options with the copy of their certificate, if it has or needs one. `may_renew` is true if the command
+/// may renew a certificate that is not due yet.
 pub(super) fn select(mut options: ConnectOptions, may_renew: bool) -> ConnectOptions {
     if let Some(copy) = copy_for(&options, may_renew)
         && let Some(identity) = &mut options.identity

@@ -1,4 +1,5 @@
-//! `glocal status`: shows the status or the log of a broker on this machine. At the controller, it can also ask another broker.
+//! `glocal status`: shows the status or the log of a broker on this machine. At the controller, it can also ask another
+//! broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -65,7 +66,8 @@ pub(crate) struct StatusArgs {
     #[command(flatten)]
     report: Args,
 
-    /// Exits with 1 if a problem is critical. At the controller, this covers all brokers, also silent ones. Not with --tenant.
+    /// Exits with 1 if a problem is critical. At the controller, this covers all brokers, also silent ones. Not with
+    /// --tenant.
     #[arg(long, conflicts_with_all = ["tenant", "revoked"])]
     check: bool,
 

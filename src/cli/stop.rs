@@ -45,7 +45,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     installation.stop_service()?;
     if let Some(pid) = block_on(process_of(&installation))? {
         let number = pid.as_raw_nonzero();
-        // The owner of the directory chooses where its socket leads, and must not make root end the processes of others.
+        // The owner of the directory chooses where its socket leads, and must not make root end the processes of
+        // others.
         installation
             .as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
             .with_context(|| format!("the owner of '{}' cannot stop the process {number}", installation.dir.display()))
@@ -82,12 +83,14 @@ async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> 
     Ok(None)
 }
 
-/// Returns true if a broker holds the lock of its directory. It does so before it opens its socket, and after it has closed it.
+/// Returns true if a broker holds the lock of its directory. It does so before it opens its socket, and after it has
+/// closed it.
 fn is_locked(dir: &Path) -> bool {
     File::open(dir).is_ok_and(|directory| matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out of date.
+/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out
+/// of date.
 async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
     let dir = installation.dir.display();
     let stream = match glocal_node::os::socket::connect_async(&installation.socket()).await {
@@ -106,7 +109,8 @@ fn await_end(pid: Pid) -> anyhow::Result<()> {
     let pid = pid.as_raw_nonzero();
     let deadline = Instant::now() + STOP_TIMEOUT;
     while let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) {
-        // A process stays in the list until its parent asks for it. Its files are closed when its last thread has ended.
+        // A process stays in the list until its parent asks for it. Its files are closed when its last thread has
+        // ended.
         if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
             break;
         }

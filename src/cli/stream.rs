@@ -1,7 +1,7 @@
 //! `glocal stream`: stored messages and work queues.
 //!
-//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's *home*, the broker that stores
-//! its streams, or to a *site*, a further store.
+//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's *home*, the broker
+//! that stores its streams, or to a *site*, a further store.
 
 use std::process::ExitCode;
 

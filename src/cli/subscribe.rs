@@ -148,8 +148,8 @@ async fn subscribe_topics(
     refusal.filter(|_| subscriptions.is_empty()).map_or(Ok(subscriptions), Err)
 }
 
-/// Forwards messages, and then the broker's refusal if that has ended the subscription. With a filter of `topics`, it forwards only
-/// the messages that a device would get.
+/// Forwards messages, and then the broker's refusal if that has ended the subscription. With a filter of `topics`, it
+/// forwards only the messages that a device would get.
 async fn forward(mut subscription: Subscription, topics: Option<RawFilter>, sender: mpsc::Sender<Arrival>) {
     while let Some(message) = subscription.next().await {
         let shown = topics.as_ref().filter(|filter| !is_hidden(filter, message.subject()));

@@ -1,5 +1,5 @@
-//! `glocal tenant`: shows and changes what a tenant needs. Its administrator signs the requests about rules, and its home keeps streams,
-//! buckets and consumers.
+//! `glocal tenant`: shows and changes what a tenant needs. Its administrator signs the requests about rules, and its
+//! home keeps streams, buckets and consumers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

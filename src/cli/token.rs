@@ -122,7 +122,8 @@ pub(crate) struct BrokerArgs {
     metered: bool,
     #[command(flatten)]
     ports: PortArgs,
-    /// TCP port, such as 32021, of an HTTP proxy through which devices that reach only this broker join and renew; none by default.
+    /// TCP port, such as 32021, of an HTTP proxy through which devices that reach only this broker join and renew; none
+    /// by default.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     enroll_proxy_port: Option<u16>,
     #[command(flatten)]

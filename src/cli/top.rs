@@ -1,6 +1,7 @@
 //! `glocal top`: shows the busiest tenants, clients and sessions live.
 //!
-//! One future asks the brokers, and another one draws and reads keys. So a broker that does not answer never blocks the keyboard.
+//! One future asks the brokers, and another one draws and reads keys. So a broker that does not answer never blocks the
+//! keyboard.
 
 mod screen;
 

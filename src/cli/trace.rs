@@ -1,8 +1,8 @@
 //! `glocal trace`: shows the route that a message would take through the brokers, without sending it.
 //!
-//! The first broker names the next *edges*, its links to other brokers, and the target brokers behind them. The command asks the
-//! broker at the end of each edge in the same way. If one does not answer, or only relays a sealed tenant, the command asks its
-//! targets directly.
+//! The first broker names the next *edges*, its links to other brokers, and the target brokers behind them. The command
+//! asks the broker at the end of each edge in the same way. If one does not answer, or only relays a sealed tenant, the
+//! command asks its targets directly.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -115,8 +115,8 @@ async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<
     Ok(trace)
 }
 
-/// Returns the first step at the broker of the publisher's region that has its session, or else at any broker there. `nearest` is
-/// the step at the asker's broker.
+/// Returns the first step at the broker of the publisher's region that has its session, or else at any broker there.
+/// `nearest` is the step at the asker's broker.
 async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::Result<Step> {
     let region = probe.agent.as_deref().and_then(|agent| agent.rsplit('/').nth(1));
     let is_in_region = |node: &str| node.split('/').next() == region;

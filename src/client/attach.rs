@@ -1,4 +1,5 @@
-//! Runs a client over an existing byte stream that already leads to a broker's session, such as a pipe inside the broker.
+//! Runs a client over an existing byte stream that already leads to a broker's session, such as a pipe inside the
+//! broker.
 
 use std::sync::Arc;
 

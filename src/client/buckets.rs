@@ -1,7 +1,8 @@
-//! Creates, opens and manages *buckets*: key-value stores and object stores, each built on a stream. `docs/develop/buckets.md` describes them.
+//! Creates, opens and manages *buckets*: key-value stores and object stores, each built on a stream.
+//! `docs/develop/buckets.md` describes them.
 //!
-//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the other has stored. The
-//! broker that stores the streams knows nothing of buckets.
+//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the
+//! other has stored. The broker that stores the streams knows nothing of buckets.
 
 mod config;
 mod error;

@@ -89,7 +89,8 @@ async fn redial(inner: &Inner) -> Option<Established> {
     None
 }
 
-/// Emits [`Event::Refused`] if a broker or the proxy has refused the client, unless the reason is the one that was `reported` last.
+/// Emits [`Event::Refused`] if a broker or the proxy has refused the client, unless the reason is the one that was
+/// `reported` last.
 fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<String>) {
     let errors = match error {
         ConnectError::Exhausted(errors) => errors.as_slice(),

@@ -37,7 +37,8 @@ pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, C
     race_addresses(options, &addresses, |address, route, deadline| attempt_at(options, address, route, deadline)).await
 }
 
-/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only briefly.
+/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only
+/// briefly.
 pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectError>>>(
     options: &ConnectOptions,
     addresses: &[&'a Address],

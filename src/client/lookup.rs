@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use tokio::sync::oneshot;
 
-/// Asks the system's resolver. The lookup has a thread of its own, because a runtime waits for its blocking threads when
-/// the program ends.
+/// Asks the system's resolver. The lookup has a thread of its own, because a runtime waits for its blocking threads
+/// when the program ends.
 pub(crate) async fn by_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);

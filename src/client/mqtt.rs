@@ -1,4 +1,5 @@
-//! Opens a connection to a broker's MQTT port for `glocal proxy`. It has no buffer beside those of TLS, because a proxy holds thousands.
+//! Opens a connection to a broker's MQTT port for `glocal proxy`. It has no buffer beside those of TLS, because a proxy
+//! holds thousands.
 
 use std::fmt;
 use std::io;

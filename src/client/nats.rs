@@ -1,5 +1,5 @@
-//! Opens a connection in the NATS protocol for `glocal proxy`. It uses the broker's native port, so that a client's saved settings (its
-//! *context*) need no second list of addresses.
+//! Opens a connection in the NATS protocol for `glocal proxy`. It uses the broker's native port, so that a client's
+//! saved settings (its *context*) need no second list of addresses.
 
 use std::fmt;
 use std::io;

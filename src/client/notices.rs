@@ -33,7 +33,8 @@ impl Inner {
         }
         let mut state = lock(&self.state);
         if let Some(request) = state.requests.get_mut(&number) {
-            // A subscriber in reach keeps the broker from saying that there are no responders, but only the home may answer.
+            // A subscriber in reach keeps the broker from saying that there are no responders, but only the home may
+            // answer.
             let is_over = request.is_for_home && unreached.stream && !unreached.sent;
             request.unreached = Some(unreached);
             if is_over {

@@ -135,8 +135,8 @@ pub struct ConnectOptions {
     pub buffering: Buffering,
 }
 
-/// Returns the path of the file, next to `root`, in which a certificate renewal keeps the root certificates that a rekey has retired.
-/// These roots verify only the senders of stored sealed messages.
+/// Returns the path of the file, next to `root`, in which a certificate renewal keeps the root certificates that a
+/// rekey has retired. These roots verify only the senders of stored sealed messages.
 #[must_use]
 pub fn retired_roots_file(root: &std::path::Path) -> PathBuf {
     root.with_extension("retired.pem")

@@ -173,7 +173,8 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Returns true if the message is in a reliable class, `ctrl` or `bulk`. The class in a qualified subject takes precedence.
+    /// Returns true if the message is in a reliable class, `ctrl` or `bulk`. The class in a qualified subject takes
+    /// precedence.
     pub(crate) fn is_reliable(&self, inner: &Inner) -> bool {
         let named = if self.subject.starts_with("T.") {
             Destination::parse(self.subject.as_bytes()).ok().map(|destination| destination.class())

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::lookup::by_system;
 
-/// Returns the first success, or the errors of all attempts in their order. The next attempt begins when one has failed, or
-/// when the last one has had its head start.
+/// Returns the first success, or the errors of all attempts in their order. The next attempt begins when one has
+/// failed, or when the last one has had its head start.
 pub(crate) async fn race<T, E, F>(attempts: impl IntoIterator<Item = F>) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
@@ -40,8 +40,8 @@ where
     Err(errors.into_iter().map(|(_, error)| error).collect())
 }
 
-/// Dials the IP addresses of one host in a race. They lead to the same server, so the first error ends the race, unless `is_unreachable`
-/// returns true for it. Returns `None` if there is no address.
+/// Dials the IP addresses of one host in a race. They lead to the same server, so the first error ends the race, unless
+/// `is_unreachable` returns true for it. Returns `None` if there is no address.
 pub(crate) async fn race_targets<A, T, E, F>(
     targets: Vec<A>,
     dial: impl Fn(A) -> F,

@@ -1,8 +1,8 @@
-//! End-to-end encryption: *seals* (signs and encrypts) payloads so that only their recipients can read them, and opens them.
-//! `docs/develop/sealing.md` describes its use.
+//! End-to-end encryption: *seals* (signs and encrypts) payloads so that only their recipients can read them, and opens
+//! them. `docs/develop/sealing.md` describes its use.
 //!
-//! The envelope is an ordinary payload, so brokers take no part. Nothing here returns a payload that was not sealed, and nothing
-//! trusts a name that a broker has given.
+//! The envelope is an ordinary payload, so brokers take no part. Nothing here returns a payload that was not sealed,
+//! and nothing trusts a name that a broker has given.
 
 mod agents;
 mod envelope;
@@ -250,7 +250,8 @@ impl Sealer {
     /// Returns a chain that is valid now. With any other, a stored message could never be opened.
     fn chain_at(&self, now: UnixTime) -> Result<Arc<OwnChain>, SealError> {
         let mut chain = lock(&self.chain);
-        // After a rekey, recipients refuse a certificate that is still valid. So the file is read again, at most once a second.
+        // After a rekey, recipients refuse a certificate that is still valid. So the file is read again, at most once a
+        // second.
         if self.read_at.swap(now.0, Ordering::Relaxed) != now.0
             && let Ok((agent, renewed)) = OwnChain::read(&self.identity)
             && agent == self.own

@@ -29,7 +29,8 @@ use crate::window::Window;
 /// Number of events that a client keeps for a slow listener. Older ones are lost.
 const CLIENT_EVENTS_MAX: usize = 256;
 
-/// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and features.
+/// A session with a broker. It dereferences to the broker's [`Welcome`], which also has the protocol's version and
+/// features.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// Address of the broker.
@@ -155,7 +156,8 @@ pub(crate) struct Entry {
     pub(crate) sid: u32,
     pub(crate) filter: String,
     pub(crate) group: Option<String>,
-    /// True for the reply subscription. Its messages go to the open requests, selected by the last token of the subject.
+    /// True for the reply subscription. Its messages go to the open requests, selected by the last token of the
+    /// subject.
     pub(crate) is_for_replies: bool,
     pub(crate) queue: Backlog,
     /// Messages received over the current connection. The broker counts them in the same way.

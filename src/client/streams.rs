@@ -1,5 +1,5 @@
-//! Client of the JetStream API for durable streams. It talks to the tenant's *home*, the broker that stores its streams, or to a *site*, a
-//! further store. `docs/develop/streams.md` describes the guarantees.
+//! Client of the JetStream API for durable streams. It talks to the tenant's *home*, the broker that stores its
+//! streams, or to a *site*, a further store. `docs/develop/streams.md` describes the guarantees.
 //!
 //! Every call waits for the store's response, which follows the commit. No call is silently retried.
 
@@ -431,7 +431,8 @@ impl Pulled {
         Some(Lease::parse(self.message.reply()?)?.stored_ns)
     }
 
-    /// Returns the place and time at which the message was first stored. It is `None` only for a malformed reply subject.
+    /// Returns the place and time at which the message was first stored. It is `None` only for a malformed reply
+    /// subject.
     #[must_use]
     pub fn origin(&self) -> Option<Origin> {
         let Lease { store, stream, seq, stored_ns, .. } = Lease::parse(self.message.reply()?)?;
@@ -498,7 +499,8 @@ pub(crate) fn nanos(duration: Duration) -> i64 {
 
 /// Returns the JSON of an answer, or the error in it.
 fn parse(message: &Message) -> Result<Value, StreamError> {
-    // A broker sends each publish to a bucket on to the named store, so only this store can say that it lacks the bucket.
+    // A broker sends each publish to a bucket on to the named store, so only this store can say that it lacks the
+    // bucket.
     if message.status().is_some_and(|(code, _)| refusal::is_unserved(code)) {
         let subject = message.headers().value("Nats-Subject").unwrap_or_default().to_owned();
         return Err(RequestError::NoResponders(subject).into());
@@ -525,8 +527,8 @@ pub(crate) struct Lease<'a> {
 }
 
 impl<'a> Lease<'a> {
-    /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery>.<time>.<pending>`. The long form of a site has
-    /// its name and an account before the stream, and may have more tokens at the end.
+    /// Parses `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery>.<time>.<pending>`. The long form of a
+    /// site has its name and an account before the stream, and may have more tokens at the end.
     pub(crate) fn parse(reply: &'a str) -> Option<Self> {
         const SHORT_TOKENS: usize = 7;
         let rest = reply.strip_prefix("$JS.ACK.")?;

@@ -213,7 +213,8 @@ impl ServerCertVerifier for BrokerVerifier {
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
-                // A device may present the certificate of its own CA, which fails at its use before its issuer is looked at.
+                // A device may present the certificate of its own CA, which fails at its use before its issuer is
+                // looked at.
                 let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
                 let foreign = may_be_foreign.then(|| Foreign::of(end_entity)).flatten();
                 // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
@@ -264,7 +265,8 @@ impl Identity {
         chain(self)
     }
 
-    /// Signs bytes with the private key. The bytes must begin with a label that is unique to their purpose (domain separation).
+    /// Signs bytes with the private key. The bytes must begin with a label that is unique to their purpose (domain
+    /// separation).
     ///
     /// # Errors
     /// [`ConnectError`] with the file's name.

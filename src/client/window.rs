@@ -1,7 +1,7 @@
 //! Congestion window for a series of large publishes.
 //!
-//! A broker refuses a publish as `congested` if it finds no capacity for 5 s, and on a slow path one large message takes
-//! longer to leave. So a transfer starts with no more than a broker always admits, and sends more only while the
+//! A broker refuses a publish as `congested` if it finds no capacity for 5 s, and on a slow path one large message
+//! takes longer to leave. So a transfer starts with no more than a broker always admits, and sends more only while the
 //! acknowledgements are prompt.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Looks up a client's public keys by its name at the controller, and caches them, so that messages can be encrypted (*sealed*) for that
-//! client.
+//! Looks up a client's public keys by its name at the controller, and caches them, so that messages can be encrypted
+//! (*sealed*) for that client.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,15 +13,16 @@ use rustls_pki_types::pem::PemObject as _;
 
 use crate::{Chain, Controller, EnrollError, api};
 
-/// Time for which a sender uses the controller's answer about a recipient, in seconds. A revoked key gets messages for this long.
+/// Time for which a sender uses the controller's answer about a recipient, in seconds. A revoked key gets messages for
+/// this long.
 const ADDRESS_BOOK_SECONDS: i64 = 300;
 /// Maximum number of these answers that a sender keeps. For further names it asks each time.
 const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;
 
 /// Asks the controller for the keys of agents of the own tenant, and keeps each answer for five minutes.
 ///
-/// It trusts the controller, which holds the CAs of all regions in any case. Look a name up for every message, so that a revoked
-/// key gets no further ones.
+/// It trusts the controller, which holds the CAs of all regions in any case. Look a name up for every message, so that
+/// a revoked key gets no further ones.
 #[derive(Debug)]
 pub struct AddressBook {
     options: ConnectOptions,

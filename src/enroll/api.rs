@@ -1,4 +1,5 @@
-//! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/reference/enrolment.md` describes them.
+//! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/reference/enrolment.md`
+//! describes them.
 //!
 //! Readers ignore unknown fields, except in `NewToken`, so a later release can add some.
 
@@ -23,16 +24,18 @@ pub const AGENTS: &str = "/glocal/v1/agents";
 pub const TOKENS: &str = "/glocal/v1/tokens";
 /// Route of the enrolled clients of an administrator's tenant.
 pub const CLIENTS: &str = "/glocal/v1/clients";
-/// Route of the clients that one administrator has enrolled. Its query is `region=<region>&name=<name>`. Without a query, the answer
-/// only says which clients the controller cannot know.
+/// Route of the clients that one administrator has enrolled. Its query is `region=<region>&name=<name>`. Without a
+/// query, the answer only says which clients the controller cannot know.
 pub const ENROLLED: &str = "/glocal/v1/enrolled";
 /// Route of signed requests about a tenant's section.
 pub const TENANT: &str = "/glocal/v1/tenant";
-/// Route of the regions and the outdated brokers of an administrator's tenant. Its query is `version=<version of the bundle>`.
+/// Route of the regions and the outdated brokers of an administrator's tenant. Its query is
+/// `version=<version of the bundle>`.
 pub const REACH: &str = "/glocal/v1/reach";
 /// Route of the effects of `confine_sites` on the brokers of an administrator's tenant.
 pub const CONFINEMENT: &str = "/glocal/v1/confinement";
-/// Route of the usage of an administrator's tenant. Its query is `from=<day>&to=<day>&by=<tenant, broker, day or edge>`.
+/// Route of the usage of an administrator's tenant. Its query is
+/// `from=<day>&to=<day>&by=<tenant, broker, day or edge>`.
 pub const USAGE: &str = "/glocal/v1/usage";
 /// Route of a broker's records of usage. Its query is `from=<day>`.
 pub const BROKER_USAGE: &str = "/glocal/v1/node/usage";
@@ -43,7 +46,8 @@ pub const ANSWER: &str = "/glocal/v1/node/answer";
 
 /// Header in a response of [`NODE`] with an operator's question for the broker: `<id> <JSON in base64>`.
 pub const QUESTION_HEADER: &str = "glocal-question";
-/// Header in a response of `cacerts` with the controller's present address, if the caller's certificate names another one.
+/// Header in a response of `cacerts` with the controller's present address, if the caller's certificate names another
+/// one.
 pub const MOVED_HEADER: &str = "glocal-moved-to";
 
 /// Answer of [`REACH`].
@@ -74,7 +78,8 @@ pub struct Enrolled {
     pub names: Vec<String>,
     /// Other clients with a key that works or can renew, and whose enroller the controller does not know.
     pub unknown: Vec<String>,
-    /// After a restore, the time until which clients may work or renew that the controller has no record of, in the form of RFC 3339.
+    /// After a restore, the time until which clients may work or renew that the controller has no record of, in the
+    /// form of RFC 3339.
     pub unrecorded_until: Option<String>,
     /// True if the tenant has a CA of its own. The controller knows none of its clients.
     pub has_own_ca: bool,
@@ -92,20 +97,22 @@ pub struct Purpose {
 /// Answer of [`NODE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFiles {
-    /// Value that changes whenever another field does, except `has_run`, `patch` and `is_confirmed`. With it, the next request waits for a change.
+    /// Value that changes whenever another field does, except `has_run`, `patch` and `is_confirmed`. With it, the next
+    /// request waits for a change.
     pub tag: String,
     /// Bundle file with the broker's sections, in base64.
     pub bundle: String,
     /// The same file as a patch against the one that the request's `holds` names, in base64. `bundle` is then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch: Option<String>,
-    /// True if the request has shown that the broker has all this already, so that it need not call again to confirm it.
+    /// True if the request has shown that the broker has all this already, so that it need not call again to confirm
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_confirmed: bool,
     /// Addresses of the edges that the broker dials, by the edge's name.
     pub addresses: BTreeMap<String, String>,
-    /// TCP addresses at which the peers of these edges accept tunnels. They have a field of their own, because 0.5.0 would dial them
-    /// over UDP.
+    /// TCP addresses at which the peers of these edges accept tunnels. They have a field of their own, because 0.5.0
+    /// would dial them over UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tunnels: BTreeMap<String, String>,
     /// Hosts that its certificate should have.
@@ -113,7 +120,8 @@ pub struct NodeFiles {
     /// Present address of the controller, if the broker's certificate names another one. The broker should renew there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<String>,
-    /// Addresses of the controller that devices may ask for at the broker's `enroll_proxy_port`, if the plan gives it one.
+    /// Addresses of the controller that devices may ask for at the broker's `enroll_proxy_port`, if the plan gives it
+    /// one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_targets: Vec<String>,
     /// Longest cut that its certificate should outlast, in days, if the plan sets one.
@@ -122,7 +130,8 @@ pub struct NodeFiles {
     /// True if a broker of this name may have run before. Only answers to a request without `version` have it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
-    /// Incarnation of a controller that has the route [`HEALTH`]. Another value means that it has lost the broker's report.
+    /// Incarnation of a controller that has the route [`HEALTH`]. Another value means that it has lost the broker's
+    /// report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_to: Option<u64>,
     /// Settings for its first configuration.
@@ -193,12 +202,14 @@ pub struct Extras {
     pub chosen_names: bool,
 }
 
-/// An entry in the answer of [`CLIENTS`]. It describes the certificate that the client has got last. Times have the form of RFC 3339.
+/// An entry in the answer of [`CLIENTS`]. It describes the certificate that the client has got last. Times have the
+/// form of RFC 3339.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientInfo {
     /// `<tenant>/<region>/<name>`.
     pub name: String,
-    /// `valid`, `ending`, `expired`, `future` or `revoked`; `unknown` while a restored controller lacks the tenant's newest rules.
+    /// `valid`, `ending`, `expired`, `future` or `revoked`; `unknown` while a restored controller lacks the tenant's
+    /// newest rules.
     pub state: String,
     /// End of the certificate, or of its region's CA if that is sooner.
     pub expires: String,

@@ -1,8 +1,8 @@
-//! Fetches the controller's current root and CA certificates, and updates the trusted roots of a broker or client (a *holder*). The two
-//! differ after a *rekey*, a replacement of the fabric's CAs.
+//! Fetches the controller's current root and CA certificates, and updates the trusted roots of a broker or client (a
+//! *holder*). The two differ after a *rekey*, a replacement of the fabric's CAs.
 //!
-//! A holder adds a root that one of its own has signed. It drops a root that has signed a successor as soon as the controller no longer
-//! lists it. The other roots in its file stay, such as a partner's.
+//! A holder adds a root that one of its own has signed. It drops a root that has signed a successor as soon as the
+//! controller no longer lists it. The other roots in its file stay, such as a partner's.
 
 use std::path::Path;
 
@@ -136,7 +136,8 @@ pub fn root_name(key: KeyId) -> String {
     hex(key.0.get(..8).unwrap_or_default())
 }
 
-/// Returns the parameter of a query that names the roots of a holder. The controller thus learns who can do without an old root.
+/// Returns the parameter of a query that names the roots of a holder. The controller thus learns who can do without an
+/// old root.
 #[must_use]
 pub fn roots_parameter(roots: &[CertificateDer<'_>]) -> String {
     let names: Vec<_> = roots.iter().rev().take(ROOTS_MAX).filter_map(key_of).map(root_name).collect();

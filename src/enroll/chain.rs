@@ -66,7 +66,8 @@ impl Chain {
         glocal_pki::key_of(self.authorities.first()?)
     }
 
-    /// Returns true if the chain has two certificates of one CA. Release 0.7.0 has given clients such chains, which Java refuses.
+    /// Returns true if the chain has two certificates of one CA. Release 0.7.0 has given clients such chains, which
+    /// Java refuses.
     pub(crate) fn repeats_its_ca(&self) -> bool {
         let second = self.authorities.get(1).and_then(glocal_pki::key_of);
         self.name.node.is_none() && second.is_some() && second == self.issuer()
@@ -83,7 +84,8 @@ impl Chain {
         authorities.map(|facts| facts.not_after).fold(self.name.not_after, UnixTime::min)
     }
 
-    /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA has ended.
+    /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA has
+    /// ended.
     pub fn due(&self) -> UnixTime {
         renewal_time(&self.name).min(self.ends())
     }

@@ -20,7 +20,8 @@ use crate::limits::ENROLL_ANSWER_BYTES_MAX;
 
 /// Longest pause after which a broker sends its next call on the connection of the last one, in seconds.
 const KEPT_CALL_IDLE_SECONDS_MAX: u64 = 45;
-/// Age from which a broker does not use that connection again, in seconds. A new one checks the controller's name and certificate anew.
+/// Age from which a broker does not use that connection again, in seconds. A new one checks the controller's name and
+/// certificate anew.
 const KEPT_CALL_AGE_SECONDS_MAX: u64 = 1_200;
 
 pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;

@@ -1,5 +1,5 @@
-//! HTTP client for the *controller*, the broker that enrols machines and renews their certificates. Each call has a connection of its own,
-//! unless the caller keeps one.
+//! HTTP client for the *controller*, the broker that enrols machines and renews their certificates. Each call has a
+//! connection of its own, unless the caller keeps one.
 
 use std::io;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(35);
 /// Protocol by which a port with several services, or an ingress, recognises these calls.
 const ALPN: &[u8] = b"http/1.1";
 
-/// Returns options whose sessions and calls to the controller use this proxy. Only an address can hold a proxy, so options without
-/// one get the controller's, which also takes sessions.
+/// Returns options whose sessions and calls to the controller use this proxy. Only an address can hold a proxy, so
+/// options without one get the controller's, which also takes sessions.
 #[must_use]
 pub fn with_proxy(mut options: ConnectOptions, proxy: Option<&Proxy>) -> ConnectOptions {
     let Some(proxy) = proxy else { return options };
@@ -60,8 +60,8 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host. Calls use the
-    /// proxy of the options' addresses.
+    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host.
+    /// Calls use the proxy of the options' addresses.
     ///
     /// # Errors
     /// [`EnrollError::NotRenewable`] if the certificate names none, or an error of the files.
@@ -107,7 +107,8 @@ impl Controller {
         Ok(Self { secret: Some(token.secret), ..Self::new(token.controller.clone(), tls, proxy) })
     }
 
-    /// Returns the controller that a token names, for calls with a certificate. The token's host may be that of a tunnel.
+    /// Returns the controller that a token names, for calls with a certificate. The token's host may be that of a
+    /// tunnel.
     pub(crate) fn of_token_as(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
         let mut tls = options.tls()?;
         pin::restrict(&mut tls, token.pin);
@@ -125,7 +126,8 @@ impl Controller {
         Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned(), kept: None }
     }
 
-    /// Makes calls use the kept connection, and leave theirs there. They must bear a repetition, which follows if that one has ended.
+    /// Makes calls use the kept connection, and leave theirs there. They must bear a repetition, which follows if that
+    /// one has ended.
     #[must_use]
     pub fn keeping(self, kept: &KeptConnection) -> Self {
         Self { kept: Some(kept.clone()), ..self }
@@ -264,7 +266,8 @@ impl Controller {
         let tcp = tcp.map_err(|error| unreachable(error.into()))?;
         detect_dead_peer(&tcp).map_err(unreachable)?;
 
-        // The handshake has a timeout of its own, because on a slow link the TCP connection can use up most of a shared one.
+        // The handshake has a timeout of its own, because on a slow link the TCP connection can use up most of a shared
+        // one.
         let handshake = TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp);
         let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
         let late = || io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS");
@@ -277,7 +280,8 @@ impl Controller {
     }
 }
 
-/// Makes the kernel end a connection whose address is gone. A long poll is silent, so it would otherwise wait for [`ANSWER_TIMEOUT`].
+/// Makes the kernel end a connection whose address is gone. A long poll is silent, so it would otherwise wait for
+/// [`ANSWER_TIMEOUT`].
 fn detect_dead_peer(tcp: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(tcp);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL))?;

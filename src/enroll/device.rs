@@ -1,5 +1,5 @@
-//! Keys of devices that cannot run Glocal: new ones of a chosen kind, and those that stay in the device, which sends a *certificate
-//! request* (CSR) instead. This is for `glocal enrol`.
+//! Keys of devices that cannot run Glocal: new ones of a chosen kind, and those that stay in the device, which sends a
+//! *certificate request* (CSR) instead. This is for `glocal enrol`.
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::KeyId;
@@ -109,8 +109,8 @@ impl Request {
     }
 }
 
-/// Returns true if a rekey has outdated a certificate, or the roots in `options`. It needs no key. A controller that is out of reach
-/// outdates nothing.
+/// Returns true if a rekey has outdated a certificate, or the roots in `options`. It needs no key. A controller that is
+/// out of reach outdates nothing.
 pub async fn is_outdated(chain: &Chain, options: &ConnectOptions) -> bool {
     let (Some(address), Some(region)) = (chain.controller(), &chain.name().region) else { return false };
     let Ok(controller) = Controller::at(address, options) else { return false };

@@ -59,7 +59,8 @@ pub enum RequestError {
     RsaSize,
 }
 
-/// Returns the public key of a request, as a `SubjectPublicKeyInfo` in DER. Names and extensions in the request are never read.
+/// Returns the public key of a request, as a `SubjectPublicKeyInfo` in DER. Names and extensions in the request are
+/// never read.
 ///
 /// # Errors
 /// [`RequestError`].
@@ -129,8 +130,8 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     bytes.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect()
 }
 
-/// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by mistake, and
-/// the NUL that ends a string of C.
+/// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by
+/// mistake, and the NUL that ends a string of C.
 pub(crate) fn decode_base64(body: &[u8]) -> Option<Vec<u8>> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"-----"));
     let text: Vec<u8> = lines.flatten().copied().filter(|byte| *byte != 0 && !byte.is_ascii_whitespace()).collect();

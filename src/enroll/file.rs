@@ -1,4 +1,5 @@
-//! Writes a renewed certificate to its file, atomically if possible. The file may be read-only, or mounted into a container by itself.
+//! Writes a renewed certificate to its file, atomically if possible. The file may be read-only, or mounted into a
+//! container by itself.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};
@@ -7,7 +8,8 @@ use std::path::Path;
 
 use glocal_files::{Draft, SECRET};
 
-/// Replaces an existing file atomically. Its mode stays, and so does a symbolic link to it. Its owner stays if the system allows that.
+/// Replaces an existing file atomically. Its mode stays, and so does a symbolic link to it. Its owner stays if the
+/// system allows that.
 ///
 /// # Errors
 /// The error of the file system. The file is then unchanged, unless only the sync of its directory has failed.

@@ -14,7 +14,8 @@ pub const KEY: &str = "agent.key";
 pub const CERTIFICATE: &str = "agent.pem";
 /// File with the roots of the fabric.
 pub const ROOT: &str = "root.pem";
-/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy` need not ask.
+/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy`
+/// need not ask.
 pub const MARK: &str = ".device";
 /// File with the URL of the HTTP proxy through which the device reaches its controller, if it needs one.
 pub const PROXY: &str = "proxy.txt";

@@ -106,8 +106,8 @@ impl Applicant {
         self.roots.iter().any(|root| roots.contains(root)) || !self.authorities.succession(roots).is_empty()
     }
 
-    /// Uses the token for a key in PEM form. Store the key first: the same key gets the same certificate again, so a crash or a
-    /// lost answer wastes no token.
+    /// Uses the token for a key in PEM form. Store the key first: the same key gets the same certificate again, so a
+    /// crash or a lost answer wastes no token.
     ///
     /// # Errors
     /// [`EnrollError`].

@@ -1,5 +1,5 @@
-//! Renews a certificate at the controller. Key and names stay, so only one file changes. After a *rekey*, a replacement of the fabric's
-//! CAs, the file of the roots may change, too.
+//! Renews a certificate at the controller. Key and names stay, so only one file changes. After a *rekey*, a replacement
+//! of the fabric's CAs, the file of the roots may change, too.
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,12 +35,14 @@ pub enum Renewal {
     NotDue(Chain),
     /// The file has this new certificate.
     Renewed(Chain),
-    /// This new certificate has not begun by this machine's clock. The old one stays in the file until a call after that time.
+    /// This new certificate has not begun by this machine's clock. The old one stays in the file until a call after
+    /// that time.
     Waiting(Chain),
 }
 
 /// Renews a client's certificate for as long as the future runs. Failed attempts are logged as warnings, and repeated.
-/// It asks the controller once an hour if there was a rekey or a move. Returns at once if the certificate names no controller, or is not in a file.
+/// It asks the controller once an hour if there was a rekey or a move. Returns at once if the certificate names no
+/// controller, or is not in a file.
 pub async fn keep_renewed(options: ConnectOptions) {
     let mut pause_s = 1;
     loop {
@@ -65,7 +67,8 @@ pub async fn keep_renewed(options: ConnectOptions) {
     }
 }
 
-/// Renews a client's certificate at once when its broker refuses it after a rekey. `events` are those of the client. Ends with it.
+/// Renews a client's certificate at once when its broker refuses it after a rekey. `events` are those of the client.
+/// Ends with it.
 pub async fn renew_when_refused(options: ConnectOptions, mut events: Receiver<Event>) {
     let mut pause_s = 1;
     let mut is_refused = false;
@@ -149,15 +152,16 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     Ok(Renewal::Renewed(after_new_issuer(options, &chain, new).await))
 }
 
-/// Returns true if brokers will take `old` until `new` begins, even if this machine's clock is the wrong one. A broker with the same clock
-/// would refuse `new` until then.
+/// Returns true if brokers will take `old` until `new` begins, even if this machine's clock is the wrong one. A broker
+/// with the same clock would refuse `new` until then.
 fn can_wait_for(old: &Chain, new: &Chain) -> bool {
     let (begins, margin) = (new.name().not_before, CERTIFICATE_AHEAD_SECONDS_MAX);
     old.issuer() == new.issuer() && old.name().not_before < begins && begins.0.saturating_add(margin) < old.ends().0
 }
 
-/// Works as [`renew_if_due`], and asks the controller if there was a rekey, or if it has a new address. It then renews early, and after
-/// a rekey updates the file of the roots. A controller that cannot be reached is no error while the certificate is not due.
+/// Works as [`renew_if_due`], and asks the controller if there was a rekey, or if it has a new address. It then renews
+/// early, and after a rekey updates the file of the roots. A controller that cannot be reached is no error while the
+/// certificate is not due.
 ///
 /// # Errors
 /// [`EnrollError`].
@@ -165,7 +169,8 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
     renew_or_check(options, |_| ()).await
 }
 
-/// Works as [`renew_if_needed`]. If the certificate is not due, and the controller cannot be reached, `on_obstacle` gets the reason.
+/// Works as [`renew_if_needed`]. If the certificate is not due, and the controller cannot be reached, `on_obstacle`
+/// gets the reason.
 ///
 /// # Errors
 /// [`EnrollError`].
@@ -202,7 +207,8 @@ pub async fn renew_or_check(
     Ok(renewal)
 }
 
-/// Renews a client's certificate now, at another address of its controller. The new certificate names the controller's present address.
+/// Renews a client's certificate now, at another address of its controller. The new certificate names the controller's
+/// present address.
 ///
 /// # Errors
 /// [`EnrollError`]. The file of the certificate is then unchanged.

@@ -1,4 +1,5 @@
-//! Repeats the calls of a command to a controller that is out of reach, or not ready. `tell` gets each new reason for a wait.
+//! Repeats the calls of a command to a controller that is out of reach, or not ready. `tell` gets each new reason for a
+//! wait.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,8 @@
 //! Tokens: one line that lets a machine join a fabric.
 //!
 //! `glocal1,<host>:<port>,<region>,<pin>,<secret>`. The pin is the SHA-256 of the controller's public key in base64, as
-//! `curl --pinnedpubkey` takes it. No character of a token with a host name or an IPv4 address has a meaning for a shell.
+//! `curl --pinnedpubkey` takes it. No character of a token with a host name or an IPv4 address has a meaning for a
+//! shell.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
 //! Keeps a renewed certificate that has not begun by this machine's clock, until it begins.
 //!
-//! A machine whose clock is behind gets only such certificates, so asking again would never help it. Of several, the one that begins
-//! first is kept.
+//! A machine whose clock is behind gets only such certificates, so asking again would never help it. Of several, the
+//! one that begins first is kept.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,8 @@ impl Waiting {
         (next.key() == current.key() && next != *current && is_better && now <= next.ends()).then_some(next)
     }
 
-    /// Stores `new`, unless a successor of `current` from the same CA begins earlier. Returns the certificate that waits now.
+    /// Stores `new`, unless a successor of `current` from the same CA begins earlier. Returns the certificate that
+    /// waits now.
     ///
     /// # Errors
     /// The error of the file system.

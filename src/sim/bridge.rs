@@ -1,5 +1,5 @@
-//! Simulates a *bridge*, the connection between two brokers. It carries bytes with a delay on sixteen streams in each direction,
-//! until it breaks.
+//! Simulates a *bridge*, the connection between two brokers. It carries bytes with a delay on sixteen streams in each
+//! direction, until it breaks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub(crate) struct End {
     pub(crate) unreported_bytes: u64,
     /// Control frames on their way to this end. An empty frame is a keep-alive.
     pub(crate) control: VecDeque<(Time, Bytes)>,
-    /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it announces.
+    /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it
+    /// announces.
     pub(crate) ready: Option<(Time, u32)>,
     /// Parser of the bytes that this end wrote.
     pub(crate) wrote: Tap,

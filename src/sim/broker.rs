@@ -1,4 +1,5 @@
-//! Simulates one broker, with the engine's real control plane, its queues towards its neighbours (*links*), and a queue of commands.
+//! Simulates one broker, with the engine's real control plane, its queues towards its neighbours (*links*), and a queue
+//! of commands.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

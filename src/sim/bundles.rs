@@ -1,14 +1,15 @@
 //! Simulates how brokers spread new bundles. A bundle has a *head* for all brokers, and a *section* for each tenant.
 //!
-//! The brokers are joined by control streams with delay. The fabric signs newer versions at random times, operators install them on
-//! some brokers, and malicious peers send false bundles.
+//! The brokers are joined by control streams with delay. The fabric signs newer versions at random times, operators
+//! install them on some brokers, and malicious peers send false bundles.
 //!
-//! Each bridge runs the engine's own [`Gossip`] and [`Allowance`]. Messages are tokens of a tenant. The oracle knows every
-//! section that was ever signed, and checks these invariants:
+//! Each bridge runs the engine's own [`Gossip`] and [`Allowance`]. Messages are tokens of a tenant. The oracle knows
+//! every section that was ever signed, and checks these invariants:
 //!
-//! - A section crosses an edge only if it or an earlier version names this edge, and both configurations allow the tenant.
-//! - An end accepts only tokens that its own bundle and configuration allow. It refuses a token only if its allowed set shrank
-//!   before the sender could know.
+//! - A section crosses an edge only if it or an earlier version names this edge, and both configurations allow the
+//!   tenant.
+//! - An end accepts only tokens that its own bundle and configuration allow. It refuses a token only if its allowed set
+//!   shrank before the sender could know.
 //! - A tenant of both the older and the newer bundle stays on the mesh (`steady.rs`).
 //! - After a rest all brokers use the newest bundle, and both ends of every edge carry exactly the tenants they allow
 //!   (`check.rs`).

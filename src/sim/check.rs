@@ -1,5 +1,5 @@
-//! Checks the invariants that hold once the simulation is idle: every routing table is correct, all queues are empty, and all
-//! messages are accounted for.
+//! Checks the invariants that hold once the simulation is idle: every routing table is correct, all queues are empty,
+//! and all messages are accounted for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -138,7 +138,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that, in `live` and `tele`, the origin broker knows how many of its copies arrived, and counts each lost copy once.
+    /// Checks that, in `live` and `tele`, the origin broker knows how many of its copies arrived, and counts each lost
+    /// copy once.
     fn check_loss_reports(&self) -> Result<(), Violation> {
         let live = || self.brokers.iter().enumerate().filter_map(|(node, broker)| Some((node, broker.as_ref()?)));
         for ((node, broker), tenant) in live().flat_map(|from| self.plan.tenants.iter().map(move |id| (from, id))) {
@@ -268,7 +269,8 @@ impl World {
         let place = format!("node {node}, tenant {tenant}, {}.{name}", class.as_str());
         let control = self.brokers[node].as_ref().map(|broker| broker.driver.control());
         if let Some(control) = control.filter(|control| !control.interest().is_following(held.key())) {
-            // A broker without a publisher knows no remote filters, so it routes to every broker with a subscriber of the tenant.
+            // A broker without a publisher knows no remote filters, so it routes to every broker with a subscriber of
+            // the tenant.
             let present: BTreeSet<usize> = control.present(held.key()).iter().map(number).collect();
             ensure!(reached == present, "{place}: goes to {reached:?}, present are {present:?}");
             return Ok(());

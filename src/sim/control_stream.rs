@@ -1,4 +1,5 @@
-//! Simulates the control stream between neighbouring brokers, which carries link state and the credit of lines, with a delay.
+//! Simulates the control stream between neighbouring brokers, which carries link state and the credit of lines, with a
+//! delay.
 
 use bytes::Bytes;
 use glocal_engine::driver::Command;

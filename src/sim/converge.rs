@@ -1,8 +1,9 @@
-//! Measures how routing converges at scale. A thousand simulated brokers without clients learn of each other's connections (*edges*),
-//! and compute routes for many tenants.
+//! Measures how routing converges at scale. A thousand simulated brokers without clients learn of each other's
+//! connections (*edges*), and compute routes for many tenants.
 //!
-//! Brokers are core's control planes, without message traffic. They exchange link state over queues with delay. Each broker processes
-//! all messages of one millisecond together, as a node does. At rest, every broker must know the correct state.
+//! Brokers are core's control planes, without message traffic. They exchange link state over queues with delay. Each
+//! broker processes all messages of one millisecond together, as a node does. At rest, every broker must know the
+//! correct state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};

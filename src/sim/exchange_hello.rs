@@ -1,5 +1,5 @@
-//! Simulates the handshake of a new connection between brokers, in which they agree on the tenants that it may carry. Both sides send
-//! the codes of their allowed tenants, with the engine's own functions.
+//! Simulates the handshake of a new connection between brokers, in which they agree on the tenants that it may carry.
+//! Both sides send the codes of their allowed tenants, with the engine's own functions.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;

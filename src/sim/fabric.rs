@@ -1,5 +1,5 @@
-//! Builds the topology of a simulated *fabric*, a set of brokers with the connections (*edges*) between them, and starts a broker in
-//! it.
+//! Builds the topology of a simulated *fabric*, a set of brokers with the connections (*edges*) between them, and
+//! starts a broker in it.
 
 use std::sync::Arc;
 

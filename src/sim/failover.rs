@@ -1,5 +1,5 @@
-//! Measures failover in simulated time. It breaks the path in use between a publisher and a subscriber, and times the first message
-//! that arrives over another path. The goal is less than two seconds.
+//! Measures failover in simulated time. It breaks the path in use between a publisher and a subscriber, and times the
+//! first message that arrives over another path. The goal is less than two seconds.
 
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;

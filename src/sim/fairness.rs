@@ -1,5 +1,5 @@
-//! Tests fair scheduling on a slow simulated link: one tenant floods it, and the test measures the delay of another tenant's few
-//! messages.
+//! Tests fair scheduling on a slow simulated link: one tenant floods it, and the test measures the delay of another
+//! tenant's few messages.
 
 use glocal_core::name::Class;
 use glocal_core::quota::rate::TokenBucket;
@@ -15,8 +15,8 @@ const RATE: u64 = 1_000_000;
 const FLOOD_BYTES: usize = 50_000;
 const FLOOD_MESSAGES: usize = 40;
 
-/// Clients 1 and 2 of the two tenants publish at one broker; clients 3 and 4 subscribe at the other. Returns the longest delay
-/// of a message of the second tenant, and the duration of the flood, in microseconds.
+/// Clients 1 and 2 of the two tenants publish at one broker; clients 3 and 4 subscribe at the other. Returns the
+/// longest delay of a message of the second tenant, and the duration of the flood, in microseconds.
 fn flood(seed: u64) -> [u64; 2] {
     let mut world = World::of(Plan::fixed(&[[0, 1]], &[1, 1]), Random::new(seed)).unwrap();
     world.dial(0);

@@ -1,8 +1,8 @@
-//! Measures subscription filters at scale: the cost of a million on one broker and of ten million in a mesh of brokers, and their
-//! effect on other tenants.
+//! Measures subscription filters at scale: the cost of a million on one broker and of ten million in a mesh of brokers,
+//! and their effect on other tenants.
 //!
-//! Brokers are the engine's drivers. Subscriptions pass policy, and traffic between brokers travels as bytes in lanes. The caller
-//! supplies a [`Gauge`] that measures time and memory, because the simulation has no clock.
+//! Brokers are the engine's drivers. Subscriptions pass policy, and traffic between brokers travels as bytes in lanes.
+//! The caller supplies a [`Gauge`] that measures time and memory, because the simulation has no clock.
 
 pub mod mesh;
 pub mod node;
@@ -13,8 +13,8 @@ pub(crate) mod wires;
 pub trait Gauge {
     /// Returns the time of a monotonic clock, in nanoseconds.
     fn nanos(&self) -> u64;
-    /// Returns the CPU time of this process in nanoseconds, with a resolution of some milliseconds. Other processes disturb it
-    /// less than the clock.
+    /// Returns the CPU time of this process in nanoseconds, with a resolution of some milliseconds. Other processes
+    /// disturb it less than the clock.
     fn cpu_nanos(&self) -> u64;
     /// Returns the resident memory of this process, in bytes.
     fn resident_bytes(&self) -> u64;
@@ -26,8 +26,8 @@ const KINDS: u64 = 10;
 const SITES: u64 = 20;
 const GROUPS: u64 = 4;
 
-/// Returns filter `number`, and its queue group if it has one. Different numbers have different filters of two to five tokens. Of
-/// ten filters, six are literal, two have a `*`, and two end in `>`. One of ten is in a queue group.
+/// Returns filter `number`, and its queue group if it has one. Different numbers have different filters of two to five
+/// tokens. Of ten filters, six are literal, two have a `*`, and two end in `>`. One of ten is in a queue group.
 pub(crate) fn filter(number: u64) -> (String, Option<String>) {
     let unit = number / KINDS;
     let kind = number % KINDS;

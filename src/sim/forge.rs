@@ -1,6 +1,6 @@
-//! Simulates a malicious broker that forges routing information on the control stream to its neighbour. It sends link state that is
-//! unsigned, signed by the wrong end, old or far ahead, and keys of other brokers (attack 12 in `docs/reference/security.md`).
-//! It has only its own key.
+//! Simulates a malicious broker that forges routing information on the control stream to its neighbour. It sends link
+//! state that is unsigned, signed by the wrong end, old or far ahead, and keys of other brokers (attack 12 in
+//! `docs/reference/security.md`). It has only its own key.
 
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
 use glocal_core::mesh::topology::{
@@ -133,8 +133,8 @@ impl World {
         Some(Consent { incarnation: *incarnation, signature: FakeLinkCrypto::boxed(node, *incarnation).sign(&bytes) })
     }
 
-    /// Returns an invalid key: of an unknown broker, certified by the wrong broker, with an incarnation far ahead (also for the
-    /// peer itself), or of the victim.
+    /// Returns an invalid key: of an unknown broker, certified by the wrong broker, with an incarnation far ahead (also
+    /// for the peer itself), or of the victim.
     fn foreign_key(&mut self, liar: Liar) -> Option<LinkKey> {
         let other = self.random.below(self.plan.nodes.len());
         let node = self.plan.nodes.get(other)?.clone();

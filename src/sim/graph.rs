@@ -1,4 +1,5 @@
-//! Generates the topologies of simulated brokers, such as rings and random graphs, and computes the cheapest paths in them.
+//! Generates the topologies of simulated brokers, such as rings and random graphs, and computes the cheapest paths in
+//! them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -64,8 +65,8 @@ fn more(random: &mut Random, mut edges: Vec<Ends>, nodes: usize) -> Vec<Ends> {
     edges
 }
 
-/// Returns a ring of rings: `rings` rings of `size` brokers each. Their first brokers form a ring, and so do their middle ones,
-/// so that no single broker connects two parts.
+/// Returns a ring of rings: `rings` rings of `size` brokers each. Their first brokers form a ring, and so do their
+/// middle ones, so that no single broker connects two parts.
 #[must_use]
 pub fn ring_of_rings(rings: usize, size: usize) -> Vec<Ends> {
     let within = |r: usize| ring(size).into_iter().map(move |[a, b]| [r * size + a, r * size + b]);

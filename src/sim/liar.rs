@@ -1,5 +1,5 @@
-//! Simulates a malicious broker that sends its neighbour forged *lanes*, the flows of one tenant's messages (attacks 12 and 28 in
-//! `docs/reference/security.md`). They must have no effect.
+//! Simulates a malicious broker that sends its neighbour forged *lanes*, the flows of one tenant's messages (attacks 12
+//! and 28 in `docs/reference/security.md`). They must have no effect.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;
@@ -62,8 +62,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns a lane of `tenant` with a presence record and a message of `origin` for `victim`. Without `targets`, there is no
-    /// record, and the targets are brokers that were never announced.
+    /// Returns a lane of `tenant` with a presence record and a message of `origin` for `victim`. Without `targets`,
+    /// there is no record, and the targets are brokers that were never announced.
     fn forged(&mut self, tenant: usize, victim: usize, origin: usize, targets: bool) -> Option<BytesMut> {
         let id = self.plan.tenants.get(tenant)?.to_string();
         let class = Class::Ctrl;

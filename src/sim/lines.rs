@@ -1,7 +1,8 @@
-//! Simulates the *lines* of brokers: links with one queue for all edges of a broker, and the grants for their stated rates.
+//! Simulates the *lines* of brokers: links with one queue for all edges of a broker, and the grants for their stated
+//! rates.
 //!
-//! A line knows nothing of tenants. Each edge may keep the same amount in its queue, as the windows of real bridges do. So
-//! without a stated rate, the edges get equal parts.
+//! A line knows nothing of tenants. Each edge may keep the same amount in its queue, as the windows of real bridges do.
+//! So without a stated rate, the edges get equal parts.
 
 use glocal_core::queue::sched::Direction;
 use glocal_engine::shared::lines::grant;
@@ -10,7 +11,8 @@ use crate::world::World;
 
 /// Time for which the last write of an edge may still wait in a line when the edge writes again, in microseconds.
 const QUEUED_MICROS_MAX: u64 = 50_000;
-/// Bytes that it may wait for on a thinner line: four packets. A real window is never smaller than the grant of another edge.
+/// Bytes that it may wait for on a thinner line: four packets. A real window is never smaller than the grant of another
+/// edge.
 const QUEUED_BYTES_MIN: u64 = 6_000;
 
 impl World {

@@ -1,9 +1,9 @@
 //! Deterministic load, to count the instructions that a message costs.
 //!
-//! Publishers' bytes go into sessions, and subscribers' bytes come out of theirs, on one broker or over the edge between two. The
-//! code in between is that of a node: frames, policy, tables, lanes, slices. TLS, sockets and tasks are left out, and so is
-//! everything random. A [`Shape`] sets the number of other tenants, subscriptions and sessions. With the same messages, these
-//! numbers should not matter.
+//! Publishers' bytes go into sessions, and subscribers' bytes come out of theirs, on one broker or over the edge
+//! between two. The code in between is that of a node: frames, policy, tables, lanes, slices. TLS, sockets and tasks
+//! are left out, and so is everything random. A [`Shape`] sets the number of other tenants, subscriptions and sessions.
+//! With the same messages, these numbers should not matter.
 
 use std::sync::Arc;
 
@@ -183,8 +183,8 @@ impl World {
         Ok(())
     }
 
-    /// Publishes all batches once, so that the publisher's broker knows its subscribers, and then checks the delivery of one
-    /// more.
+    /// Publishes all batches once, so that the publisher's broker knows its subscribers, and then checks the delivery
+    /// of one more.
     fn warm_up(&mut self, pair: usize) -> Result<(), Violation> {
         let (publisher, input) = &mut self.publishers[pair];
         let handle = self.subscribers.get(pair).and_then(Peer::handle);
@@ -218,7 +218,8 @@ impl World {
         self.receive()
     }
 
-    /// Runs the first half of [`Self::carry`]: the work of the publisher's broker, up to the bytes that it writes to its edge.
+    /// Runs the first half of [`Self::carry`]: the work of the publisher's broker, up to the bytes that it writes to
+    /// its edge.
     ///
     /// # Errors
     /// Fails if the session does not take the batch.

@@ -1,11 +1,11 @@
 //! `glocal-sim`: runs seeds until an invariant is violated, or replays one seed.
 //!
-//! - `glocal-sim [--seed S] [--seeds N] [--steps M] [--keep-going] [--json] [--story]` runs seeds. `--story` prints the events of
-//!   one seed.
-//! - `glocal-sim --converge BROKERS [--tenants T] [--seed S] [--json]` measures how a large fabric learns of changed edges and of
-//!   a crashed broker.
-//! - `glocal-sim --filters FILTERS [--tenants T] [--beside | --brokers B]` measures many filters: on one broker, for a tenant
-//!   beside other tenants, or in a mesh of `B` brokers.
+//! - `glocal-sim [--seed S] [--seeds N] [--steps M] [--keep-going] [--json] [--story]` runs seeds. `--story` prints the
+//!   events of one seed.
+//! - `glocal-sim --converge BROKERS [--tenants T] [--seed S] [--json]` measures how a large fabric learns of changed
+//!   edges and of a crashed broker.
+//! - `glocal-sim --filters FILTERS [--tenants T] [--beside | --brokers B]` measures many filters: on one broker, for a
+//!   tenant beside other tenants, or in a mesh of `B` brokers.
 //!
 //! Exit codes: 0 success, 1 violated invariant, 2 usage.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]

@@ -1,5 +1,6 @@
-//! Implements `glocal-sim --filters`, which measures the time and memory that many subscription filters cost, with the real clock and
-//! memory of the process. It prints the results, then one line for each performance goal, and fails if a goal is missed.
+//! Implements `glocal-sim --filters`, which measures the time and memory that many subscription filters cost, with the
+//! real clock and memory of the process. It prints the results, then one line for each performance goal, and fails if a
+//! goal is missed.
 
 use std::fs;
 use std::process::ExitCode;
@@ -14,15 +15,15 @@ use crate::Options;
 
 /// Number of filters of a tenant that is measured beside other tenants.
 const OWN_FILTERS: u64 = 1_000;
-/// Maximum memory of a filter in bytes: at its subscriber's broker, including a share of the session, and at a broker that has
-/// pulled it.
+/// Maximum memory of a filter in bytes: at its subscriber's broker, including a share of the session, and at a broker
+/// that has pulled it.
 const ORIGIN_BYTES: u64 = 450;
 const PULLER_BYTES: u64 = 250;
 const MATCH_NANOS: u64 = 1_000;
 /// Minimum number of subscriptions per second of CPU time, on a core that shares its memory with a busy one.
 const SUBSCRIBED_PER_SECOND: u64 = 50_000;
-/// Maximum time for the second half of the subscriptions, in percent of the first half. A higher value means that the cost grows
-/// with their number.
+/// Maximum time for the second half of the subscriptions, in percent of the first half. A higher value means that the
+/// cost grows with their number.
 const HALF_PERCENT: u64 = 200;
 /// Maximum cost of a match and of a filter beside other tenants, in percent of the cost alone.
 const BESIDE_PERCENT: u64 = 130;

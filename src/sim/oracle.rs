@@ -1,12 +1,14 @@
-//! Oracle: decides which messages each client may and must receive. It uses the plan and the requests of clients, never the
-//! engine.
+//! Oracle: decides which messages each client may and must receive. It uses the plan and the requests of clients, never
+//! the engine.
 //!
 //! These invariants always hold:
 //!
-//! - Only superusers receive messages of other tenants. The answers to requests under a grant are checked in `calls.rs` instead.
+//! - Only superusers receive messages of other tenants. The answers to requests under a grant are checked in `calls.rs`
+//!   instead.
 //! - No client receives a message that was refused, forged or never sent.
 //! - No subscription receives a message twice.
-//! - Messages of one publisher and class arrive in order, except redeliveries in a queue group and answers under a grant.
+//! - Messages of one publisher and class arrive in order, except redeliveries in a queue group and answers under a
+//!   grant.
 //! - At most one member of a queue group receives a message, unless it is redelivered in a reliable class.
 //!
 //! Without changes and faults, exactly the right clients receive each message.
@@ -231,8 +233,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Returns the subscriptions that must receive a message if nothing changes or fails: all plain ones, and for every group the
-    /// candidates, of which exactly one must receive it.
+    /// Returns the subscriptions that must receive a message if nothing changes or fails: all plain ones, and for every
+    /// group the candidates, of which exactly one must receive it.
     fn expected(&self, plan: &Plan, message: &Message, publisher: u32) -> (BTreeSet<(u32, u32)>, GroupChoices) {
         let hops = plan.distances(message.node, message.tenant);
         let mut plain = BTreeSet::new();
@@ -270,8 +272,8 @@ impl Oracle {
         plain.iter().any(counts) || !groups.is_empty()
     }
 
-    /// Checks that every message reached exactly the right subscriptions, after a phase without changes and faults. Up to
-    /// `left_out` copies of reliable classes for observers may be missing, because there was no room for them.
+    /// Checks that every message reached exactly the right subscriptions, after a phase without changes and faults. Up
+    /// to `left_out` copies of reliable classes for observers may be missing, because there was no room for them.
     pub(crate) fn check_exact(&self, plan: &Plan, left_out: u64) -> Result<(), Violation> {
         let mut spared = BTreeSet::new();
         for (id, message) in self.messages.iter().filter(|(_, m)| !m.foreign) {
@@ -312,8 +314,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that no `ctrl` or `bulk` message was lost between brokers that did not restart, after any faults. A message to such
-    /// a broker must have reached every subscription that was there all the time. `incarnations` has those of the brokers.
+    /// Checks that no `ctrl` or `bulk` message was lost between brokers that did not restart, after any faults. A
+    /// message to such a broker must have reached every subscription that was there all the time. `incarnations` has
+    /// those of the brokers.
     pub(crate) fn check_kept(&self, incarnations: &[u64]) -> Result<u64, Violation> {
         let mut checked = 0;
         let reliable = self.messages.iter().filter(|(_, m)| m.class.is_reliable() && !m.foreign);

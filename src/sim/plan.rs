@@ -1,4 +1,5 @@
-//! Generates the setup (*plan*) of a simulation from its seed: the brokers, the connections (*edges*) between them, and the tenants.
+//! Generates the setup (*plan*) of a simulation from its seed: the brokers, the connections (*edges*) between them, and
+//! the tenants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::random::Random;
 /// Set of tenants by number.
 pub(crate) type Tenants = BTreeSet<usize>;
 
-/// Maximum delay of an edge in one direction, in microseconds. It is small, because a first publish waits at most a second for the
-/// interest of other brokers, and that takes a round trip over several edges.
+/// Maximum delay of an edge in one direction, in microseconds. It is small, because a first publish waits at most a
+/// second for the interest of other brokers, and that takes a round trip over several edges.
 const DELAY_MICROS: usize = 60_000;
 
 /// Edge between two brokers, with the tenants that each side and the bundle allow.

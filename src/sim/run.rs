@@ -1,5 +1,6 @@
-//! Runs the simulation for one seed. Phases with changes and faults come first, then checks of the idle system, and then a phase
-//! without changes and faults, in which every message must reach exactly the right subscriptions, if the queues are large enough.
+//! Runs the simulation for one seed. Phases with changes and faults come first, then checks of the idle system, and
+//! then a phase without changes and faults, in which every message must reach exactly the right subscriptions, if the
+//! queues are large enough.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::Class;
@@ -98,7 +99,8 @@ fn left_out(world: &World) -> u64 {
     tenants.flat_map(|tenant| Class::ALL.map(|class| tenant.counters().class(class).drops(DropReason::Congested))).sum()
 }
 
-/// Publishes messages without changes and faults. If the queues are large enough, checks that exactly the right subscriptions get them.
+/// Publishes messages without changes and faults. If the queues are large enough, checks that exactly the right
+/// subscriptions get them.
 fn calm(world: &mut World) -> Result<(), Violation> {
     let before = left_out(world);
     for client in world.clients.values_mut() {

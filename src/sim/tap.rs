@@ -1,7 +1,8 @@
 //! Parses and checks the bytes that one simulated broker sends to another, like a wiretap.
 //!
-//! It shares no code with the engine, so that a bug in the engine is not repeated here. It checks that every *lane* (the flow of one
-//! tenant and class) belongs to a tenant that may cross, and counts the complete messages and the retransmissions.
+//! It shares no code with the engine, so that a bug in the engine is not repeated here. It checks that every *lane*
+//! (the flow of one tenant and class) belongs to a tenant that may cross, and counts the complete messages and the
+//! retransmissions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,8 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
-    /// Returns a parser for an edge that may carry `allowed`, over `streams` streams. `names` has the tenants' ids by number.
+    /// Returns a parser for an edge that may carry `allowed`, over `streams` streams. `names` has the tenants' ids by
+    /// number.
     pub(crate) fn new(names: Vec<String>, allowed: Tenants, streams: usize) -> Self {
         Self {
             names,

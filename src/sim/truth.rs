@@ -1,5 +1,5 @@
-//! Checks the link state and routes of simulated brokers once faults have stopped, against a computation that is independent of the
-//! engine.
+//! Checks the link state and routes of simulated brokers once faults have stopped, against a computation that is
+//! independent of the engine.
 
 use glocal_core::limits::LINK_DIGEST_MS;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -10,13 +10,13 @@ use crate::oracle::{Violation, ensure};
 use crate::plan::PlannedEdge;
 use crate::world::World;
 
-/// Maximum time after the last fault until every broker knows the state of all edges: two comparisons with neighbours, and a
-/// second for transmission.
+/// Maximum time after the last fault until every broker knows the state of all edges: two comparisons with neighbours,
+/// and a second for transmission.
 pub(crate) const TRUTH_MS: u64 = 2 * LINK_DIGEST_MS + 1_000;
 
 impl World {
-    /// Waits until every broker knows the state of every edge. Fails if a broker does not learn it in time, or if an invariant is
-    /// violated meanwhile.
+    /// Waits until every broker knows the state of every edge. Fails if a broker does not learn it in time, or if an
+    /// invariant is violated meanwhile.
     pub(crate) fn learn(&mut self) -> Result<(), Violation> {
         let latest = self.now.plus_millis(TRUTH_MS);
         loop {
@@ -54,8 +54,8 @@ impl World {
         None
     }
 
-    /// Returns the cost that an edge must have while it is up. Faults and measurements add to the planned cost, by what the end that
-    /// signs the cost has found.
+    /// Returns the cost that an edge must have while it is up. Faults and measurements add to the planned cost, by what
+    /// the end that signs the cost has found.
     fn true_cost(&self, edge: &PlannedEdge) -> u32 {
         let signed = self.known_cost(edge.ends[0], edge).filter(|_| self.faulted || self.is_measured);
         signed.unwrap_or(0).max(edge.cost())
@@ -67,8 +67,8 @@ impl World {
         topology.edges().find(|(name, ..)| name.as_str() == edge.name)?.2
     }
 
-    /// Checks the routes of one broker for one tenant: each has the cost of the cheapest path, and its first edge is on such a
-    /// path.
+    /// Checks the routes of one broker for one tenant: each has the cost of the cheapest path, and its first edge is on
+    /// such a path.
     pub(crate) fn check_routes(&self, node: usize, tenant: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let Some(held) = broker.tenants.by_id(self.plan.tenants[tenant].as_str()) else {

@@ -158,7 +158,8 @@ impl World {
         Ok(())
     }
 
-    /// Advances all parts by a small step. With `hurry`, each part does all its pending work, otherwise a random amount.
+    /// Advances all parts by a small step. With `hurry`, each part does all its pending work, otherwise a random
+    /// amount.
     pub(crate) fn pump(&mut self, hurry: bool) -> Result<(), Violation> {
         self.now = self.now.plus_micros(self.random.below(self.active_faults.pace_micros) as u64);
         self.tick();
@@ -199,7 +200,8 @@ impl World {
         got.into_iter().try_for_each(|got| self.receive(number, got))
     }
 
-    /// Counts messages that were dropped from a session's lanes, by the tenant of the message. `own` is the session's tenant.
+    /// Counts messages that were dropped from a session's lanes, by the tenant of the message. `own` is the session's
+    /// tenant.
     pub(crate) fn lose(&mut self, node: usize, own: usize, drops: &Drops) {
         let tenants = self.brokers[node].as_ref().map(|broker| broker.shared.tenants());
         for drop in drops.iter() {
@@ -535,7 +537,8 @@ impl World {
 
     fn read(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let node = self.plan.edges[edge].ends[side];
-        // As in a real broker, the reader waits for the control half before it delivers the messages that follow new interest.
+        // As in a real broker, the reader waits for the control half before it delivers the messages that follow new
+        // interest.
         while let Some(mut arrivals) = self.read_until_interest(edge, side, hurry)? {
             let Some(broker) = self.brokers[node].as_mut() else { break };
             broker.todo.extend(arrivals.commands.drain(..).map(Todo::Reader));

@@ -1,9 +1,9 @@
-//! Load for measuring a mesh: requests on one node and over a bridge, streams at a fixed rate over two hops, and the maximum
-//! throughput of one broker. `run/bench/hop.sh` starts the mesh and this program.
+//! Load for measuring a mesh: requests on one node and over a bridge, streams at a fixed rate over two hops, and the
+//! maximum throughput of one broker. `run/bench/hop.sh` starts the mesh and this program.
 //!
-//! Every mode prints results and then lines `goal <name> <measured> <bound> ok|short`. It exits with 1 if a goal is missed.
-//! Latencies are in HDR histograms, and medians are over rounds. The CPU time of this program and of each broker named with
-//! `--broker` is reported.
+//! Every mode prints results and then lines `goal <name> <measured> <bound> ok|short`. It exits with 1 if a goal is
+//! missed. Latencies are in HDR histograms, and medians are over rounds. The CPU time of this program and of each
+//! broker named with `--broker` is reported.
 
 #![allow(
     clippy::unwrap_used,

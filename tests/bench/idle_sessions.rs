@@ -1,7 +1,7 @@
 //! Many idle sessions at one broker. Measures the time until all are connected again after a restart.
 //!
-//! Commands on standard input: `check` publishes one message to every session and reports how many arrived; `end` ends. Answers
-//! are lines of JSON.
+//! Commands on standard input: `check` publishes one message to every session and reports how many arrived; `end` ends.
+//! Answers are lines of JSON.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Load in both directions between two brokers: messages at a steady rate until a line arrives on standard input. Then it prints
-//! the numbers of messages that were due, were sent and have arrived.
+//! Load in both directions between two brokers: messages at a steady rate until a line arrives on standard input. Then
+//! it prints the numbers of messages that were due, were sent and have arrived.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! Maximum throughput from one publisher to one subscriber. On a shared machine, the CPU time per message is the result that
-//! matters.
+//! Maximum throughput from one publisher to one subscriber. On a shared machine, the CPU time per message is the result
+//! that matters.
 
 use anyhow::Context as _;
 use glocal_load::mesh::Link;

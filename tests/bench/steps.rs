@@ -1,11 +1,12 @@
 //! Cost of a message, for a tool that counts instructions. Carries messages through sessions and lanes, in one thread.
 //!
-//! Usage: `steps CASE…`. A case is a list of words separated by commas: `native` or `nats`, `far` for subscribers at another
-//! broker, and `bytes=`, `tenants=`, `subscriptions=`, `pairs=`, `names=`, `messages=` and `changes=` with a number. With
-//! `changes=N`, a session of the tenant subscribes and unsubscribes once every N messages; with `all` this is counted as well.
-//! With `literal` or `fleet`, allow rules confine the clients: by their names, or by a prefix and `{agent}`.
-//! With `sealed` the tenants are sealed from edge to edge. With `origin` only the publisher's broker is counted.
-//! The tool must count only functions named `counted`. After each case `finished` is called. See `run/bench/smoke.sh`.
+//! Usage: `steps CASE…`. A case is a list of words separated by commas: `native` or `nats`, `far` for subscribers at
+//! another broker, and `bytes=`, `tenants=`, `subscriptions=`, `pairs=`, `names=`, `messages=` and `changes=` with a
+//! number. With `changes=N`, a session of the tenant subscribes and unsubscribes once every N messages; with `all` this
+//! is counted as well. With `literal` or `fleet`, allow rules confine the clients: by their names, or by a prefix and
+//! `{agent}`. With `sealed` the tenants are sealed from edge to edge. With `origin` only the publisher's broker is
+//! counted. The tool must count only functions named `counted`. After each case `finished` is called. See
+//! `run/bench/smoke.sh`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]
 
 use std::process::ExitCode;

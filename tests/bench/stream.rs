@@ -1,5 +1,5 @@
-//! Stream at a fixed rate (open loop): publishers follow the clock and not the broker. Every message is identified by its
-//! publisher and number.
+//! Stream at a fixed rate (open loop): publishers follow the clock and not the broker. Every message is identified by
+//! its publisher and number.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};

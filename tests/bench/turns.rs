@@ -1,12 +1,11 @@
 //! Search for client input that makes one turn of a broker as expensive as possible; see `src/sim/load/turns.rs`, and
 //! `turns/store.rs` beside it for the turns of a home.
 //!
-//! `turns search SECONDS SEED` tries random inputs and modifies the most expensive ones, for half of the time those of a home.
-//! `turns replay INPUT…` runs the given ones.
-//! Both print the most expensive turns, in microseconds of the thread's processor time. They also print the turns with the
-//! highest cost per counted unit of 10 ns, and then a line `worst TURN,… INPUT` for each input. `turns count 'TURN,… INPUT'…` is
-//! for a tool that counts instructions. It runs these turns again in a function named `counted`, and calls `finished` after each.
-//! See `run/bench/turns.sh`.
+//! `turns search SECONDS SEED` tries random inputs and modifies the most expensive ones, for half of the time those of
+//! a home. `turns replay INPUT…` runs the given ones. Both print the most expensive turns, in microseconds of the
+//! thread's processor time. They also print the turns with the highest cost per counted unit of 10 ns, and then a line
+//! `worst TURN,… INPUT` for each input. `turns count 'TURN,… INPUT'…` is for a tool that counts instructions. It runs
+//! these turns again in a function named `counted`, and calls `finished` after each. See `run/bench/turns.sh`.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is what a command does")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Stream that continues while a script breaks the mesh. It publishes every class at a steady rate and counts every message. It
-//! also measures the longest silence of each subscriber.
+//! Stream that continues while a script breaks the mesh. It publishes every class at a steady rate and counts every
+//! message. It also measures the longest silence of each subscriber.
 //!
-//! Commands on standard input: `gap` reports the longest silence since the last `gap`, in milliseconds. `end` stops publishing,
-//! waits for messages in flight and reports the totals. Answers are lines of JSON.
+//! Commands on standard input: `gap` reports the longest silence since the last `gap`, in milliseconds. `end` stops
+//! publishing, waits for messages in flight and reports the totals. Answers are lines of JSON.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

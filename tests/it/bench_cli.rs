@@ -1,4 +1,5 @@
-//! Tests of `glocal bench` with running brokers: its counts are correct, and it refuses measurements that are impossible.
+//! Tests of `glocal bench` with running brokers: its counts are correct, and it refuses measurements that are
+//! impossible.
 //!
 //! tier: complete
 
@@ -96,11 +97,13 @@ async fn a_victim_is_measured_alone_and_beside_floods_of_every_class_and_size() 
             bounds::check!(found["flood"][key].as_f64().unwrap() > 1_000.0, "{found}");
         }
     }
-    // A flood of 16-byte messages at full speed is more than an unoptimised broker can carry. The report must include the drops.
+    // A flood of 16-byte messages at full speed is more than an unoptimised broker can carry. The report must include
+    // the drops.
     let flood = "--flood flood-here --flood-size 16 --grace 0.5";
     let found = desk.measure(&format!("flood-and-victim --context here {flood} --duration 0.5 --warm-up 0.2")).await;
     check_phases(&found);
-    // If the tool did not get enough CPU time, all messages may have been published before counting began. It then reports this.
+    // If the tool did not get enough CPU time, all messages may have been published before counting began. It then
+    // reports this.
     let flood = |key: &str| found["flood"][key].as_u64().unwrap();
     bounds::check!(
         flood("published") > 1_000 || found["tool_starved"] == true && flood("delivered") > 1_000,
@@ -171,8 +174,8 @@ async fn impossible_measurements_are_refused_with_their_reason() {
     assert!(code == 1 && text.contains("cannot reach") && text.contains("hint:"), "{code}: {text}");
 }
 
-/// Starts a broker as a process of its own, so that its memory and CPU time can be measured. Adds contexts of tenantB for both
-/// protocols.
+/// Starts a broker as a process of its own, so that its memory and CPU time can be measured. Adds contexts of tenantB
+/// for both protocols.
 fn process_and_desk(fabric: &Fabric) -> (Process, Desk) {
     let node = Process::start_with(fabric, REGION_A, &[("nats_port", "0")], &[]);
     let desk = Desk::new(fabric);
@@ -249,8 +252,8 @@ async fn pairs_and_requests_are_measured_in_both_protocols() {
     assert!(code == 1 && text.contains("no service answers 'nobody.answers'"), "{text}");
 }
 
-/// A closed loop would count only the one request in progress. Measuring from the time of sending would miss the delay of the
-/// requests that were due meanwhile.
+/// A closed loop would count only the one request in progress. Measuring from the time of sending would miss the delay
+/// of the requests that were due meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_stands_still_delays_every_request_that_was_due_meanwhile() {
     let fabric = Fabric::new();

@@ -1,20 +1,24 @@
 //! Runs the commands in the documents and compares their output.
 //!
-//! Blocks fenced as `console` in `README.md` and the manual are run; blocks fenced as `sh` or `text` are not. In a block:
+//! Blocks fenced as `console` in `README.md` and the manual are run; blocks fenced as `sh` or `text` are not. In a
+//! block:
 //!
-//! - `$ command` is a Bash command, and `> more` continues it. `laptop$ command` runs on another machine, which is another home directory.
-//! - The lines up to the next command are its expected output, including standard error. `…` stands for any text within a line,
-//!   and a line `...` for any number of lines. If there are no lines, any output is accepted.
+//! - `$ command` is a Bash command, and `> more` continues it. `laptop$ command` runs on another machine, which is
+//!   another home directory.
+//! - The lines up to the next command are its expected output, including standard error. `…` stands for any text within
+//!   a line, and a line `...` for any number of lines. If there are no lines, any output is accepted.
 //! - The command must end with status 0. A command that must fail is written as `$ ! command`.
-//! - A command that ends with `# keeps running` has a terminal of its own. The test goes on after its first line. At the next heading,
-//!   it compares the whole output, and ends the command.
+//! - A command that ends with `# keeps running` has a terminal of its own. The test goes on after its first line. At
+//!   the next heading, it compares the whole output, and ends the command.
 //! - `glocal join TOKEN` gets the last token that a command has printed. The host `hq.example` is this machine.
 //!
-//! A line `<!-- until: command -->` between blocks is repeated until it succeeds. It waits where a reader is slow enough anyway.
+//! A line `<!-- until: command -->` between blocks is repeated until it succeeds. It waits where a reader is slow
+//! enough anyway.
 //!
-//! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its brokers get
-//! [other ports](ports) than the document names. All its processes end with the shell. `python3` has the package `nats-py`.
-//! The page that needs PostgreSQL has [a test of its own](sql), and so does [the one that needs the repository](checkout).
+//! The blocks of one document run in one shell, in order, in an empty directory, with `glocal` first in the path. Its
+//! brokers get [other ports](ports) than the document names. All its processes end with the shell. `python3` has the
+//! package `nats-py`. The page that needs PostgreSQL has [a test of its own](sql), and so does
+//! [the one that needs the repository](checkout).
 //!
 //! | variable | effect |
 //! | --- | --- |

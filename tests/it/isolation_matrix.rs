@@ -1,8 +1,9 @@
-//! Isolation matrix: every operation, with own, foreign, granted and malformed names, in all roles, protocols and naming modes, and over
-//! 0 to 3 hops. Each cell has a message that must arrive or must not.
+//! Isolation matrix: every operation, with own, foreign, granted and malformed names, in all roles, protocols and
+//! naming modes, and over 0 to 3 hops. Each cell has a message that must arrive or must not.
 //!
-//! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`] has the cells
-//! for headers and stored messages, [`devices`] those for MQTT, and [`calls`] those for requests under a grant.
+//! `run/tests/isolation_matrix_test.sh` starts it with other cells. [`oracle`] has the expected results. [`effects`]
+//! has the cells for headers and stored messages, [`devices`] those for MQTT, and [`calls`] those for requests under a
+//! grant.
 //!
 //! tier: complete
 

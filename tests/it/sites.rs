@@ -50,7 +50,8 @@ impl Sites {
         Self::with_changes(more, |plan| plan).await
     }
 
-    /// Starts the brokers, and waits until the hub and the sites reach each other. `more` ends the plan, and `change` edits it.
+    /// Starts the brokers, and waits until the hub and the sites reach each other. `more` ends the plan, and `change`
+    /// edits it.
     async fn with_changes(more: &'static str, change: impl FnOnce(String) -> String) -> Self {
         let fabric = Fabric::shaped(&Shape { more, ..Shape::default() });
         let site = |name, broker| format!("\n[[tenant.site]]\nname = \"{name}\"\nbroker = \"{broker}\"\n");
@@ -148,7 +149,8 @@ async fn stored(streams: &Streams, name: &str) -> u64 {
     info(streams, name).await["state"]["messages"].as_u64().unwrap()
 }
 
-/// Waits until the only source or the mirror of a stream has a state, and the stream a number of messages. Returns the copy's item.
+/// Waits until the only source or the mirror of a stream has a state, and the stream a number of messages. Returns the
+/// copy's item.
 async fn await_copy(streams: &Streams, name: &str, state: &str, messages: u64) -> Value {
     eventually(&format!("{name} to be {state} with {messages} messages"), async || {
         let info = info(streams, name).await;

@@ -1,4 +1,5 @@
-//! The store behind brokers in separate processes: crashes, failing disks and clocks, encryption, and the operator's commands.
+//! The store behind brokers in separate processes: crashes, failing disks and clocks, encryption, and the operator's
+//! commands.
 //!
 //! tier: complete
 

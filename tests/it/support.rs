@@ -1,5 +1,5 @@
-//! Helpers for tests with running brokers: fabrics in temporary directories, brokers in this process or in separate processes,
-//! clients, peers that speak the wire format directly, and waiting for a condition with a deadline.
+//! Helpers for tests with running brokers: fabrics in temporary directories, brokers in this process or in separate
+//! processes, clients, peers that speak the wire format directly, and waiting for a condition with a deadline.
 
 pub(crate) mod bounds;
 pub(crate) mod bridge;

@@ -15,7 +15,8 @@ use crate::support::fabric::Fabric;
 use crate::support::node::{Mesh, REGION_A, REGION_B};
 use crate::support::{PATIENCE, eventually, soon};
 
-/// Tenant with room for eight streams and six consumers. `alice` is its administrator, and `andy` may change only the stream `own`.
+/// Tenant with room for eight streams and six consumers. `alice` is its administrator, and `andy` may change only the
+/// stream `own`.
 struct Tenant {
     mesh: Mesh,
     fabric: Fabric,

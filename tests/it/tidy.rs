@@ -1,7 +1,8 @@
-//! Checks of the rules for the source code: layers, import circles, dependencies, limits, the deny catalogue, links, the summary, and files.
+//! Checks of the rules for the source code: layers, import circles, dependencies, limits, the deny catalogue, links,
+//! the summary, and files.
 //!
-//! Each test collects all violations before it fails, one per line, with file and line number. Exceptions are lists in the tests,
-//! each with a reason.
+//! Each test collects all violations before it fails, one per line, with file and line number. Exceptions are lists in
+//! the tests, each with a reason.
 //!
 //! tier: complete
 
@@ -28,8 +29,8 @@ pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the sorted paths of all files in the repository: those that git tracks or would add. Without git, as in an unpacked
-/// archive, all files except build results.
+/// Returns the sorted paths of all files in the repository: those that git tracks or would add. Without git, as in an
+/// unpacked archive, all files except build results.
 fn files() -> Vec<String> {
     let listed = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])

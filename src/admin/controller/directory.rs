@@ -1,10 +1,12 @@
-//! Reads and changes the controller's files on disk: the *plan* that describes the fabric, the CAs, and the bundle that is made from the
-//! plan. Changes take a file lock, so they run one at a time.
+//! Reads and changes the controller's files on disk: the *plan* that describes the fabric, the CAs, and the bundle that
+//! is made from the plan. Changes take a file lock, so they run one at a time.
 //!
-//! The directory is an ordinary output of `glocal fabric apply`, which also holds the plan, enrolment tokens and the reports of brokers.
+//! The directory is an ordinary output of `glocal fabric apply`, which also holds the plan, enrolment tokens and the
+//! reports of brokers.
 //!
-//! Commands and the controller change the directory in the same way, so it does not matter whether the controller runs. A change applies
-//! the plan, and signs a bundle that supersedes the one in force. The controller then reads the result like any bundle file.
+//! Commands and the controller change the directory in the same way, so it does not matter whether the controller runs.
+//! A change applies the plan, and signs a bundle that supersedes the one in force. The controller then reads the result
+//! like any bundle file.
 
 mod administrators;
 pub mod agents;
@@ -145,7 +147,8 @@ pub struct Change {
     pub is_upgraded: bool,
     /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
     pub is_repair: bool,
-    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other brokers' bundles.
+    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other
+    /// brokers' bundles.
     pub is_rekey: bool,
     /// Hazards that the operator accepts.
     pub consent: Consent,
@@ -175,7 +178,8 @@ pub struct Changed {
     pub applied: Applied,
     /// Result for each file.
     pub events: Vec<Event>,
-    /// True if it revokes or removes anything. That also covers certificates and tokens from the rest of the same second.
+    /// True if it revokes or removes anything. That also covers certificates and tokens from the rest of the same
+    /// second.
     pub revokes: bool,
 }
 
@@ -241,8 +245,8 @@ impl Directory {
         Ok(Plan::parse(text, &self.plan_path().display().to_string())?)
     }
 
-    /// Returns the newest bundle: that of the last apply, or the one in force at the controller. The files are the controller's
-    /// own, so their signatures are not verified.
+    /// Returns the newest bundle: that of the last apply, or the one in force at the controller. The files are the
+    /// controller's own, so their signatures are not verified.
     ///
     /// # Errors
     /// [`FileError`].
@@ -343,7 +347,8 @@ impl Turn<'_> {
     /// Checks a change, and then writes plan, certificates and bundle. The controller takes them at its next reload.
     ///
     /// # Errors
-    /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes it.
+    /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes
+    /// it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
         let (is_repair, is_new_text) = (change.is_repair, change.plan.is_some());

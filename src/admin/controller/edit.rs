@@ -1,8 +1,9 @@
-//! Edits the *plan*, the TOML file that describes a fabric, for commands that add or remove brokers, tenants and links. Edits keep the
-//! file's comments and order, and repeating an edit changes nothing.
+//! Edits the *plan*, the TOML file that describes a fabric, for commands that add or remove brokers, tenants and links.
+//! Edits keep the file's comments and order, and repeating an edit changes nothing.
 //!
-//! A new tenant always gets an explicit `home`, the broker that stores its streams. A plan that gets a controller gets an explicit
-//! `resigner`, the broker that signs the rules, and names its existing homes. The defaults of both keys depend on the plan's brokers.
+//! A new tenant always gets an explicit `home`, the broker that stores its streams. A plan that gets a controller gets
+//! an explicit `resigner`, the broker that signs the rules, and names its existing homes. The defaults of both keys
+//! depend on the plan's brokers.
 
 use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::listener::{Listener, PORT_DEFAULT};
@@ -187,8 +188,8 @@ impl Draft {
         }
     }
 
-    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. It serves no others. If the
-    /// broker exists, sets the given values, and adds the given tenants with an edge.
+    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. It serves no others.
+    /// If the broker exists, sets the given values, and adds the given tenants with an edge.
     ///
     /// # Errors
     /// [`EditError`] for the controller itself, and for unknown names.
@@ -397,7 +398,8 @@ impl Draft {
     /// Removes a broker with its edges.
     ///
     /// # Errors
-    /// [`EditError`] for the controller, a home or a site of streams, a member of a sealed tenant, and an unknown broker.
+    /// [`EditError`] for the controller, a home or a site of streams, a member of a sealed tenant, and an unknown
+    /// broker.
     pub fn remove_broker(&mut self, node: &NodeId) -> Result<(), EditError> {
         self.check_has_no_site(node)?;
         self.remove_broker_without_sites(node)

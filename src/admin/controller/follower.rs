@@ -1,7 +1,8 @@
-//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's bundle, the addresses that it
-//! dials, and its next certificate.
+//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's bundle, the
+//! addresses that it dials, and its next certificate.
 //!
-//! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the rules.
+//! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the
+//! rules.
 
 mod before_start;
 mod credentials;
@@ -52,8 +53,8 @@ pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
     BASE64_STANDARD.decode(&files.bundle).map_err(|error| EnrollError::BadAnswer(error.to_string()))
 }
 
-/// Asks again whether this broker has run before, if its first start got no answer. This must precede the broker's first report, because
-/// the controller takes any report as proof of an earlier run.
+/// Asks again whether this broker has run before, if its first start got no answer. This must precede the broker's
+/// first report, because the controller takes any report as proof of an earlier run.
 async fn ask_again(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     if !missing_streams::is_unasked(&state_dir) {
@@ -130,7 +131,8 @@ async fn keep_fetching(context: &Context, pending: &Move) {
             context.bridges.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
         }
         if failure.is_some() {
-            // Without a tag, the controller answers at once. The warning would otherwise last until the end of a long poll.
+            // Without a tag, the controller answers at once. The warning would otherwise last until the end of a long
+            // poll.
             fetched.tag.clear();
         }
         context
@@ -154,8 +156,8 @@ async fn keep_fetching(context: &Context, pending: &Move) {
     }
 }
 
-/// Waits for a sign that the path to the controller has changed: bridges lead to another run of it than the one that has answered
-/// last, lead to it again after a loss, or were dialled anew.
+/// Waits for a sign that the path to the controller has changed: bridges lead to another run of it than the one that
+/// has answered last, lead to it again after a loss, or were dialled anew.
 async fn controller_returns(context: &Context) {
     let reached = async || {
         let controller = context.trust().bundle().head().resigner.clone()?;
@@ -263,7 +265,8 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     Ok(())
 }
 
-/// Acts on all that a response has beside its bundle: addresses, and the names and lifetime that the certificate should have.
+/// Acts on all that a response has beside its bundle: addresses, and the names and lifetime that the certificate should
+/// have.
 async fn follow_settings(
     context: &Context,
     files: &mut NodeFiles,
@@ -309,7 +312,8 @@ fn lacks_host(context: &Context, hosts: &[String]) -> bool {
         .any(|host| !glocal_pki::names_host(leaf, &host))
 }
 
-/// Stores the addresses, and the configured bundle if it is the broker's own file. Returns true if the addresses have changed.
+/// Stores the addresses, and the configured bundle if it is the broker's own file. Returns true if the addresses have
+/// changed.
 fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool, EnrollError> {
     // A file elsewhere belongs to the operator. The node stores the bundle in force anyway.
     let is_own =
@@ -324,7 +328,8 @@ async fn keep_renewing(context: &Context) {
     let mut pause = LOOK;
     let mut not_before = Time::IMMEDIATELY;
     loop {
-        // A rekey or a new host can leave a waiting certificate, too, so this does not depend on the age of the present one.
+        // A rekey or a new host can leave a waiting certificate, too, so this does not depend on the age of the present
+        // one.
         if let Some(chain) = own_chain(context) {
             let failure = follow_waiting(context, &chain).await.err();
             let warning = failure.map(|error| format!("the certificate was not renewed: {error}"));

@@ -1,7 +1,7 @@
 //! Issues and renews the certificates of brokers and clients. It decides who gets one, and with which names and dates.
 //!
-//! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the plan. No
-//! certificate leaves that the bundle would refuse.
+//! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the
+//! plan. No certificate leaves that the bundle would refuse.
 
 mod addresses;
 mod clients;
@@ -50,7 +50,8 @@ pub struct Issuer<'a> {
 }
 
 impl Issuer<'_> {
-    /// Returns the roots, the CA of a region and the links between all roots, in this order. Joiners of 0.6.0 take the first one as their root.
+    /// Returns the roots, the CA of a region and the links between all roots, in this order. Joiners of 0.6.0 take the
+    /// first one as their root.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -82,7 +83,8 @@ impl Issuer<'_> {
         self.sign(&ca, &request, key, start, self.plan.controller_address())
     }
 
-    /// Renews the certificate of a peer that has proved to have its key. `dialled` is the address at which it has reached the controller.
+    /// Renews the certificate of a peer that has proved to have its key. `dialled` is the address at which it has
+    /// reached the controller.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -112,8 +114,8 @@ impl Issuer<'_> {
             .ok_or_else(|| forbidden("the certificate is of another region"))?;
         let holder =
             if name.node.is_some() { Holder::Broker(place) } else { Holder::Agent(name.tenant.clone(), place) };
-        // The start of a certificate from a clock that was ahead does not tell when it was issued. So every revocation of its name
-        // covers it.
+        // The start of a certificate from a clock that was ahead does not tell when it was issued. So every revocation
+        // of its name covers it.
         let issued = if name.not_before > self.now { UnixTime(0) } else { name.not_before };
         // A renewal skips only the check of the old certificate's dates.
         self.admit(&LeafName { not_before: issued, not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
@@ -127,8 +129,8 @@ impl Issuer<'_> {
         Ok((holder, chain))
     }
 
-    /// Returns the names in a leaf that `ca` has issued, or in a leaf of a retired CA that may be renewed under `ca`. The peer's own copy
-    /// of the CA's certificate may be outdated.
+    /// Returns the names in a leaf that `ca` has issued, or in a leaf of a retired CA that may be renewed under `ca`.
+    /// The peer's own copy of the CA's certificate may be outdated.
     fn verify_for_renewal(&self, leaf: &CertificateDer<'static>, ca: &Ca) -> Result<LeafName, Refusal> {
         if self.is_by_retired_ca(leaf)? {
             self.check_provenance(leaf)?;
@@ -171,8 +173,8 @@ impl Issuer<'_> {
         self.admit(&leaf, key_id(&self.authority(&request.region)?)?)
     }
 
-    /// Returns the parameters of a holder's certificate. The present `leaf_days_max` caps `days`, so lowering it shortens each certificate
-    /// from its next renewal on.
+    /// Returns the parameters of a holder's certificate. The present `leaf_days_max` caps `days`, so lowering it
+    /// shortens each certificate from its next renewal on.
     fn request(&self, holder: &Holder, days: Option<u32>) -> Result<LeafRequest, Refusal> {
         let (tenant, kind) = match holder {
             Holder::Agent(tenant, _) => (tenant.clone(), LeafKind::Agent),

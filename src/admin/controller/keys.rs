@@ -1,5 +1,5 @@
-//! Warns the operator of a root certificate that expires soon, of a root key on a reachable machine, and of an unfinished replacement of
-//! the CAs (*rekey*).
+//! Warns the operator of a root certificate that expires soon, of a root key on a reachable machine, and of an
+//! unfinished replacement of the CAs (*rekey*).
 
 use glocal_core::access::identity::certificate_facts;
 use glocal_core::time::UnixTime;

@@ -66,8 +66,9 @@ pub enum StartError {
     Expired(#[from] glocal_enroll::EnrollError),
 }
 
-/// Replaces a certificate or a bundle that has expired while the broker was off, or a certificate from a clock that was ahead. Waits for
-/// the controller as long as needed. Returns true if a file has changed, or if it has waited. Meanwhile, `wait` has the reason.
+/// Replaces a certificate or a bundle that has expired while the broker was off, or a certificate from a clock that was
+/// ahead. Waits for the controller as long as needed. Returns true if a file has changed, or if it has waited.
+/// Meanwhile, `wait` has the reason.
 ///
 /// # Errors
 /// [`StartError`].

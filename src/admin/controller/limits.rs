@@ -5,10 +5,11 @@
 pub const RENEWAL_GRACE_SECONDS: i64 = 90 * 86_400;
 /// Maximum number of connections on `enroll_port` whose peers are not known yet.
 pub const ENROLL_CONNECTIONS_MAX: usize = 512;
-/// Largest body of a request on `enroll_port`, in bytes. A certificate request with an RSA key of 8192 bits takes 3 KiB.
+/// Largest body of a request on `enroll_port`, in bytes. A certificate request with an RSA key of 8192 bits takes 3
+/// KiB.
 pub const ENROLL_REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Time before the end of a region CA or a bundle key from which the controller warns, in seconds. Every certificate can then
-/// be renewed in its own time.
+/// Time before the end of a region CA or a bundle key from which the controller warns, in seconds. Every certificate
+/// can then be renewed in its own time.
 pub const AUTHORITY_WARNING_SECONDS: i64 = 365 * 86_400;
 /// Longest pause of a broker after a failed call to its controller, in seconds. Commands wait ten seconds for brokers.
 pub const FETCH_PAUSE_SECONDS_MAX: u64 = 8;

@@ -1,4 +1,5 @@
-//! Periodic work of the controller: it renews its own certificate and an expired bundle, deletes old tokens, and warns the operator.
+//! Periodic work of the controller: it renews its own certificate and an expired bundle, deletes old tokens, and warns
+//! the operator.
 //!
 //! It also makes keys for newly joined members of *sealed* tenants, whose payloads only those brokers may read.
 
@@ -29,7 +30,8 @@ use crate::limits::AUTHORITY_WARNING_SECONDS;
 use crate::server::Controller;
 use crate::{Directory, StartError, keys};
 
-/// Time after a restore from which the controller warns of the brokers that it has not heard, in seconds. Most return within minutes.
+/// Time after a restore from which the controller warns of the brokers that it has not heard, in seconds. Most return
+/// within minutes.
 const UNHEARD_WARNING_SECONDS: i64 = 86_400;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -193,7 +195,8 @@ fn needs_renewal(controller: &Controller) -> bool {
     is_invalid || ((now >= chain.due() || is_bundle_ahead) && !controller.context.controller.enrolment.is_settling())
 }
 
-/// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the tenant key.
+/// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the
+/// tenant key.
 async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
     if controller.context.controller.enrolment.is_settling() || !controller.has_new_leaf.swap(false, Ordering::AcqRel) {
         return false;
@@ -216,8 +219,8 @@ fn plan_warning(directory: &Directory) -> Option<String> {
         .then(|| format!("{} has changes that are not applied; run 'glocal fabric apply'", plan.display()))
 }
 
-/// Returns a warning if only the plan has the controller's single port. No apply changes the controller's configuration, so tokens
-/// would name a port that is closed.
+/// Returns a warning if only the plan has the controller's single port. No apply changes the controller's
+/// configuration, so tokens would name a port that is closed.
 #[must_use]
 pub fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
     let planned = plan.controller()?.ports.get(Listener::Single)?;

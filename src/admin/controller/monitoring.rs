@@ -1,4 +1,5 @@
-//! Keeps the controller's list of brokers and its warning about a move up to date, and logs the changes that local commands have made.
+//! Keeps the controller's list of brokers and its warning about a move up to date, and logs the changes that local
+//! commands have made.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
         let mut pause = BROKERS_LOOK;
         let plan = controller.plan();
         let addresses = (plan.controller_address(), plan.controller_addresses());
-        // The search reads every client's file. Once nobody is left, only a plan with other addresses can change its result.
+        // The search reads every client's file. Once nobody is left, only a plan with other addresses can change its
+        // result.
         if checked.as_ref() != Some(&addresses) {
             let began = Instant::now();
             let behind = controller.decide(|issuer| issuer.left_behind()).await;

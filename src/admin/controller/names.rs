@@ -1,5 +1,5 @@
-//! Names of certificate *holders* (brokers and clients), including those that an enrolment token assigns. It also generates opaque tenant
-//! ids, and names for links between brokers.
+//! Names of certificate *holders* (brokers and clients), including those that an enrolment token assigns. It also
+//! generates opaque tenant ids, and names for links between brokers.
 
 use std::fmt;
 

@@ -1,10 +1,11 @@
-//! The controller's HTTP server on `enroll_port`, for enrolment, renewals and the requests of brokers and administrators.
+//! The controller's HTTP server on `enroll_port`, for enrolment, renewals and the requests of brokers and
+//! administrators.
 //!
 //! It runs on a thread of its own, so a flood here takes at most one core, and no time slice of any session.
 //!
-//! A connection carries one request, except that each broker may keep one for its polls and one for its usage. Until its sender is
-//! known as a broker or an administrator, it holds a place in a pool of handshakes, and has the time of a handshake.
-//! All work on the disk goes through the [`queues`].
+//! A connection carries one request, except that each broker may keep one for its polls and one for its usage. Until
+//! its sender is known as a broker or an administrator, it holds a place in a pool of handshakes, and has the time of a
+//! handshake. All work on the disk goes through the [`queues`].
 
 mod administrators;
 mod agents;
@@ -55,7 +56,8 @@ use crate::directory::reports;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::ENROLL_CONNECTIONS_MAX;
 
-/// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a backup.
+/// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a
+/// backup.
 const CONTROLLER_SETTLE_SECONDS: u64 = 60;
 /// Largest head of a request on `enroll_port`, in bytes. It is the least that the HTTP library allows.
 const ENROLL_HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -78,8 +80,8 @@ pub(crate) struct Controller {
     is_settled: AtomicBool,
     /// True if a broker may have a leaf key for which no apply has encrypted the keys of its sealed tenants.
     pub(crate) has_new_leaf: AtomicBool,
-    /// Earlier addresses of the controller, as found in the certificates of brokers and clients. The plan keeps earlier hosts, but not
-    /// an earlier forwarded port, which the sites' enrolment proxies must still accept.
+    /// Earlier addresses of the controller, as found in the certificates of brokers and clients. The plan keeps earlier
+    /// hosts, but not an earlier forwarded port, which the sites' enrolment proxies must still accept.
     pub(crate) former_addresses: Mutex<Vec<HostPort>>,
     fetches: fetches::Fetches,
     /// Brokers whose last records of usage have named a tenant of others.
@@ -138,8 +140,8 @@ impl Controller {
         Arc::clone(&known.plan)
     }
 
-    /// Returns true once a neighbour has had the time to bring a newer bundle. The controller may be from a backup, and would
-    /// renew certificates that have been revoked since.
+    /// Returns true once a neighbour has had the time to bring a newer bundle. The controller may be from a backup, and
+    /// would renew certificates that have been revoked since.
     pub(crate) fn is_settled(&self) -> bool {
         let now = self.context.clock.now();
         let has_heard = || {
@@ -161,8 +163,8 @@ impl Controller {
         Err(Refusal::NotReady("it has just started, and waits up to a minute for a neighbour's bundle".to_owned()))
     }
 
-    /// Runs the decision of a request when it is the first of its queue. The next request waits until the decision has ended, even if the
-    /// caller is dropped.
+    /// Runs the decision of a request when it is the first of its queue. The next request waits until the decision has
+    /// ended, even if the caller is dropped.
     async fn decide_in<T: Send + 'static>(
         self: &Arc<Self>,
         queue: Queue,
@@ -178,8 +180,8 @@ impl Controller {
         work.await
     }
 
-    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped. Requests use
-    /// [`Self::decide_in`] instead, because the backlog of the threads has no limit.
+    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped. Requests
+    /// use [`Self::decide_in`] instead, because the backlog of the threads has no limit.
     pub(crate) async fn decide<T: Send + 'static>(
         self: &Arc<Self>,
         decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
@@ -275,7 +277,8 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         Ok(Some(Ok(()))) => {}
         Ok(None) => {
             drop(place);
-            // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and says why it ends.
+            // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and
+            // says why it ends.
             let idle = async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept.notified()).await.is_ok() {} };
             tokio::select! {
                 _ = peer.replaced.run_until_cancelled(http) => {}

@@ -1,6 +1,7 @@
 //! Enrols and renews the devices of many folders, several at a time.
 //!
-//! The failure of one device is reported, and the work goes on. It stops at a failure that all further devices would have, too.
+//! The failure of one device is reported, and the work goes on. It stops at a failure that all further devices would
+//! have, too.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ pub trait Report {
     fn stops(error: DeviceError) -> Self::Error;
 }
 
-/// Reports the folders with which no device can connect, and returns the others. `clients` are those that the controller knows.
+/// Reports the folders with which no device can connect, and returns the others. `clients` are those that the
+/// controller knows.
 ///
 /// # Errors
 /// That of the report.
@@ -69,7 +71,8 @@ pub fn usable<'f, R: Report>(
     Ok(usable)
 }
 
-/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal, for [`enrol_all`].
+/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal, for
+/// [`enrol_all`].
 ///
 /// # Errors
 /// The failure that has stopped the work.

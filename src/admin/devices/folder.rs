@@ -1,5 +1,5 @@
-//! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is made under a hidden name, so
-//! it is either missing or complete.
+//! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is made under
+//! a hidden name, so it is either missing or complete.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -62,7 +62,8 @@ pub fn prepare(out: &Path) -> Result<()> {
     made.map(drop).map_err(|error| DeviceError::Write(out.to_owned(), error))
 }
 
-/// Returns the folders of a region's devices that the list lacks. A spreadsheet may have changed their names, as from `00701` to `701`.
+/// Returns the folders of a region's devices that the list lacks. A spreadsheet may have changed their names, as from
+/// `00701` to `701`.
 #[must_use]
 pub fn unlisted(out: &Path, prefix: &str, names: &[Label]) -> BTreeSet<String> {
     let listed: BTreeSet<_> = names.iter().map(Label::as_str).collect();
@@ -189,7 +190,8 @@ impl Folder {
         device_options(&self.path)
     }
 
-    /// Makes the folder. `key` is `None` for a device with a request. Fails if another run has made the folder meanwhile.
+    /// Makes the folder. `key` is `None` for a device with a request. Fails if another run has made the folder
+    /// meanwhile.
     pub(crate) fn store(&self, root: &str, key: Option<&str>, chain: &Chain) -> Result<()> {
         let store = || -> Result<()> {
             let parent = self.path.parent().unwrap_or(&self.path);

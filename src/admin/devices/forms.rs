@@ -1,5 +1,5 @@
-//! Further forms of a device's PEM files: DER and PKCS #12. They are derived from the PEM files, so a later run repairs outdated ones.
-//! A folder keeps the forms whose files it has.
+//! Further forms of a device's PEM files: DER and PKCS #12. They are derived from the PEM files, so a later run repairs
+//! outdated ones. A folder keeps the forms whose files it has.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,7 @@
 //! Reads the names of devices from a text or CSV file, as people and spreadsheets save it.
 //!
-//! A wrong guess would give a certificate to a heading or a row number. So a list that can be read in two ways is an error.
+//! A wrong guess would give a certificate to a heading or a row number. So a list that can be read in two ways is an
+//! error.
 
 mod rows;
 
@@ -53,7 +54,8 @@ pub struct Mistake {
     pub advice: &'static str,
 }
 
-/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and region, or with any if there is none.
+/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and
+/// region, or with any if there is none.
 ///
 /// # Errors
 /// The first mistake.

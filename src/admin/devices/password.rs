@@ -4,7 +4,8 @@ use crate::error::{DeviceError, Result};
 
 const SIGNS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// Makes a password of 100 bits. It has no letters that look alike, and begins with one, so that a spreadsheet keeps it as text.
+/// Makes a password of 100 bits. It has no letters that look alike, and begins with one, so that a spreadsheet keeps it
+/// as text.
 ///
 /// # Errors
 /// [`DeviceError::NoRandomBytes`].

@@ -1,4 +1,5 @@
-//! The HTTP proxy in a device's folder. `glocal renew` uses it on a device that reaches its controller only through its site.
+//! The HTTP proxy in a device's folder. `glocal renew` uses it on a device that reaches its controller only through its
+//! site.
 
 use std::io;
 use std::path::Path;
@@ -28,7 +29,8 @@ pub fn save_proxy(folder: &Path, proxy: Option<&Proxy>) -> Result<(), DeviceErro
     saved.map_err(|error| DeviceError::Write(file, error))
 }
 
-/// Returns the options with which the device in a folder renews, with its saved proxy. People may have edited that file.
+/// Returns the options with which the device in a folder renews, with its saved proxy. People may have edited that
+/// file.
 ///
 /// # Errors
 /// The file cannot be read, or has no URL.

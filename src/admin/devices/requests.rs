@@ -1,4 +1,5 @@
-//! Reads the certificate requests (CSR) of devices that make their own keys, and finds those whose certificates must be renewed.
+//! Reads the certificate requests (CSR) of devices that make their own keys, and finds those whose certificates must be
+//! renewed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use glocal_fabric::apply::now;
 use crate::error::{DeviceError, Result};
 use crate::folder::{Folder, read_request};
 
-/// Gives each device that needs a first certificate its request. `source` is a directory, or the file of the only device.
+/// Gives each device that needs a first certificate its request. `source` is a directory, or the file of the only
+/// device.
 ///
 /// # Errors
 /// A request is missing or malformed, or has a key that its device must not get.

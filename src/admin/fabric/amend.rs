@@ -1,8 +1,8 @@
-//! Adds revocations to the newest bundle, without the plan. Such an *amendment* works when an apply cannot: the plan is older than the
-//! fabric, as after a restore, or one of its files is missing.
+//! Adds revocations to the newest bundle, without the plan. Such an *amendment* works when an apply cannot: the plan is
+//! older than the fabric, as after a restore, or one of its files is missing.
 //!
-//! An amendment has the version after its base. So it undoes no change that a broker in a cut still holds: that broker's bundle wins
-//! later, and is then amended in its turn.
+//! An amendment has the version after its base. So it undoes no change that a broker in a cut still holds: that
+//! broker's bundle wins later, and is then amended in its turn.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -32,8 +32,9 @@ pub struct Amendment {
 }
 
 impl Amendment {
-    /// Gives `base` the revocations of all `others`, and the `added` ones. It also takes the later changes of administrators from those
-    /// others that have at least the version `trusted_from`. Older ones may have rules that the operator has ended.
+    /// Gives `base` the revocations of all `others`, and the `added` ones. It also takes the later changes of
+    /// administrators from those others that have at least the version `trusted_from`. Older ones may have rules that
+    /// the operator has ended.
     ///
     /// # Errors
     /// [`BundleFileError`] if a section cannot be encoded.
@@ -121,8 +122,8 @@ impl Amendment {
     }
 }
 
-/// The known versions of each tenant's section with their digests, the newest first. A head names no tenant, so the lineage of the
-/// section's id is the key.
+/// The known versions of each tenant's section with their digests, the newest first. A head names no tenant, so the
+/// lineage of the section's id is the key.
 struct Lineages<'b>(std::collections::BTreeMap<[u8; 8], Vec<Version<'b>>>);
 type Version<'b> = (Option<[u8; 32]>, &'b Section);
 

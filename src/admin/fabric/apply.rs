@@ -1,8 +1,9 @@
-//! Generates the keys, certificates, configurations and bundles of a fabric in a directory, from the *plan* that describes it. Missing
-//! files are made, matching files are kept, and conflicts are refused.
+//! Generates the keys, certificates, configurations and bundles of a fabric in a directory, from the *plan* that
+//! describes it. Missing files are made, matching files are kept, and conflicts are refused.
 //!
-//! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan makes nothing. Only
-//! bundles, the state files in `bundle/`, unedited configurations and renewed certificates are ever replaced.
+//! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan
+//! makes nothing. Only bundles, the state files in `bundle/`, unedited configurations and renewed certificates are ever
+//! replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -118,7 +119,8 @@ pub struct Pause {
     pub end: UnixTime,
 }
 
-/// Inputs of an apply in the directory of a controller. Such an apply never lifts a revocation, because the plan may be an old copy.
+/// Inputs of an apply in the directory of a controller. Such an apply never lifts a revocation, because the plan may be
+/// an old copy.
 #[derive(Clone, Default)]
 pub struct Running {
     /// File of the bundle in force at the controller, if it has one.
@@ -127,7 +129,8 @@ pub struct Running {
     pub revocations: Revocations,
     /// PEM text of the root's key, if it is not in the directory.
     pub root_key: Option<Vec<u8>>,
-    /// True if brokers may have revocations that the controller lacks. A renewal then keeps the start of validity, so they cover it.
+    /// True if brokers may have revocations that the controller lacks. A renewal then keeps the start of validity, so
+    /// they cover it.
     pub is_in_doubt: bool,
     /// Certificates that administrators have got.
     pub administrators: Vec<LeafName>,
@@ -340,7 +343,8 @@ pub fn preview(
     Ok((prepared.applied, prepared.items.iter().map(Item::event).collect()))
 }
 
-/// Works as [`preview`] for a directory, and returns the new bundle. Returns `None` for it if the directory's own one stays.
+/// Works as [`preview`] for a directory, and returns the new bundle. Returns `None` for it if the directory's own one
+/// stays.
 ///
 /// # Errors
 /// As [`apply`].

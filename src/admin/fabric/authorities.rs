@@ -40,8 +40,8 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
     Ok(found)
 }
 
-/// Certifies the keys of all region CAs and bundle keys for five more years. The next apply signs with the new certificate.
-/// That includes those that have left the plan, because a region may come back after years.
+/// Certifies the keys of all region CAs and bundle keys for five more years. The next apply signs with the new
+/// certificate. That includes those that have left the plan, because a region may come back after years.
 ///
 /// # Errors
 /// [`FileError`]. The files that were renewed before it are valid, and another call renews all.

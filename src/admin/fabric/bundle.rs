@@ -1,5 +1,5 @@
-//! Makes, signs and verifies the *bundle*: the rules that brokers enforce, with a *head* for all brokers and one *section* for each tenant.
-//! It also narrows a bundle to the sections that one broker needs.
+//! Makes, signs and verifies the *bundle*: the rules that brokers enforce, with a *head* for all brokers and one
+//! *section* for each tenant. It also narrows a bundle to the sections that one broker needs.
 //!
 //! Signatures cover the stored bytes of the head, and its digests those of the sections. Nothing is encoded again for a
 //! comparison.
@@ -155,8 +155,8 @@ impl Contents {
         self.list(sections)
     }
 
-    /// Keeps the parts of sections that the tenants' administrators have changed, except their grants to tenants that were replaced,
-    /// or for which `is_gone` returns true.
+    /// Keeps the parts of sections that the tenants' administrators have changed, except their grants to tenants that
+    /// were replaced, or for which `is_gone` returns true.
     pub(crate) fn keep_parts(
         &mut self,
         changed: &Changed,
@@ -334,7 +334,8 @@ impl Changed {
         }
     }
 
-    /// Returns the first section with the highest revision: of the planned tenant itself, or of a removed one with its name.
+    /// Returns the first section with the highest revision: of the planned tenant itself, or of a removed one with its
+    /// name.
     fn newest(&self, planned: &Section, of_predecessor: bool) -> Option<&Arc<Section>> {
         let tenant = &planned.tenant;
         let is_former = |known: &Section| self.removed.contains(tenant) || planned.has_replaced(tenant, known);
@@ -354,7 +355,8 @@ pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
     bundle.sections().filter(|section| !section.administrators.agents.is_empty()).map(|section| &section.tenant)
 }
 
-/// Returns the warning for a bundle that was signed without the re-signer's file, if there are tenants with administrators.
+/// Returns the warning for a bundle that was signed without the re-signer's file, if there are tenants with
+/// administrators.
 pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
     let tenants = crate::words::some(tenants);
     (!tenants.is_empty()).then(|| {
@@ -443,7 +445,8 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section
 }
 
-/// Changes the id of a section with critical extensions, so that a broker that cannot read it ends the tenant's old section.
+/// Changes the id of a section with critical extensions, so that a broker that cannot read it ends the tenant's old
+/// section.
 fn bind_id_to_critical_types(section: &mut Section) {
     let types: Vec<u8> = section.critical_types().into_iter().flat_map(u16::to_be_bytes).collect();
     if types.is_empty() {
@@ -465,7 +468,8 @@ fn revocations(plan: &Plan, tenant: &TenantId, keys: &Issuers) -> Vec<Revocation
     plan.revocations.iter().filter(|r| r.tenant == *tenant).flat_map(|r| revocations_for(r, keys)).collect()
 }
 
-/// Returns a revocation of the plan as the bundle has it. A serial number counts for the region's CA, and for each own CA of the tenant.
+/// Returns a revocation of the plan as the bundle has it. A serial number counts for the region's CA, and for each own
+/// CA of the tenant.
 pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<Revocation> {
     let region = &planned.region;
     match &planned.what {
@@ -510,8 +514,8 @@ pub fn verify(envelope: &Envelope, roots: &Roots, now: UnixTime) -> Result<Bundl
     Ok(Bundle::assemble(head, decode_sections(envelope)?)?)
 }
 
-/// Decodes a bundle without verifying its signature, for display or for files that the caller trusts. The digests of the sections are still
-/// checked.
+/// Decodes a bundle without verifying its signature, for display or for files that the caller trusts. The digests of
+/// the sections are still checked.
 ///
 /// # Errors
 /// [`BundleFileError`] for malformed contents.

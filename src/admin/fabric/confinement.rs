@@ -1,4 +1,5 @@
-//! Says in words what a tenant's confined sites may do, and what leaves more to the thief of one than its owner may expect.
+//! Says in words what a tenant's confined sites may do, and what leaves more to the thief of one than its owner may
+//! expect.
 
 use glocal_core::access::bundle::{AgentRule, Allowance, Region, Section};
 use glocal_core::name::{Label, NodeId};

@@ -1,7 +1,7 @@
 //! Certificate revocation lists (RFC 5280 section 5) of a tenant's own CAs.
 //!
-//! Brokers read no CRLs. The operator adds the serial numbers of one to the tenant's section, where they stay. So the dates of a CRL
-//! do not matter: an overdue one still names revoked certificates.
+//! Brokers read no CRLs. The operator adds the serial numbers of one to the tenant's section, where they stay. So the
+//! dates of a CRL do not matter: an overdue one still names revoked certificates.
 
 use std::collections::BTreeSet;
 
@@ -66,8 +66,8 @@ pub fn revocations(section: &Section, crl: &[u8]) -> Result<Vec<Revocation>, Crl
     Ok(revoked.into_iter().map(|(issuer, serial)| Revocation::Serial { issuer, serial }).collect())
 }
 
-/// Returns the number of entries that put a certificate on hold, and of those that lift a hold. [`revocations`] must have verified
-/// the file.
+/// Returns the number of entries that put a certificate on hold, and of those that lift a hold. [`revocations`] must
+/// have verified the file.
 #[must_use]
 pub fn holds(crl: &[u8]) -> Holds {
     let mut holds = Holds::default();
@@ -81,7 +81,8 @@ pub fn holds(crl: &[u8]) -> Holds {
     holds
 }
 
-/// Numbers of the entries of a CRL that are about holds. A fabric cannot take a revocation back, so a hold is permanent in it.
+/// Numbers of the entries of a CRL that are about holds. A fabric cannot take a revocation back, so a hold is permanent
+/// in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holds {
     /// Certificates on hold.
@@ -113,8 +114,8 @@ fn parse(der: &[u8]) -> Result<CertificateRevocationList<'_>, CrlError> {
     }
 }
 
-/// Returns the serial number without leading zeros. Returns `None` if the entry ends a hold, or if brokers refuse every certificate
-/// with this number.
+/// Returns the serial number without leading zeros. Returns `None` if the entry ends a hold, or if brokers refuse every
+/// certificate with this number.
 fn revoked_serial(entry: &RevokedCertificate<'_>) -> Option<Vec<u8>> {
     if entry.reason_code().is_some_and(|(_, reason)| reason == ReasonCode::RemoveFromCRL) {
         return None;

@@ -34,7 +34,8 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
 
 /// Works as [`diff`], but leaves out revocations and the changes of administrators, which every apply keeps by itself.
 ///
-/// `after` may lack sections of its tenants. A section of `before` that it lacks is a difference only if `is_removed` returns true for it.
+/// `after` may lack sections of its tenants. A section of `before` that it lacks is a difference only if `is_removed`
+/// returns true for it.
 #[must_use]
 pub fn diff_of_plans(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
     let mut lines = Vec::new();

@@ -1,8 +1,9 @@
-//! Remembers each tenant's last *home*, the broker that stores its streams, and the home's *generation*, a number that grows when the home
-//! moves.
+//! Remembers each tenant's last *home*, the broker that stores its streams, and the home's *generation*, a number that
+//! grows when the home moves.
 //!
-//! A bundle forgets a home when the plan no longer has it, but the broker still has the streams. The file `bundle/homes` therefore
-//! remembers all homes, one per line: `<tenant> <broker> <generation>`. A cell has `[<broker>, <broker>]` in place of the broker.
+//! A bundle forgets a home when the plan no longer has it, but the broker still has the streams. The file
+//! `bundle/homes` therefore remembers all homes, one per line: `<tenant> <broker> <generation>`. A cell has
+//! `[<broker>, <broker>]` in place of the broker.
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,8 @@ use crate::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PkiError};
 /// File in a fabric's directory with the certificate of each root's key by its predecessor, oldest first.
 pub(crate) const LINKS: &str = "root/links.pem";
 
-/// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that has ended.
+/// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that
+/// has ended.
 #[must_use]
 pub fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
     let usual = UnixTime(now.0.saturating_sub(BACKDATE_SECONDS));
@@ -45,7 +46,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     pki::certificates(&bytes).map_err(FileError::at(path))
 }
 
-/// Returns the paths of the PEM files in these folders of `out`, as deep as `nodes/<broker>/<tenant>/`. Folders that cannot be read have none.
+/// Returns the paths of the PEM files in these folders of `out`, as deep as `nodes/<broker>/<tenant>/`. Folders that
+/// cannot be read have none.
 pub(crate) fn find_certificates(out: &Path, folders: &[&str]) -> BTreeSet<PathBuf> {
     const DEPTH: usize = 2;
     let mut paths = BTreeSet::new();

@@ -1,5 +1,5 @@
-//! Generates the certificates, configurations and signed rules (*bundles*) of a *fabric*, a network of Glocal brokers, from the *plan* that
-//! describes it.
+//! Generates the certificates, configurations and signed rules (*bundles*) of a *fabric*, a network of Glocal brokers,
+//! from the *plan* that describes it.
 //!
 //! [`apply()`] turns one human-readable [`Plan`] into a PKI, a signed bundle, and a directory for each broker and
 //! client. If the plan has any error, the apply changes nothing. An apply overwrites only bundles, its own state files,

@@ -29,14 +29,16 @@ pub fn is_as_written(text: &str) -> bool {
     marked.is_some_and(|(mark, body)| mark == hash(body))
 }
 
-/// Checks the key `format` of an existing configuration, so that an apply neither replaces nor compares one of a later release.
+/// Checks the key `format` of an existing configuration, so that an apply neither replaces nor compares one of a later
+/// release.
 pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
     let table: toml::Table = text.parse().unwrap_or_default();
     let found = table.get("format").and_then(toml::Value::as_integer).and_then(|found| u64::try_from(found).ok());
     format::check(found.unwrap_or(format::FIRST), format::FIRST)
 }
 
-/// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned` one.
+/// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned`
+/// one.
 pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
     /// Keys that a change of the plan can remove, beside those of listeners.
     const OPTIONAL: [&str; 3] = ["bundle_signing_certificate", "bundle_signing_key_file", "edges"];

@@ -1,5 +1,5 @@
-//! Reads and checks the certificates of the CAs that tenants run themselves, and adds them to each tenant's *section*, its part of the
-//! signed rules.
+//! Reads and checks the certificates of the CAs that tenants run themselves, and adds them to each tenant's *section*,
+//! its part of the signed rules.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ use crate::pki;
 use crate::plan::{CaPlan, Plan, TenantPlan};
 use crate::words::join;
 
-/// Certificates of the own CAs in a plan, by tenant. Those of one tenant are sorted, so their order in the plan does not matter.
+/// Certificates of the own CAs in a plan, by tenant. Those of one tenant are sorted, so their order in the plan does
+/// not matter.
 #[derive(Debug, Default)]
 pub(crate) struct OwnCas(BTreeMap<TenantId, Vec<OwnCa>>);
 

@@ -1,6 +1,7 @@
 //! Making of keys and certificates: the root, region CAs, leaves and the certificate of the bundle key.
 //!
-//! The bundle key is Ed25519, all other keys are ECDSA P-256. This module does not access files; [`mod@crate::apply`] does.
+//! The bundle key is Ed25519, all other keys are ECDSA P-256. This module does not access files; [`mod@crate::apply`]
+//! does.
 
 use std::net::IpAddr;
 
@@ -208,8 +209,8 @@ impl PublicKey {
         glocal_pki::key_id(&self.subject_public_key_info())
     }
 
-    /// Returns the ids that this key has in each standard encoding, such as that of a compressed point. Returns `None` if it is in none
-    /// of them.
+    /// Returns the ids that this key has in each standard encoding, such as that of a compressed point. Returns `None`
+    /// if it is in none of them.
     #[must_use]
     pub fn ids_of_all_encodings(&self) -> Option<Vec<KeyId>> {
         let ids: Vec<_> = encodings::of(self)?.iter().map(|der| glocal_pki::key_id(der)).collect();
@@ -253,8 +254,8 @@ impl Ca {
         Ok(Self { der, cross_signed: None, linked: None, issuer })
     }
 
-    /// Takes a further certificate of the CA's key from the contents of its file, if there is one. `links` lead from each root of the
-    /// fabric to the next.
+    /// Takes a further certificate of the CA's key from the contents of its file, if there is one. `links` lead from
+    /// each root of the fabric to the next.
     pub(crate) fn with_file(
         self,
         certificates: Vec<CertificateDer<'static>>,
@@ -271,9 +272,9 @@ impl Ca {
 
     /// Returns a leaf of this CA with the certificates that follow it in a handshake.
     ///
-    /// Around a change of the root, the chain must lead to either root. A broker's has both certificates of the CA. In a client's, each
-    /// certificate is issued by the next one, because Java's key store takes no other. Only brokers can verify that one by the old root:
-    /// OpenSSL finds it too long for that root's path length.
+    /// Around a change of the root, the chain must lead to either root. A broker's has both certificates of the CA. In
+    /// a client's, each certificate is issued by the next one, because Java's key store takes no other. Only brokers
+    /// can verify that one by the old root: OpenSSL finds it too long for that root's path length.
     pub fn chain_of(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         let is_of_client = leaf_name(&leaf).is_ok_and(|name| name.node.is_none());
         match self.linked.clone().filter(|_| is_of_client) {
@@ -440,7 +441,8 @@ pub fn issue_from(
     Ok(params.signed_by(key, ca.issuer())?.into())
 }
 
-/// Marks the key of an agent as one for which messages can be sealed. RFC 8410 and RFC 3279 forbid this for Ed25519 and RSA.
+/// Marks the key of an agent as one for which messages can be sealed. RFC 8410 and RFC 3279 forbid this for Ed25519 and
+/// RSA.
 fn allow_key_agreement(params: &mut CertificateParams, request: &LeafRequest, key: &impl PublicKeyData) {
     if request.kind == LeafKind::Agent && glocal_pki::wrap::WrappingKey::from_point(key.der_bytes()).is_some() {
         params.key_usages.push(KeyUsagePurpose::KeyAgreement);

@@ -180,8 +180,9 @@ impl NodePlan {
         self.hosts.iter().min_by_key(|host| loopback(host).is_some())
     }
 
-    /// Returns the address at which clients reach one of its listeners. Without a public address, the host is the listen address if
-    /// the certificate contains it, otherwise the first one that other machines can dial. Returns `None` if the port is not fixed.
+    /// Returns the address at which clients reach one of its listeners. Without a public address, the host is the
+    /// listen address if the certificate contains it, otherwise the first one that other machines can dial. Returns
+    /// `None` if the port is not fixed.
     pub fn client_address(&self, listener: Listener) -> Option<HostPort> {
         if let Some(public) = self.public.get(&listener) {
             return Some(public.clone());
@@ -229,7 +230,8 @@ pub struct TenantPlan {
     pub mqtt: Option<MqttTerms>,
     /// Limits of its retained messages, which also apply if the sessions are in memory.
     pub retained: RetainedTerms,
-    /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means yes, unless it is sealed.
+    /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means
+    /// yes, unless it is sealed.
     pub compress: Option<bool>,
     /// True if its sites have only the rights of their own clients, whatever its own file says.
     pub confines_sites: bool,
@@ -303,7 +305,8 @@ impl Plan {
         parse::parse(text, Path::new(file), rules::PlanOrigin::New)
     }
 
-    /// Parses a plan that has been applied, perhaps by an earlier release. Placeholders without effect are only warnings in it.
+    /// Parses a plan that has been applied, perhaps by an earlier release. Placeholders without effect are only
+    /// warnings in it.
     ///
     /// # Errors
     /// As [`Self::parse`].

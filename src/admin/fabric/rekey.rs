@@ -1,13 +1,13 @@
-//! Carries out a *rekey*, the replacement of a fabric's keys: the CAs of its regions, the keys that sign its rules (the *bundle*), and on
-//! request its root.
+//! Carries out a *rekey*, the replacement of a fabric's keys: the CAs of its regions, the keys that sign its rules (the
+//! *bundle*), and on request its root.
 //!
-//! A rekey has an *overlap*, in which both the old and the new keys are trusted. The operator starts each step, and no timer does. A step
-//! changes its files atomically, and the next `fabric apply` signs the result.
+//! A rekey has an *overlap*, in which both the old and the new keys are trusted. The operator starts each step, and no
+//! timer does. A step changes its files atomically, and the next `fabric apply` signs the result.
 //!
-//! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The first one counts.
-//! In the overlap that is the old root's, so brokers and clients that know only the old root notice nothing. [`finish`] reverses the order.
-//! OpenSSL looks only at the first certificate of a CA in a chain, and so cannot be served with one order throughout.
-//! A client's chain has another form, see [`Ca::chain_of`].
+//! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The
+//! first one counts. In the overlap that is the old root's, so brokers and clients that know only the old root notice
+//! nothing. [`finish`] reverses the order. OpenSSL looks only at the first certificate of a CA in a chain, and so
+//! cannot be served with one order throughout. A client's chain has another form, see [`Ca::chain_of`].
 
 mod document;
 mod history;
@@ -90,8 +90,8 @@ pub fn begin(
     commit(journal, directory, &rekey)
 }
 
-/// Replaces the keys of the brokers and agents that lie in the directory, including the controller's. Brokers that lack the new bundle
-/// refuse their new certificates, so this is a step of its own.
+/// Replaces the keys of the brokers and agents that lie in the directory, including the controller's. Brokers that lack
+/// the new bundle refuse their new certificates, so this is a step of its own.
 ///
 /// # Errors
 /// As [`begin`].
@@ -187,7 +187,8 @@ fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[Certi
     }
 }
 
-/// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came back.
+/// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came
+/// back.
 fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), FileError> {
     for (file, _) in unused_certificates(plan, directory)? {
         journal.delete(file.with_extension("key"));
@@ -196,7 +197,8 @@ fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> R
     Ok(())
 }
 
-/// Returns the paths for the certificates of these keys, each with its region if it is that of a CA. Not each path has a file.
+/// Returns the paths for the certificates of these keys, each with its region if it is that of a CA. Not each path has
+/// a file.
 pub(crate) fn unused_certificates(plan: &Plan, directory: &Path) -> Result<Vec<(PathBuf, Option<Label>)>, FileError> {
     let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
     used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));

@@ -1,8 +1,8 @@
-//! Remembers the tenants and brokers that were removed from a fabric's plan. If one is added again, its certificates from before the
-//! removal are revoked.
+//! Remembers the tenants and brokers that were removed from a fabric's plan. If one is added again, its certificates
+//! from before the removal are revoked.
 //!
-//! The file `bundle/removed` has a line for each: `<tenant or broker> <seconds since 1970>`. Only names of brokers have a slash.
-//! Only a controller notes brokers.
+//! The file `bundle/removed` has a line for each: `<tenant or broker> <seconds since 1970>`. Only names of brokers have
+//! a slash. Only a controller notes brokers.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,9 +1,9 @@
-//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, from taking its last
-//! administrator, and from cutting off its brokers by accident.
+//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, from taking its
+//! last administrator, and from cutting off its brokers by accident.
 //!
-//! These can be far consequences of a change. For example, the removal of a region takes its administrators, and the rules that they have
-//! made end with the last of them. So this module does not look at the change. It compares the bundle in force with those that are about to
-//! be signed.
+//! These can be far consequences of a change. For example, the removal of a region takes its administrators, and the
+//! rules that they have made end with the last of them. So this module does not look at the change. It compares the
+//! bundle in force with those that are about to be signed.
 
 use std::fmt;
 
@@ -23,7 +23,8 @@ pub enum Hazard {
     /// The tenant's rules would end, because only its administrators have them.
     #[error("this would leave '{0}' without an administrator, and end the rules that its administrators have made")]
     EndsRules(TenantId),
-    /// A newly confined region would take paths away. The text is that of a [`LostPaths`](glocal_core::mesh::reachability::LostPaths).
+    /// A newly confined region would take paths away. The text is that of a
+    /// [`LostPaths`](glocal_core::mesh::reachability::LostPaths).
     #[error("this would cut off {1}")]
     CutsOff(TenantId, String),
     /// A new site would have no path to its home, or a new home none to a site.
@@ -126,7 +127,8 @@ impl<'s> Protection<'s> {
     }
 }
 
-/// Returns the administrators that can act, or can join to do so. One that is revoked counts again with a later certificate.
+/// Returns the administrators that can act, or can join to do so. One that is revoked counts again with a later
+/// certificate.
 #[must_use]
 pub fn acting(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
     let can_act = |place: &&NodeId| {

@@ -34,8 +34,8 @@ pub struct Signed {
     pub warnings: Vec<String>,
 }
 
-/// Renews the bundle of a fabric directory with a version above `above` and above those of the re-signer. Its validity is `days`, or the same as
-/// before.
+/// Renews the bundle of a fabric directory with a version above `above` and above those of the re-signer. Its validity
+/// is `days`, or the same as before.
 ///
 /// # Errors
 /// [`ApplyError`]. Files renewed before an I/O error are valid, and another call continues.

@@ -1,11 +1,13 @@
-//! Remembers which brokers have stored each tenant's streams, as its main store (*home*) or a further one (*site*). From this history it
-//! derives a site's *generation*, a number that grows when a store moves.
+//! Remembers which brokers have stored each tenant's streams, as its main store (*home*) or a further one (*site*).
+//! From this history it derives a site's *generation*, a number that grows when a store moves.
 //!
-//! A broker keeps a tenant's streams when it ceases to be its home or site, and it serves them only in their own generation. So a
-//! store that comes to a broker gets a generation above all that the broker has had, and above its own last one. The broker then waits
-//! for an import or an erase. It never passes off the streams of one store as those of another, and a site that moves never starts empty.
+//! A broker keeps a tenant's streams when it ceases to be its home or site, and it serves them only in their own
+//! generation. So a store that comes to a broker gets a generation above all that the broker has had, and above its own
+//! last one. The broker then waits for an import or an erase. It never passes off the streams of one store as those of
+//! another, and a site that moves never starts empty.
 //!
-//! The file `bundle/stores` has a line for each: `<tenant> <site or "home"> <broker> <generation>`. It exists from the first move or site.
+//! The file `bundle/stores` has a line for each: `<tenant> <site or "home"> <broker> <generation>`. It exists from the
+//! first move or site.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +52,8 @@ impl Stores {
         Some(())
     }
 
-    /// Returns the text of the file. It leaves out tenants that have had only one store, because `bundle/homes` has these.
+    /// Returns the text of the file. It leaves out tenants that have had only one store, because `bundle/homes` has
+    /// these.
     pub(crate) fn render(&self) -> String {
         let mut lines = Vec::new();
         for (tenant, History(stores)) in self.0.iter().filter(|(_, History(stores))| stores.len() > 1) {
@@ -74,7 +77,8 @@ impl Stores {
         }
     }
 
-    /// Takes the sites of a plan. Returns a note for each site that needs the operator, and each site of `held` that the plan lacks.
+    /// Takes the sites of a plan. Returns a note for each site that needs the operator, and each site of `held` that
+    /// the plan lacks.
     pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
         let mut notes = Vec::new();
         for section in held.into_iter().flat_map(Bundle::sections) {
@@ -130,7 +134,8 @@ impl History {
         Some((*generation, home))
     }
 
-    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 forgets the broker at a move.
+    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 forgets the broker at a
+    /// move.
     fn forgotten(&self) -> u32 {
         self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
     }

@@ -1,4 +1,5 @@
-//! The context that a handler gets for one HTTP request: its checked path, query and body, and the state of its connection.
+//! The context that a handler gets for one HTTP request: its checked path, query and body, and the state of its
+//! connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -112,7 +113,8 @@ impl Call {
             .map_err(|error| Failure::invalid(format!("the JSON in the body is wrong: {error}")))
     }
 
-    /// Works as [`Self::read`] for an object. serde would also take a list for one, with its values in the order of the fields.
+    /// Works as [`Self::read`] for an object. serde would also take a list for one, with its values in the order of the
+    /// fields.
     pub(crate) fn read_object<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         if self.body.trim_ascii().first().is_some_and(|first| *first != b'{') {
             return Err(Failure::invalid("the body must be a JSON object, or empty"));

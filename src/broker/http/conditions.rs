@@ -1,5 +1,5 @@
-//! Evaluates conditional HTTP requests: `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects in buckets have entity tags. All
-//! other resources only exist or do not.
+//! Evaluates conditional HTTP requests: `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects in buckets have
+//! entity tags. All other resources only exist or do not.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use glocal_client::Condition;
@@ -9,8 +9,9 @@ use hyper::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use crate::failure::Failure;
 use crate::head::{self, HeadError};
 
-/// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone would also name another value after
-/// the bucket is made again or restored. The digest is the same in a mirror, and a `PUT` can compute it without reading the key.
+/// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone would also name another
+/// value after the bucket is made again or restored. The digest is the same in a mirror, and a `PUT` can compute it
+/// without reading the key.
 pub(crate) fn key_tag(revision: u64, value: &[u8], encoding: Option<&str>) -> String {
     let mut digest = Context::new(&SHA256);
     for part in [encoding.unwrap_or_default().as_bytes(), b"\n", value] {

@@ -1,5 +1,5 @@
-//! Serves one HTTP/1.1 connection. Its requests are carried out by a Glocal client that is attached to the connection's session in the
-//! broker.
+//! Serves one HTTP/1.1 connection. Its requests are carried out by a Glocal client that is attached to the connection's
+//! session in the broker.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -1,4 +1,5 @@
-//! Digests that a client sends with a body: `Content-Digest` and `Repr-Digest` (RFC 9530), and the older `Digest` (RFC 3230).
+//! Digests that a client sends with a body: `Content-Digest` and `Repr-Digest` (RFC 9530), and the older `Digest` (RFC
+//! 3230).
 //!
 //! A body is never a fragment, so all three cover the same bytes.
 

@@ -1,5 +1,5 @@
-//! Takes each HTTP request through the common steps before its handler runs: it checks headers and origin, finds the route, and reads query
-//! and body.
+//! Takes each HTTP request through the common steps before its handler runs: it checks headers and origin, finds the
+//! route, and reads query and body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,8 +111,8 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
     }
 }
 
-/// Calls the handler. For resources without an entity tag, it also evaluates the conditional headers, except for `PUT`. It assumes that
-/// the resource exists, because the handler answers 404 otherwise.
+/// Calls the handler. For resources without an entity tag, it also evaluates the conditional headers, except for `PUT`.
+/// It assumes that the resource exists, because the handler answers 404 otherwise.
 async fn handle(route: &Route, call: Call) -> Outcome {
     if call.conditions.is_empty() || route.is_tagged() || route.method == "PUT" {
         return (route.handler)(call).await;

@@ -1,5 +1,5 @@
-//! The errors that HTTP clients get, in the form of the JetStream API. A text never repeats a subject, so it is the same for other tenants'
-//! subjects and for missing ones.
+//! The errors that HTTP clients get, in the form of the JetStream API. A text never repeats a subject, so it is the
+//! same for other tenants' subjects and for missing ones.
 
 use std::time::Duration;
 

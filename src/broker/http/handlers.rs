@@ -1,4 +1,5 @@
-//! Handlers of the HTTP routes. Each turns one HTTP request into operations of the Glocal client that belongs to the connection.
+//! Handlers of the HTTP routes. Each turns one HTTP request into operations of the Glocal client that belongs to the
+//! connection.
 
 pub(crate) mod buckets;
 pub(crate) mod keys;

@@ -1,4 +1,5 @@
-//! Translates between HTTP headers and the headers of messages. Names of HTTP headers ignore case, and those of messages do not.
+//! Translates between HTTP headers and the headers of messages. Names of HTTP headers ignore case, and those of
+//! messages do not.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,14 @@ use crate::failure::Failure;
 use crate::head;
 use crate::limits::HTTP_HEADERS_MAX;
 
-/// Header whose value is one header of a message, as `Name: value`, or a list of such texts as strings of JSON. Only the second
-/// form survives a client or proxy that joins the lines of a name with commas, as `fetch()` does.
+/// Header whose value is one header of a message, as `Name: value`, or a list of such texts as strings of JSON. Only
+/// the second form survives a client or proxy that joins the lines of a name with commas, as `fetch()` does.
 pub(crate) const CARRIER: &str = "glocal-header";
 /// Header of a message, a value or an object that names the content coding of its bytes. The broker never decodes them.
 pub(crate) const ENCODING: &str = "Content-Encoding";
 
-/// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, [`ENCODING`], and the contents of [`CARRIER`].
+/// Returns the headers of the message in a request: `Nats-*`, `Glocal-Acks`, [`ENCODING`], and the contents of
+/// [`CARRIER`].
 pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
     let mut headers = of_encoding(request)?;
     for (name, value) in request {
@@ -42,7 +44,8 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
     Ok(headers)
 }
 
-/// Returns the headers in one value of [`CARRIER`]. It never splits at a bare comma: a value from a stranger could add a header.
+/// Returns the headers in one value of [`CARRIER`]. It never splits at a bare comma: a value from a stranger could add
+/// a header.
 fn carried_lines(text: &str) -> Result<Vec<String>, Failure> {
     let lines = match text.starts_with('"') {
         true => serde_json::from_str(&format!("[{text}]")).ok(),
@@ -64,7 +67,8 @@ fn seems_joined(text: &str) -> bool {
     parts.filter_map(|part| part.split_once(':')).any(|(name, value)| is_name(name) && !value.starts_with("//"))
 }
 
-/// Returns a name as the home reads it. The home compares letter case, and would ignore a condition that HTTP has put in lower case.
+/// Returns a name as the home reads it. The home compares letter case, and would ignore a condition that HTTP has put
+/// in lower case.
 fn effective(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     if lower.starts_with("nats-") || lower == "glocal-acks" { spelling(&lower) } else { name.to_owned() }

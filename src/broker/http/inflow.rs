@@ -1,14 +1,14 @@
-//! Flow control for the pipe from the broker's session to an HTTP connection. A *gate* holds messages back in the session's send queues
-//! (*lanes*) until their tenant has memory for them.
+//! Flow control for the pipe from the broker's session to an HTTP connection. A *gate* holds messages back in the
+//! session's send queues (*lanes*) until their tenant has memory for them.
 //!
-//! **An answer** that collects more bytes than the pipe holds must first get the memory for the largest possible answer. It asks for no
-//! more after that.
+//! **An answer** that collects more bytes than the pipe holds must first get the memory for the largest possible
+//! answer. It asks for no more after that.
 //!
-//! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in the
-//! lanes, where the rules of each class apply, and where reports and counters see it.
+//! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in
+//! the lanes, where the rules of each class apply, and where reports and counters see it.
 //!
-//! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a subscription
-//! takes one large message at a time, and only when its tenant has memory for it.
+//! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a
+//! subscription takes one large message at a time, and only when its tenant has memory for it.
 
 use std::io;
 use std::pin::Pin;
@@ -28,7 +28,8 @@ const COPIES: usize = 4;
 /// Time between two requests for memory.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it has the beginning of at most one larger frame.
+/// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it has the beginning of at most one
+/// larger frame.
 #[derive(Debug)]
 pub(crate) struct Inflow<R> {
     pipe: R,
@@ -130,7 +131,8 @@ impl Metered {
         }
     }
 
-    /// Notes `read` bytes. `has_ended` is true if they complete a frame, and `last_begun` is the size of the last one that begins in them.
+    /// Notes `read` bytes. `has_ended` is true if they complete a frame, and `last_begun` is the size of the last one
+    /// that begins in them.
     fn on_read(&mut self, read: usize, has_ended: bool, last_begun: Option<usize>) {
         match &mut self.purpose {
             Purpose::Subscription { .. } if self.large == Large::Passing && !has_ended => {}

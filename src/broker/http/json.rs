@@ -1,4 +1,5 @@
-//! Bounds the memory that a JSON body will need, before it is parsed. Seven bytes of text can become an object of 600 bytes.
+//! Bounds the memory that a JSON body will need, before it is parsed. Seven bytes of text can become an object of 600
+//! bytes.
 
 use crate::limits::HTTP_JSON_OBJECT_VALUES;
 

@@ -1,5 +1,5 @@
-//! Refuses HTTP headers that would change the meaning of a request, if its route does not support them. Such a header is never silently
-//! ignored.
+//! Refuses HTTP headers that would change the meaning of a request, if its route does not support them. Such a header
+//! is never silently ignored.
 //!
 //! `conditions`, `range` and `digest` handle those that all routes know.
 

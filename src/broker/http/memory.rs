@@ -1,4 +1,5 @@
-//! Charges the memory of HTTP request and response bodies to the connection's tenant. Reservations also count for its client's name.
+//! Charges the memory of HTTP request and response bodies to the connection's tenant. Reservations also count for its
+//! client's name.
 //!
 //! Memory is reserved before a body is read, and a request without room is refused. The size of an answer is known only
 //! when it exists. So it is charged afterwards, and a client that does not read it loses its connection in a shortage.

@@ -1,5 +1,5 @@
-//! Validates the stream names, consumer names and subjects in HTTP requests. Each becomes a part of a subject, so it must not be able to
-//! change the rest of that subject.
+//! Validates the stream names, consumer names and subjects in HTTP requests. Each becomes a part of a subject, so it
+//! must not be able to change the rest of that subject.
 
 use glocal_core::home::{ACK_PREFIX, STREAMS_PREFIX};
 use glocal_core::limits::STREAM_NAME_BYTES_MAX;

@@ -1,5 +1,5 @@
-//! Checks the `Origin` of requests from web pages, and answers CORS preflights. A browser presents its client certificate for every page,
-//! so a page's origin must be listed.
+//! Checks the `Origin` of requests from web pages, and answers CORS preflights. A browser presents its client
+//! certificate for every page, so a page's origin must be listed.
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderValue, ORIGIN};

@@ -1,5 +1,5 @@
-//! Minimum transfer rate of an HTTP client, in both directions, against slow clients that hold memory. Only the time counts in which the
-//! broker waits for the client.
+//! Minimum transfer rate of an HTTP client, in both directions, against slow clients that hold memory. Only the time
+//! counts in which the broker waits for the client.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -1,7 +1,8 @@
 //! Runs the parts of one connection side by side in its task: the HTTP server, the client, and the session.
 //!
-//! The parts pass each request to each other through pipes. With a shared waker, each of these steps would poll all parts, after a
-//! further wait for the tenant's turn. Here each part has its own waker, and a part that another one wakes runs in the same turn.
+//! The parts pass each request to each other through pipes. With a shared waker, each of these steps would poll all
+//! parts, after a further wait for the tenant's turn. Here each part has its own waker, and a part that another one
+//! wakes runs in the same turn.
 
 use std::future::poll_fn;
 use std::pin::Pin;

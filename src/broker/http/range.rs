@@ -1,5 +1,5 @@
-//! Evaluates the HTTP headers `Range` and `If-Range` (RFC 9110, 14). A server may ignore a range, and this one supports only a single range
-//! of bytes.
+//! Evaluates the HTTP headers `Range` and `If-Range` (RFC 9110, 14). A server may ignore a range, and this one supports
+//! only a single range of bytes.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! Describes one route of the HTTP API: a method on a path. The same value dispatches requests, checks them, and makes the OpenAPI
-//! document.
+//! Describes one route of the HTTP API: a method on a path. The same value dispatches requests, checks them, and makes
+//! the OpenAPI document.
 
 use futures_util::future::BoxFuture;
 use glocal_core::limits::HTTP_FREE_BYTES;

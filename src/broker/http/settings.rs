@@ -1,6 +1,7 @@
 //! Checks the settings of streams and consumers in HTTP requests, which people write by hand, and refuses unknown keys.
 //!
-//! NATS clients may send settings of later servers, so the stream store only notes an unknown one. Over HTTP, it is a typing error.
+//! NATS clients may send settings of later servers, so the stream store only notes an unknown one. Over HTTP, it is a
+//! typing error.
 
 use glocal_stream::config::{ConsumerConfig, StreamConfig, find_mistake};
 use serde_json::{Map, Value};

@@ -1,4 +1,5 @@
-//! The types of the JSON bodies in HTTP requests and responses. Their comments are the descriptions in the OpenAPI document.
+//! The types of the JSON bodies in HTTP requests and responses. Their comments are the descriptions in the OpenAPI
+//! document.
 
 pub(crate) mod jetstream;
 
@@ -35,7 +36,8 @@ pub(crate) struct NewMessage {
     data: Option<String>,
     /// Payload as text.
     text: Option<String>,
-    /// Headers, such as `Nats-Msg-Id` or `Glocal-Acks`. The case of a name matters, except in `Nats-*` and `Glocal-Acks`.
+    /// Headers, such as `Nats-Msg-Id` or `Glocal-Acks`. The case of a name matters, except in `Nats-*` and
+    /// `Glocal-Acks`.
     #[serde(default)]
     headers: BTreeMap<String, String>,
 }
@@ -251,7 +253,8 @@ pub(crate) struct Mirror {
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Revision {
     pub(crate) revision: u64,
-    /// Seconds for which the value lives, if the request has `ttl_s`. The settings of the bucket can raise or lower them.
+    /// Seconds for which the value lives, if the request has `ttl_s`. The settings of the bucket can raise or lower
+    /// them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub(crate) ttl_s: Option<f64>,
@@ -386,7 +389,8 @@ impl From<&ObjectInfo> for StoredObject {
     }
 }
 
-/// Reads a key that narrows a request. A null usually comes from an unset variable in the client, and must not widen the request.
+/// Reads a key that narrows a request. A null usually comes from an unset variable in the client, and must not widen
+/// the request.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<Option<T>, D::Error> {
     let value = Option::<T>::deserialize(value)?;
     value.map(Some).ok_or_else(|| D::Error::custom("null would widen the request; give a value, or leave the key out"))

@@ -1,4 +1,5 @@
-//! Parses the path and the query of an HTTP request. A path is split before it is decoded, so an encoded slash never selects another route.
+//! Parses the path and the query of an HTTP request. A path is split before it is decoded, so an encoded slash never
+//! selects another route.
 
 use percent_encoding::percent_decode_str;
 

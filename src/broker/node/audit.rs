@@ -1,7 +1,7 @@
 //! The audit log, or *record of changes*: log lines that say who has changed what.
 //!
-//! They have the target [`TARGET`], which `log_level` does not hide. A client cannot hide a change behind a flood of others: beyond
-//! the limits, lines are joined or summed up, and each still names its author.
+//! They have the target [`TARGET`], which `log_level` does not hide. A client cannot hide a change behind a flood of
+//! others: beyond the limits, lines are joined or summed up, and each still names its author.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ pub struct Removals(Mutex<BTreeMap<TenantId, Recent>>);
 #[derive(Debug, Default)]
 struct Recent {
     logged: usize,
-    /// Sums of the removals that got no log line of their own, by client and stream. `None` stands for the streams that exceed the limit.
+    /// Sums of the removals that got no log line of their own, by client and stream. `None` stands for the streams that
+    /// exceed the limit.
     sums: BTreeMap<(String, Option<String>), Sum>,
 }
 

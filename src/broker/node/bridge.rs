@@ -1,9 +1,10 @@
-//! Runs a *bridge*: the live QUIC connection between two brokers that the configuration links by an *edge*. Both the dialling and
-//! the accepting broker use this code.
+//! Runs a *bridge*: the live QUIC connection between two brokers that the configuration links by an *edge*. Both the
+//! dialling and the accepting broker use this code.
 //!
-//! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both ends have
-//! exchanged hellos and the sets of tenants that they allow. From then on, both ends check every *lane*, the traffic of one tenant
-//! and class, against the *effective set*: the tenants that the signed bundle and both ends allow.
+//! The ALPN, the certificate and the configured edge decide the type of a connection. A bridge is up only after both
+//! ends have exchanged hellos and the sets of tenants that they allow. From then on, both ends check every *lane*, the
+//! traffic of one tenant and class, against the *effective set*: the tenants that the signed bundle and both ends
+//! allow.
 
 mod accept;
 mod allowed;
@@ -83,8 +84,8 @@ struct Dialled {
 }
 
 impl Candidate {
-    /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because that side
-    /// can retry. There it grows with the round-trip time.
+    /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because
+    /// that side can retry. There it grows with the round-trip time.
     fn handshake_timeout(&self) -> Duration {
         let longest = Duration::from_millis(HANDSHAKE_MS_MAX);
         if self.dialled.is_none() {
@@ -117,7 +118,8 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
     candidate.carrier.explain(Ended { edge: Some(edge), ..ended })
 }
 
-/// Runs the bridge of a known edge, unless another bridge keeps the edge. This end's hello had `own_incarnation`, or a newer one.
+/// Runs the bridge of a known edge, unless another bridge keeps the edge. This end's hello had `own_incarnation`, or a
+/// newer one.
 async fn hold_edge(
     context: &Context,
     candidate: &Candidate,
@@ -145,8 +147,8 @@ async fn hold_edge(
         turn = status.turn.lock() => Some(turn),
     };
     let ended = match turn {
-        // The hello may have the old incarnation. The peer uses the greater of those in hello and link key, which is the old one if
-        // this broker's clock was ahead.
+        // The hello may have the old incarnation. The peer uses the greater of those in hello and link key, which is
+        // the old one if this broker's clock was ahead.
         Some(_) if context.shared.incarnation() != own_incarnation => {
             Ended::new(Failure::Closed, "this broker has begun a new incarnation during the handshake")
         }
@@ -239,8 +241,9 @@ const fn pace_of(hello: &BridgeHello) -> Pace {
 
 /// Makes this bridge the holder of its edge. Returns the token that ends it, and its number.
 ///
-/// If two dials overlap, the one from the node with the lesser name wins. Otherwise the newer bridge of the same key replaces the
-/// older one at once. A bridge of a second broker with the same name is refused while the edge has a holder.
+/// If two dials overlap, the one from the node with the lesser name wins. Otherwise the newer bridge of the same key
+/// replaces the older one at once. A bridge of a second broker with the same name is refused while the edge has a
+/// holder.
 fn take_edge(
     context: &Context,
     status: &EdgeStatus,
@@ -359,7 +362,8 @@ async fn serve_bridge(
     ended
 }
 
-/// Returns the tenants' connections of a dedicated edge. From now on, each lane is held until the connection of its tenant is up.
+/// Returns the tenants' connections of a dedicated edge. From now on, each lane is held until the connection of its
+/// tenant is up.
 fn tenants_of(
     context: &Context,
     status: &Arc<EdgeStatus>,

@@ -1,10 +1,10 @@
 //! Compilation of the configuration: a file, the environment and `-D` overrides become one checked [`Config`].
 //!
 //! Compilation is pure, and reports every error at once as `file:line: key: message`. Unknown and duplicate keys are
-//! refused at every depth. Precedence: `-D key=value`, then `GLOCAL_<KEY>`, then `CRESCO_<KEY>`, then the file, then the
-//! default in [`KEYS`]. `docs/reference/configuration.md` is generated from the same table. No error, note or `Debug` text contains a secret.
-//! Local configuration can only narrow the rules of the signed bundle, with two exceptions that concern
-//! this broker alone: `broker_shared_destinations` and `broker_cross_tenant_sinks`.
+//! refused at every depth. Precedence: `-D key=value`, then `GLOCAL_<KEY>`, then `CRESCO_<KEY>`, then the file, then
+//! the default in [`KEYS`]. `docs/reference/configuration.md` is generated from the same table. No error, note or
+//! `Debug` text contains a secret. Local configuration can only narrow the rules of the signed bundle, with two
+//! exceptions that concern this broker alone: `broker_shared_destinations` and `broker_cross_tenant_sinks`.
 
 mod build;
 mod convert;
@@ -71,7 +71,8 @@ pub struct Config {
     pub clients: ClientAuth,
     /// `broker_superuser_tenants`: if set, only tenants in both this list and the bundle's list are superusers here.
     pub broker_superuser_tenants: Option<Vec<TenantId>>,
-    /// `broker_shared_destinations`: names that all tenants share, with all names below them. None is below another one.
+    /// `broker_shared_destinations`: names that all tenants share, with all names below them. None is below another
+    /// one.
     pub broker_shared_destinations: Vec<OwnedName>,
     /// `broker_cross_tenant_sinks`: rights on names of other tenants, at this broker.
     pub broker_cross_tenant_sinks: Vec<Sink>,
@@ -95,7 +96,8 @@ pub struct Config {
     pub hub_address: Option<HostPort>,
     /// `remote_status`: true if the controller's operator may read this broker's reports and log.
     pub remote_status: bool,
-    /// `nats_tls_first_ms`: time that a client on `nats_port` has to begin with TLS before the broker sends INFO in clear text.
+    /// `nats_tls_first_ms`: time that a client on `nats_port` has to begin with TLS before the broker sends INFO in
+    /// clear text.
     pub nats_tls_first_ms: u64,
     /// `nats_ws_allowed_origins`: origins of web pages that may open the WebSocket.
     pub nats_ws_allowed_origins: Vec<String>,
@@ -230,7 +232,8 @@ impl NodeRole {
 pub enum ClientAuth {
     /// Clients must have a certificate.
     Required,
-    /// A client without a certificate belongs to this tenant, which is never a superuser. Bad certificates are still refused.
+    /// A client without a certificate belongs to this tenant, which is never a superuser. Bad certificates are still
+    /// refused.
     AnonymousAs(TenantId),
 }
 
@@ -386,8 +389,8 @@ impl Config {
         Ok(loaded)
     }
 
-    /// Returns the addresses to dial for an edge. An edge without addresses uses the one from the controller, otherwise that
-    /// of the global broker.
+    /// Returns the addresses to dial for an edge. An edge without addresses uses the one from the controller, otherwise
+    /// that of the global broker.
     pub(crate) fn addresses_of(&self, edge: &EdgeConfig) -> Vec<HostPort> {
         if edge.has_address() {
             return edge.addresses.clone();
@@ -427,8 +430,8 @@ impl Config {
 
 /// Compiles a configuration from the text of a file. Does not look at other files, ports or the clock.
 ///
-/// `file` is the name in error messages. Relative paths start in its directory. If it ends in `.ini` or `.properties`, the
-/// text consists of Cresco's `key=value` lines, otherwise it is TOML.
+/// `file` is the name in error messages. Relative paths start in its directory. If it ends in `.ini` or `.properties`,
+/// the text consists of Cresco's `key=value` lines, otherwise it is TOML.
 ///
 /// # Errors
 /// The errors of all sources together. For a text that should be TOML but is not, returns its syntax errors only.

@@ -14,7 +14,8 @@ use glocal_engine::driver::{Command, Outcome};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-/// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at most one.
+/// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at
+/// most one.
 const CONTROL_QUEUE_MAX: usize = 4_096;
 
 use crate::edges::cost::CostParts;

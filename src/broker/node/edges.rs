@@ -1,5 +1,5 @@
-//! Shared state of this broker's *edges*, its configured links to other brokers. The tasks of `bridge`, which run the connections,
-//! write it. Reloads, reports and the controller use it, too.
+//! Shared state of this broker's *edges*, its configured links to other brokers. The tasks of `bridge`, which run the
+//! connections, write it. Reloads, reports and the controller use it, too.
 
 pub mod attach;
 pub mod cost;

@@ -1,5 +1,5 @@
-//! Performs the I/O that a client's operations have asked for: it passes on messages, log lines, advisories, replies and routing
-//! commands. All client protocols share this code.
+//! Performs the I/O that a client's operations have asked for: it passes on messages, log lines, advisories, replies
+//! and routing commands. All client protocols share this code.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ pub(crate) struct Caller<'s> {
     pub(crate) remote: SocketAddr,
 }
 
-/// Carries out `effects` and leaves them empty. The order is: messages, log lines and advisories, replies, commands. The replies go
-/// to `reply`. Returns when the commands have taken effect.
+/// Carries out `effects` and leaves them empty. The order is: messages, log lines and advisories, replies, commands.
+/// The replies go to `reply`. Returns when the commands have taken effect.
 pub(crate) async fn carry_out(
     context: &Context,
     source: &Caller<'_>,

@@ -1,12 +1,12 @@
-//! The task that serves JetStream streams. It does so for each tenant whose *home* (main store) or *site* (further store) this
-//! broker is, according to the tenant's signed rules.
+//! The task that serves JetStream streams. It does so for each tenant whose *home* (main store) or *site* (further
+//! store) this broker is, according to the tenant's signed rules.
 //!
-//! [`Home`] makes the decisions. This task gives it the messages from the mesh of brokers, carries out its actions on the store,
-//! and sends its answers. It waits for neither the store nor the control task: their work runs as jobs, whose results are further
-//! input.
+//! [`Home`] makes the decisions. This task gives it the messages from the mesh of brokers, carries out its actions on
+//! the store, and sends its answers. It waits for neither the store nor the control task: their work runs as jobs,
+//! whose results are further input.
 //!
-//! A tenant is opened by its first message. Those with stored rows are also opened in the background, because their streams may have
-//! timed work. So a tenant without streams costs nothing.
+//! A tenant is opened by its first message. Those with stored rows are also opened in the background, because their
+//! streams may have timed work. So a tenant without streams costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -166,8 +166,8 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
     }
 }
 
-/// Waits for input, and lets the sessions that the last turn has woken run first. It yields only if the input is ready at once,
-/// because a yield wakes another worker.
+/// Waits for input, and lets the sessions that the last turn has woken run first. It yields only if the input is ready
+/// at once, because a yield wakes another worker.
 async fn after_others<T>(input: impl Future<Output = T>) -> T {
     let mut input = pin!(input);
     let mut has_waited = false;
@@ -267,7 +267,8 @@ impl Task {
         [acts_at, takes_at, self.retries.wakes_at()].into_iter().flatten().min()
     }
 
-    /// Delays the end of this task until the commit of new work has begun. The work may first wait for its turn, and then for a commit.
+    /// Delays the end of this task until the commit of new work has begun. The work may first wait for its turn, and
+    /// then for a commit.
     const fn settle_from(&mut self, now: Time) {
         self.settles_at = now.plus_millis(2 * COMMIT_DELAY_MS_MAX);
     }

@@ -13,7 +13,8 @@ pub const SESSION_PINGS_MAX: u32 = 2;
 pub const CHAIN_CACHE_MAX: usize = SESSIONS_MAX;
 /// Memory reserved for the windows of one native QUIC session, in bytes.
 pub const QUIC_SESSION_RESERVED_BYTES: usize = NATIVE_WINDOW_BYTES_MIN as usize + NATIVE_SEND_WINDOW_BYTES_MIN as usize;
-/// Receive window of one native QUIC session while its tenant has memory to spare, in bytes: a session's worth of commands.
+/// Receive window of one native QUIC session while its tenant has memory to spare, in bytes: a session's worth of
+/// commands.
 pub const NATIVE_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Smallest receive window of a native QUIC session, in bytes: one read.
 pub const NATIVE_WINDOW_BYTES_MIN: u32 = 64 * 1024;
@@ -21,11 +22,11 @@ pub const NATIVE_WINDOW_BYTES_MIN: u32 = 64 * 1024;
 pub const NATIVE_SEND_WINDOW_BYTES_MIN: u32 = 64 * 1024;
 /// Receive window of one bridge stream, in bytes: above any send window, since a receiver never stops reading.
 pub const BRIDGE_STREAM_WINDOW_BYTES: u32 = BRIDGE_WINDOW_BYTES;
-/// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here, and never
-/// slows a peer. It exceeds every [`glocal_core::queue::sched::WindowLimit`].
+/// Receive window of one bridge, in bytes. It only bounds the memory that a peer with gaps in its streams can use here,
+/// and never slows a peer. It exceeds every [`glocal_core::queue::sched::WindowLimit`].
 pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Idle time after which QUIC itself closes a bridge, in milliseconds. It applies during the handshake. Later the broker's own
-/// check is faster, and informs the peer.
+/// Idle time after which QUIC itself closes a bridge, in milliseconds. It applies during the handshake. Later the
+/// broker's own check is faster, and informs the peer.
 pub const BRIDGE_IDLE_MS_MAX: u64 = 30_000;
 /// Longest pause between two attempts to load a refused file, in milliseconds: a new certificate soon takes effect.
 pub const RELOAD_RETRY_MS_MAX: u64 = 10_000;
@@ -39,14 +40,16 @@ pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } el
 pub const ADMIN_REQUEST_BYTES_MAX: u64 = 4 * 1024;
 /// Maximum number of simultaneous requests on the operators' socket.
 pub const ADMIN_REQUESTS_MAX: usize = 16;
-/// Maximum number of batches between the scheduler and one tenant's connection: one being written, and resets of idle lanes.
+/// Maximum number of batches between the scheduler and one tenant's connection: one being written, and resets of idle
+/// lanes.
 pub const TENANT_BATCHES_MAX: usize = 4;
-/// Maximum number of tenants' connections that wait for one bridge to accept them: two for each tenant of a large edge. It bounds
-/// the memory that a peer can use by opening connections. Further ones are refused and dial again.
+/// Maximum number of tenants' connections that wait for one bridge to accept them: two for each tenant of a large edge.
+/// It bounds the memory that a peer can use by opening connections. Further ones are refused and dial again.
 pub const TENANT_ATTACHES_MAX: usize = 1024;
 /// Least pause between two silences of one bridge that the log names, in milliseconds.
 pub const SILENCE_LOG_MS: u64 = 60_000;
-/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before [`BRIDGE_IDLE_MS_MAX`].
+/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before
+/// [`BRIDGE_IDLE_MS_MAX`].
 pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
 
 /// Number of changes that one tenant may make at once.
@@ -54,43 +57,50 @@ pub const TENANT_CHANGES_BURST: u64 = 5;
 /// Time in which a tenant earns one further change, in seconds: each one spreads to all brokers.
 pub const TENANT_CHANGE_SECONDS: u64 = 60;
 
-/// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in milliseconds.
+/// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in
+/// milliseconds.
 pub const HOME_START_MS_MAX: u64 = 5_000;
-/// Maximum number of stored tenants that a starting home opens at once. A tenant that sends a request waits only for these.
+/// Maximum number of stored tenants that a starting home opens at once. A tenant that sends a request waits only for
+/// these.
 pub const HOME_OPENING_MAX: usize = 16;
 
-/// Memory reserved for a connection beside that of its session, in bytes: the head, the pipe, and the buffers at its end.
+/// Memory reserved for a connection beside that of its session, in bytes: the head, the pipe, and the buffers at its
+/// end.
 pub const HTTP_RESERVED_BYTES: usize = HTTP_HEAD_BYTES_MAX + 4 * HTTP_PIPE_BYTES + HTTP_FREE_BYTES;
 
 /// Memory of one unfinished handshake over QUIC, in bytes. QUIC adds the state of a connection and its buffers.
 pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
-/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running commits and reads.
+/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running
+/// commits and reads.
 pub const STORE_CACHES: usize = 2;
 
-/// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its certificate.
+/// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its
+/// certificate.
 pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 /// Largest TLS record for a device by default, in bytes. Many have no larger buffer, and do not say so.
 pub const MQTT_RECORD_BYTES_DEFAULT: usize = 4 * 1024;
 
 /// Time that a new edge has to come up before that is a problem, in milliseconds. It covers a second attempt to dial.
 pub const PROBLEM_CONNECTING_MS: u64 = 10_000;
-/// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the last one.
+/// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the
+/// last one.
 pub const PROBLEM_LOOK_MS_MAX: u64 = 30_000;
 /// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
 pub const HEALTH_PROBLEMS_MAX: usize = 16;
-/// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no answer, and
-/// the pause after it.
+/// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no
+/// answer, and the pause after it.
 pub const BROKER_SILENT_SECONDS: u64 = FETCH_WAIT_SECONDS + 70;
-/// Number of deletions and purges of one tenant that get a log line each, within [`glocal_core::limits::LOG_SUMMARY_MS`]. Further ones are summed
-/// up by client and stream, in as many lines again, and beyond that by client.
+/// Number of deletions and purges of one tenant that get a log line each, within
+/// [`glocal_core::limits::LOG_SUMMARY_MS`]. Further ones are summed up by client and stream, in as many lines again,
+/// and beyond that by client.
 pub const REMOVAL_LINES_MAX: usize = 200;
 
 /// Time within which a one-time key must be used, in milliseconds: enough to set up a tunnel.
 pub const PAGE_KEY_MS_MAX: u64 = 10 * 60 * 1000;
 /// Shortest time between two samples while the page is open, in milliseconds.
 pub const PAGE_SAMPLE_MS_MIN: u64 = 2000;
-/// Number of tenants, sessions, consumers and edges for each [`PAGE_SAMPLE_MS_MIN`]. A larger broker takes samples less often, so
-/// they cost about the same share of a core.
+/// Number of tenants, sessions, consumers and edges for each [`PAGE_SAMPLE_MS_MIN`]. A larger broker takes samples less
+/// often, so they cost about the same share of a core.
 pub const PAGE_SAMPLE_ITEMS: usize = 25_000;
 /// Time for which the page shows samples, in milliseconds: enough to get from the alarm to the desk.
 pub const PAGE_HISTORY_MS: u64 = 15 * 60 * 1000;
@@ -103,8 +113,8 @@ pub const TURN_PLACES_SPARE: usize = 1;
 /// enough would never end.
 pub const TURN_WRITES_MAX: usize = 4;
 
-/// Time for which a broker that stands by keeps the subscriptions of its last term, in milliseconds. A broker that learned of
-/// their end before the end of the term would tell its publishers that there are no responders.
+/// Time for which a broker that stands by keeps the subscriptions of its last term, in milliseconds. A broker that
+/// learned of their end before the end of the term would tell its publishers that there are no responders.
 pub const CELL_LINGER_MS: u64 = 2_000;
 
 /// Largest packet in a tunnel, in bytes: the largest UDP payload on Ethernet with IPv6.
@@ -113,12 +123,14 @@ pub const TUNNEL_PACKET_BYTES_MAX: u16 = 1_452;
 pub const TUNNEL_QUEUE_BYTES_MAX: usize = 64 * 1024;
 /// Number of unsent bytes from which the kernel takes no more for a tunnel. They leave without priorities.
 pub const TUNNEL_UNSENT_BYTES: u32 = 16 * 1024;
-/// Memory that one tunnel sets aside, in bytes: its queue, and the buffers in which the socket, TLS and QUIC's endpoint read.
+/// Memory that one tunnel sets aside, in bytes: its queue, and the buffers in which the socket, TLS and QUIC's endpoint
+/// read.
 pub const TUNNEL_BYTES: usize = 256 * 1024;
-/// Maximum number of tunnels that a peer may hold for each connection that its edges can need. The spare ones replace tunnels
-/// whose end this broker has not noticed yet.
+/// Maximum number of tunnels that a peer may hold for each connection that its edges can need. The spare ones replace
+/// tunnels whose end this broker has not noticed yet.
 pub const TUNNELS_PER_CONNECTION_MAX: usize = 8;
 /// Maximum number of connections on one port whose hello is incomplete, or waits for its service.
 pub const HELLOS_MAX: usize = 512;
-/// Largest hello of a TLS client on a port with several services, in bytes: one full record. A post-quantum hello has about 2,000.
+/// Largest hello of a TLS client on a port with several services, in bytes: one full record. A post-quantum hello has
+/// about 2,000.
 pub const HELLO_BYTES_MAX: usize = 5 + 16 * 1024;

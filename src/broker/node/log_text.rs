@@ -2,7 +2,8 @@
 
 use glocal_core::deny::Escaped;
 
-/// Returns the text with its control characters escaped, and each clause truncated. The log line must not put it in quotes.
+/// Returns the text with its control characters escaped, and each clause truncated. The log line must not put it in
+/// quotes.
 pub(crate) fn sentence(text: &str) -> String {
     // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
     let clauses: Vec<_> = text.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();

@@ -153,13 +153,14 @@ impl Node {
         &self.context
     }
 
-    /// Returns when the node must end because its control task or its task for streams (*home*) has failed. Otherwise it never returns.
+    /// Returns when the node must end because its control task or its task for streams (*home*) has failed. Otherwise
+    /// it never returns.
     pub async fn broken(&self) {
         self.broken.cancelled().await;
     }
 
-    /// Shuts the node down: refuses new sessions, informs clients, hands the streams of a cell over, waits for the clients during the
-    /// grace period, drains, then ends all tasks.
+    /// Shuts the node down: refuses new sessions, informs clients, hands the streams of a cell over, waits for the
+    /// clients during the grace period, drains, then ends all tasks.
     pub async fn leave(self) {
         let grace = Duration::from_millis(self.context.config().lame_duck_ms);
         tracing::info!(grace_ms = self.context.config().lame_duck_ms, "shutting down: no new sessions");
@@ -187,8 +188,8 @@ impl Node {
     }
 }
 
-/// Starts the control task and the home, and waits until the home has subscribed to its streams. Returns a token that is cancelled
-/// if one of them fails.
+/// Starts the control task and the home, and waits until the home has subscribed to its streams. Returns a token that
+/// is cancelled if one of them fails.
 async fn start_owners(
     context: &Context,
     mut driver: Driver,

@@ -1,4 +1,5 @@
-//! Interfaces for operators: the local Unix socket, metrics, health checks, the web page, logs, and notifications for systemd.
+//! Interfaces for operators: the local Unix socket, metrics, health checks, the web page, logs, and notifications for
+//! systemd.
 
 pub mod admin;
 pub mod backup;

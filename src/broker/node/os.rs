@@ -1,4 +1,5 @@
-//! Access to the operating system: clocks, random numbers, file descriptors, Unix sockets, users, and the files in `state_dir`.
+//! Access to the operating system: clocks, random numbers, file descriptors, Unix sockets, users, and the files in
+//! `state_dir`.
 
 pub(crate) mod absence_file;
 pub mod clock;

@@ -1,7 +1,8 @@
 //! Authentication for the operators' web page: one-time keys, and the session secrets for which browsers exchange them.
 //!
-//! Whoever may open the local socket gets a *key*. A browser exchanges it, once, for a *secret* that it sends with each request. So
-//! an address in a terminal's scrollback or a browser's history is worthless after its first use. A restart invalidates both kinds.
+//! Whoever may open the local socket gets a *key*. A browser exchanges it, once, for a *secret* that it sends with each
+//! request. So an address in a terminal's scrollback or a browser's history is worthless after its first use. A restart
+//! invalidates both kinds.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,9 +1,10 @@
-//! Updates a running broker without a restart. It applies its own changed configuration, and newer bundles from files, operators or other
-//! brokers.
+//! Updates a running broker without a restart. It applies its own changed configuration, and newer bundles from files,
+//! operators or other brokers.
 //!
-//! Every update is read, verified and prepared before anything changes. A refused update has no effect. A newer bundle is stored,
-//! and then applied to all connections: those of clients and of brokers are checked again. An *edge*, a link between two brokers,
-//! stops carrying removed tenants at once, and carries added ones when both ends agree. Only one update runs at a time.
+//! Every update is read, verified and prepared before anything changes. A refused update has no effect. A newer bundle
+//! is stored, and then applied to all connections: those of clients and of brokers are checked again. An *edge*, a link
+//! between two brokers, stops carrying removed tenants at once, and carries added ones when both ends agree. Only one
+//! update runs at a time.
 //!
 //! This folder has the actions of the [`Reloader`]. Its state is part of the [`Context`].
 
@@ -142,8 +143,8 @@ impl Held {
         pieces: Vec<Piece>,
         complete: bool,
     ) -> Result<bool, Refused> {
-        // This comes first, because the version of a bundle from an unlisted signer must not raise `newest_seen`, which would stop
-        // the re-signer.
+        // This comes first, because the version of a bundle from an unlisted signer must not raise `newest_seen`, which
+        // would stop the re-signer.
         let is_listed = check_signer(&signed, &context.trust().signers(), unix_now());
         is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);
@@ -259,8 +260,8 @@ impl Held {
         }
     }
 
-    /// Makes a policy with the grants that are valid now. This does not need a valid certificate of this node, as a renewal of
-    /// the trust does.
+    /// Makes a policy with the grants that are valid now. This does not need a valid certificate of this node, as a
+    /// renewal of the trust does.
     async fn renew_grants(&mut self, context: &Context) {
         let now = unix_now();
         let shared = &context.shared;
@@ -271,7 +272,8 @@ impl Held {
         self.enforce(context, &bundle, Arc::new(tenants), brokers).await;
     }
 
-    /// Creates links for new edges, and retires edges that are not configured any more. Returns the links that need a dialler.
+    /// Creates links for new edges, and retires edges that are not configured any more. Returns the links that need a
+    /// dialler.
     fn arrange_links(&mut self, context: &Context, config: &Config, tenants: &Tenants) -> Vec<Arc<Link>> {
         let before = context.config();
         start::shape_line(&context.shared, config, context.clock);

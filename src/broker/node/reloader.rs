@@ -1,4 +1,5 @@
-//! State of a running broker's reloads: the configuration and the bundle in force, the watched files, and the refused updates.
+//! State of a running broker's reloads: the configuration and the bundle in force, the watched files, and the refused
+//! updates.
 //!
 //! The actions that change this state are in [`crate::reload`], because they need the whole context.
 

@@ -1,7 +1,8 @@
-//! Runs a *session*, the connection of one client: moves bytes between its stream and the state machine of its protocol.
+//! Runs a *session*, the connection of one client: moves bytes between its stream and the state machine of its
+//! protocol.
 //!
-//! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read while a
-//! write waits. Messages for the client wait in the session's bounded queues (*lanes*).
+//! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read
+//! while a write waits. Messages for the client wait in the session's bounded queues (*lanes*).
 
 mod alarms;
 mod device;
@@ -69,9 +70,9 @@ enum End<P: std::fmt::Display + std::fmt::Debug> {
     Ours(Deny),
 }
 
-/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `place` is the slot of its
-/// handshake. The transport uses `transport_bytes` of additional memory. The state of the session is boxed. Otherwise each future
-/// that passes it on would reserve memory for it during the whole session.
+/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `place` is the slot of
+/// its handshake. The transport uses `transport_bytes` of additional memory. The state of the session is boxed.
+/// Otherwise each future that passes it on would reserve memory for it during the whole session.
 pub(crate) fn run<S, M>(
     context: Context,
     stream: S,
@@ -145,7 +146,8 @@ struct Session<S, M> {
     spent: u32,
     /// Pauses after batches for which no target had room.
     rest: Rest,
-    /// Number of lost messages in the last advisory about slow reading; `None` before the advisory about the connection.
+    /// Number of lost messages in the last advisory about slow reading; `None` before the advisory about the
+    /// connection.
     reported_losses: Option<u64>,
     /// Memory that is reserved for the connection, in bytes.
     presence_bytes: usize,
@@ -181,8 +183,8 @@ where
         })
     }
 
-    /// Greets the client, counts it against the limits for sessions, and reserves `bytes` of memory. From then on, the tenant pays
-    /// for the connection.
+    /// Greets the client, counts it against the limits for sessions, and reserves `bytes` of memory. From then on, the
+    /// tenant pays for the connection.
     fn admit(&mut self, bytes: usize) -> Result<Presence, Deny> {
         let principal = self.machine.principal();
         self.context.counters.sessions_opened.add(1);
@@ -561,17 +563,18 @@ where
     }
 }
 
-/// Returns the time of the next probe, or the time to give the client up after the last one. `last_input` is the time of the
-/// client's last input, and `pings` the number of probes since then.
+/// Returns the time of the next probe, or the time to give the client up after the last one. `last_input` is the time
+/// of the client's last input, and `pings` the number of probes since then.
 const fn probe_due(last_input: Time, pings: u32) -> Time {
     last_input.plus_millis(SESSION_PING_MS * (pings as u64 + 1))
 }
 
-/// Returns the time after which a session ends at a shutdown, in milliseconds: between half and all of `lame_duck_ms`. This
-/// prevents all clients from connecting to one neighbour at once.
+/// Returns the time after which a session ends at a shutdown, in milliseconds: between half and all of `lame_duck_ms`.
+/// This prevents all clients from connecting to one neighbour at once.
 const fn spread(lame_duck_ms: u64, session: u64) -> u64 {
     let half = lame_duck_ms / 2;
-    // Knuth's multiplicative hash spreads consecutive session numbers evenly. The shift drops its low bits, which have a pattern.
+    // Knuth's multiplicative hash spreads consecutive session numbers evenly. The shift drops its low bits, which have
+    // a pattern.
     half + (session.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 11) % (lame_duck_ms - half + 1)
 }
 

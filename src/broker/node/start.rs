@@ -1,5 +1,5 @@
-//! Prepares the start of a broker: reads and checks all its files before the first port is opened. Each error names its file or
-//! configuration key.
+//! Prepares the start of a broker: reads and checks all its files before the first port is opened. Each error names its
+//! file or configuration key.
 
 mod check;
 mod edges;
@@ -44,8 +44,8 @@ pub(crate) use edges::{remarks, with_known_edges};
 pub use error::StartError;
 pub use stored::signers;
 
-/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. Faster packets would wait in the link, ahead
-/// of all later ones.
+/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. Faster packets would wait in the
+/// link, ahead of all later ones.
 const EDGE_BURST_MS: u64 = 1;
 
 /// Node that has read all its files but not opened any port.
@@ -193,7 +193,8 @@ pub(crate) fn log_remarks(config: &Config) {
     }
 }
 
-/// Returns a warning if the node's key is open to everybody. It is no error, because brokers already run with such files.
+/// Returns a warning if the node's key is open to everybody. It is no error, because brokers already run with such
+/// files.
 fn key_remark(config: &Config) -> Option<Note> {
     let file = config.node_key.path()?;
     let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
@@ -207,8 +208,8 @@ fn key_remark(config: &Config) -> Option<Note> {
     Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "node_key_file", message) })
 }
 
-/// Checks that each configured certificate for a tenant's connection belongs to this node and to that tenant. The bundle
-/// is checked only when the connection is made, because its tenants may change.
+/// Checks that each configured certificate for a tenant's connection belongs to this node and to that tenant. The
+/// bundle is checked only when the connection is made, because its tenants may change.
 pub(crate) fn check_tenant_leaves(config: &Config, now: UnixTime) -> Result<(), StartError> {
     for edge in &config.edges {
         for certificate in &edge.certificates {
@@ -224,7 +225,8 @@ pub(crate) fn check_tenant_leaves(config: &Config, now: UnixTime) -> Result<(), 
     Ok(())
 }
 
-/// Returns the sections in force. If shared names are configured and the bundle has no section for them, adds one that no edge carries.
+/// Returns the sections in force. If shared names are configured and the bundle has no section for them, adds one that
+/// no edge carries.
 pub(crate) fn sections(config: &Config, bundle: &Bundle, now: UnixTime) -> Vec<Arc<Section>> {
     let mut sections: Vec<_> = bundle.sections_at(now).collect();
     let has_shared = sections.iter().any(|section| section.tenant.is_shared());
@@ -234,8 +236,8 @@ pub(crate) fn sections(config: &Config, bundle: &Bundle, now: UnixTime) -> Vec<A
     sections
 }
 
-/// Returns the rules for the names that clients may use here. Also returns configured shared names that have an owner in this
-/// bundle, and that are therefore not shared.
+/// Returns the rules for the names that clients may use here. Also returns configured shared names that have an owner
+/// in this bundle, and that are therefore not shared.
 fn naming(config: &Config, bundle: &Bundle) -> (Naming, Vec<String>) {
     let shared = config.broker_shared_destinations.iter().map(|name| name.name().as_str().to_owned());
     let regions = bundle.head().nodes.iter().map(|entry| entry.node.region().clone());
@@ -335,8 +337,8 @@ pub(crate) fn shape(link: &Link, edge: &EdgeConfig, clock: Clock) {
     link.inbox().with(|lanes| match edge.rate_bits_per_second {
         Some(bits) => {
             let bytes = bytes_per_second(bits);
-            // After a late wake, the writer may catch up with at most this burst. The send window limits the bytes below
-            // the scheduler.
+            // After a late wake, the writer may catch up with at most this burst. The send window limits the bytes
+            // below the scheduler.
             let burst = (bytes * EDGE_BURST_MS / 1000).max(2 * PACKET_BYTES_DEFAULT as u64);
             lanes.sched_mut().set_shaper(Some(TokenBucket::new(bytes, burst, clock.now())));
             lanes.sched_mut().set_rate(bytes);

@@ -147,8 +147,8 @@ impl Streams {
         shared.tenants().memory().set_aside(self.store_bytes)
     }
 
-    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the tenant's streams
-    /// have their subscriptions, or after [`HOME_START_MS_MAX`].
+    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the
+    /// tenant's streams have their subscriptions, or after [`HOME_START_MS_MAX`].
     pub async fn reopen(&self, tenant: TenantKey) {
         self.ask(|done| Request::Reopen(tenant, done)).await;
     }
@@ -183,7 +183,8 @@ impl Streams {
         Some(survey)
     }
 
-    /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in time.
+    /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in
+    /// time.
     pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
         self.ask(|done| Request::Sessions(tenant, query, done)).await
     }

@@ -1,9 +1,11 @@
-//! Decides whom a broker trusts. It verifies certificates against the roots and the bundle, and builds the TLS configurations.
+//! Decides whom a broker trusts. It verifies certificates against the roots and the bundle, and builds the TLS
+//! configurations.
 //!
-//! [`Trust`] is immutable. Each *trust epoch*, the time between two changes, has one value, which all listeners and diallers use. A
-//! change of the bundle creates a new value, and existing connections are checked against it. Every principal comes from a chain
-//! that webpki has verified and that the bundle admits. Its issuer is taken from the verified path, not from the presented chain.
-//! Names come from the certificate only. A bad certificate never counts as a missing one.
+//! [`Trust`] is immutable. Each *trust epoch*, the time between two changes, has one value, which all listeners and
+//! diallers use. A change of the bundle creates a new value, and existing connections are checked against it. Every
+//! principal comes from a chain that webpki has verified and that the bundle admits. Its issuer is taken from the
+//! verified path, not from the presented chain. Names come from the certificate only. A bad certificate never counts as
+//! a missing one.
 
 mod chain_cache;
 mod credential;
@@ -106,7 +108,8 @@ pub enum TrustError {
         /// Version of the new bundle.
         version: u64,
     },
-    /// The new bundle has the epoch and version of the current one, but different contents. The signer has signed twice.
+    /// The new bundle has the epoch and version of the current one, but different contents. The signer has signed
+    /// twice.
     #[error("two different bundles {epoch}.{version}: the first is kept")]
     Equivocation {
         /// Epoch of both bundles.
@@ -189,8 +192,8 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Returns the next trust epoch, with a newer bundle, new local options and a new certificate of this node. Known chains
-    /// are not verified again, only their admission is checked.
+    /// Returns the next trust epoch, with a newer bundle, new local options and a new certificate of this node. Known
+    /// chains are not verified again, only their admission is checked.
     ///
     /// # Errors
     /// The reason for a refusal. The current epoch then stays in use.
@@ -232,7 +235,8 @@ impl Trust {
         Ok(trust)
     }
 
-    /// Returns this epoch with further configured roots, and with the present [`successors`]. Returns `None` if nothing is new.
+    /// Returns this epoch with further configured roots, and with the present [`successors`]. Returns `None` if nothing
+    /// is new.
     pub(crate) fn with_roots(&self, configured: &Roots, successors: Vec<CertificateDer<'static>>) -> Option<Self> {
         let configured_roots = self.configured_roots.and(configured);
         if configured_roots.keys().eq(self.configured_roots.keys()) && *successors == *self.successors {
@@ -268,8 +272,8 @@ impl Trust {
         }
     }
 
-    /// Returns all locally configured roots, including those that the bundle does not list. They verify signatures before a head is
-    /// decoded, but only [`Self::signers`] may sign a bundle that comes into force.
+    /// Returns all locally configured roots, including those that the bundle does not list. They verify signatures
+    /// before a head is decoded, but only [`Self::signers`] may sign a bundle that comes into force.
     pub const fn configured_roots(&self) -> &Roots {
         &self.configured_roots
     }
@@ -279,7 +283,8 @@ impl Trust {
         &self.roots
     }
 
-    /// Returns the roots that may certify the next bundle and the controller: those of [`Self::roots`], and their successors.
+    /// Returns the roots that may certify the next bundle and the controller: those of [`Self::roots`], and their
+    /// successors.
     pub fn signers(&self) -> Roots {
         self.roots.with_successors(&self.successors)
     }
@@ -296,7 +301,8 @@ impl Trust {
         if is_paused { Err(Deny::ShuttingDown) } else { Ok(()) }
     }
 
-    /// Checks that this broker is not confined, or that a client is of its region. A broker without security checks nobody.
+    /// Checks that this broker is not confined, or that a client is of its region. A broker without security checks
+    /// nobody.
     pub(crate) fn check_region(&self, client: &Principal) -> Result<(), Deny> {
         // The broker's own sessions have no certificate.
         let is_checked = client.issuer().is_some() && client.role() != Role::Unchecked;
@@ -321,8 +327,8 @@ impl Trust {
         (begins > now).then_some(begins)
     }
 
-    /// Returns advice about this node's certificate before its start, and from the last third of its validity on. With a
-    /// controller, the advice begins in the last quarter.
+    /// Returns advice about this node's certificate before its start, and from the last third of its validity on. With
+    /// a controller, the advice begins in the last quarter.
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
         if let Some(begins) = self.identity_ahead(now) {
             return Some(format!(
@@ -332,7 +338,8 @@ impl Trust {
         let ends = self.identity_ends;
         let identity = &self.identity;
         let controller = identity.controller();
-        // A controller renews the certificate early in the last third, so the operator is needed only if this has failed.
+        // A controller renews the certificate early in the last third, so the operator is needed only if this has
+        // failed.
         let part = if controller.is_some() { 4 } else { 3 };
         let is_ageing = now.0 > ends.0.saturating_sub(identity.validity_seconds() / part);
         if !is_ageing {
@@ -380,7 +387,8 @@ impl Trust {
         &self.ending
     }
 
-    /// Returns the principal of a new client session. `chain` is the presented chain, leaf first; empty without a certificate.
+    /// Returns the principal of a new client session. `chain` is the presented chain, leaf first; empty without a
+    /// certificate.
     ///
     /// # Errors
     /// The reason for a refusal. A bad chain never counts as a missing one.
@@ -394,8 +402,8 @@ impl Trust {
         index.advice(&self.bundle, chain, now)
     }
 
-    /// Returns the principal of an existing client session. It is called after changes and at intervals. The session must
-    /// end if it is refused, or if its principal has changed.
+    /// Returns the principal of an existing client session. It is called after changes and at intervals. The session
+    /// must end if it is refused, or if its principal has changed.
     ///
     /// # Errors
     /// The reason why the session must end.
@@ -428,7 +436,8 @@ impl Trust {
         self.bundle.admit_node(&verified.leaf, verified.issuer, Connection::Existing, now)
     }
 
-    /// Returns the principal of a broker with an edge to this node. `admission` is the rule of the bundle for its chain.
+    /// Returns the principal of a broker with an edge to this node. `admission` is the rule of the bundle for its
+    /// chain.
     fn neighbour(
         &self,
         chain: &[CertificateDer<'_>],

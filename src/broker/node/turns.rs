@@ -1,9 +1,10 @@
 //! Shares the processor fairly among tenants, by polling their clients' connections in short time slices (*turns*).
 //! [`glocal_core::quota::turns`] decides the order.
 //!
-//! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the connection into
-//! the queue of its tenant. The runtime is woken only when the connection gets one of the few places for connections that may run.
-//! Its own queue therefore stays short, and a tenant with many busy connections cannot fill it.
+//! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the
+//! connection into the queue of its tenant. The runtime is woken only when the connection gets one of the few places
+//! for connections that may run. Its own queue therefore stays short, and a tenant with many busy connections cannot
+//! fill it.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -92,7 +93,8 @@ impl Turns {
         Self(Arc::new(Mutex::new(Order::new(threads + TURN_PLACES_SPARE))))
     }
 
-    /// Runs the task of a new connection in turns. Unknown clients are charged together until the task calls [`pay_as`].
+    /// Runs the task of a new connection in turns. Unknown clients are charged together until the task calls
+    /// [`pay_as`].
     pub(crate) fn run<F: Future>(&self, task: F) -> impl Future<Output = F::Output> + use<F> {
         let connection = Arc::new(Connection {
             turns: self.clone(),
@@ -216,7 +218,8 @@ impl Wake for Connection {
             if self.step(RUNNING, WOKEN) {
                 return;
             }
-            // The turn may have ended between the two steps. In every other state, the connection runs again anyway or has ended.
+            // The turn may have ended between the two steps. In every other state, the connection runs again anyway or
+            // has ended.
             if !matches!(self.state.load(Ordering::Acquire), IDLE | RUNNING) {
                 return;
             }

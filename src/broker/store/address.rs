@@ -1,5 +1,5 @@
-//! Defines the keys of the database's table of rows. An *address* is the number of a *space*, which holds the rows of one tenant, and
-//! then a [`Key`].
+//! Defines the keys of the database's table of rows. An *address* is the number of a *space*, which holds the rows of
+//! one tenant, and then a [`Key`].
 
 use std::ops::Range;
 

@@ -8,9 +8,9 @@
 //! last     empty
 //! ```
 //!
-//! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the same layout,
-//! but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store. Version 4 adds the rows of
-//! MQTT sessions. Each is written only if it is needed.
+//! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the
+//! same layout, but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store.
+//! Version 4 adds the rows of MQTT sessions. Each is written only if it is needed.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -61,7 +61,8 @@ impl ImportTarget<'_> {
         Self { store: SiteName::HOME, generation, takes_other_store: false }
     }
 
-    /// Returns the store that a backup is restored to. It has no name, because it becomes the store that the export names.
+    /// Returns the store that a backup is restored to. It has no name, because it becomes the store that the export
+    /// names.
     pub(crate) const fn of_backup(generation: u32) -> Self {
         Self { store: "", generation, takes_other_store: true }
     }

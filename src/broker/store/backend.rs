@@ -13,7 +13,8 @@ use crate::limits::STORE_RESERVE_BYTES;
 use crate::postgres::{self, Changes, Postgres};
 use crate::{Keys, StoreError};
 
-/// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at once.
+/// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at
+/// once.
 #[derive(Debug)]
 pub(crate) enum Backend {
     Embedded(Box<Embedded>),
@@ -115,8 +116,8 @@ impl Backend {
         }
     }
 
-    /// Waits for the checkpoint that a change of a head or of the garbage has caused. The caller must not be the writer, so that commits
-    /// continue meanwhile. In a cell, such a change is a checkpoint itself.
+    /// Waits for the checkpoint that a change of a head or of the garbage has caused. The caller must not be the
+    /// writer, so that commits continue meanwhile. In a cell, such a change is a checkpoint itself.
     pub(crate) fn await_checkpoint(&self) {
         // An earlier checkpoint may come first.
         for _ in 0..2 {
@@ -134,7 +135,8 @@ impl Backend {
         }
     }
 
-    /// Returns the state after the last commit. It must be short-lived, and must end before its thread writes or waits for the writer.
+    /// Returns the state after the last commit. It must be short-lived, and must end before its thread writes or waits
+    /// for the writer.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         match self {
             Self::Embedded(files) => files.snapshot().map(Snapshot::Embedded),

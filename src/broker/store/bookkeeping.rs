@@ -1,8 +1,9 @@
-//! Checks and repairs the internal tables of redb, the embedded database: the map of pages in use, and the lists of freed pages.
+//! Checks and repairs the internal tables of redb, the embedded database: the map of pages in use, and the lists of
+//! freed pages.
 //!
-//! No commit is possible while one of their pages is damaged. redb's own check reads the whole file and refuses it for any damaged row.
-//! So each opening verifies only these few pages. If one is damaged, it removes the tables from the header, and redb rebuilds them
-//! from the rows.
+//! No commit is possible while one of their pages is damaged. redb's own check reads the whole file and refuses it for
+//! any damaged row. So each opening verifies only these few pages. If one is damaged, it removes the tables from the
+//! header, and redb rebuilds them from the rows.
 
 use std::io::{self, ErrorKind};
 

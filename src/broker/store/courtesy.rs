@@ -1,8 +1,9 @@
 //! Lets a checkpoint yield the processor while small tenants share the store with a flood.
 //!
-//! A low priority is not enough: once the thread runs, the kernel may leave it the core until its next tick, 4 ms later. So the
-//! checkpoint yields after each short slice of work. That costs nothing while a core is free. On an overloaded machine it would let the log
-//! run full, so each checkpoint has an *allowance* of time that it may give away.
+//! A low priority is not enough: once the thread runs, the kernel may leave it the core until its next tick, 4 ms
+//! later. So the checkpoint yields after each short slice of work. That costs nothing while a core is free. On an
+//! overloaded machine it would let the log run full, so each checkpoint has an *allowance* of time that it may give
+//! away.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};

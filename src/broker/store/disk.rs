@@ -1,7 +1,9 @@
-//! Manages the files of the embedded store, and a reserve of disk space that lets deletions go on when the disk is full.
+//! Manages the files of the embedded store, and a reserve of disk space that lets deletions go on when the disk is
+//! full.
 //!
-//! The database copies each page that it changes, so it needs free space even to delete. A reserve file holds such space. A write
-//! that finds the disk full takes a piece of the reserve and tries again. Pieces are small, because other programs can take them, too.
+//! The database copies each page that it changes, so it needs free space even to delete. A reserve file holds such
+//! space. A write that finds the disk full takes a piece of the reserve and tries again. Pieces are small, because
+//! other programs can take them, too.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
@@ -96,8 +98,8 @@ impl Disk {
     }
 }
 
-/// Frees most of a file in small steps. A file system can hold up the syncs of other files while it frees many blocks at once:
-/// ext4 with `discard` takes 20 ms for a segment.
+/// Frees most of a file in small steps. A file system can hold up the syncs of other files while it frees many blocks
+/// at once: ext4 with `discard` takes 20 ms for a segment.
 fn shorten(path: &Path) -> io::Result<()> {
     let metadata = path.symlink_metadata()?;
     // Another name may still need the content.
@@ -150,8 +152,8 @@ impl Reserve {
     }
 }
 
-/// Writes files without which a broker cannot start. While `write` fails and the disk of `state_dir` is nearly full, it is repeated
-/// with space from the store's reserve. The store takes unused space back.
+/// Writes files without which a broker cannot start. While `write` fails and the disk of `state_dir` is nearly full, it
+/// is repeated with space from the store's reserve. The store takes unused space back.
 ///
 /// # Errors
 /// The last error of `write`.
@@ -202,15 +204,17 @@ impl DataFile {
         self.file.read_exact_at(out, offset)
     }
 
-    /// Asks the kernel to drop the file from its cache. After a large read, the cache would keep it in large units, and each small
-    /// write would make a whole unit dirty.
+    /// Asks the kernel to drop the file from its cache. After a large read, the cache would keep it in large units, and
+    /// each small write would make a whole unit dirty.
     pub(crate) fn evict(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }
 
-    /// Asks the kernel to begin writing a range to the disk, and does not wait. Only [`Self::sync`] makes the range durable.
+    /// Asks the kernel to begin writing a range to the disk, and does not wait. Only [`Self::sync`] makes the range
+    /// durable.
     ///
-    /// Linux starts the writeback of dirty pages on this advice, and keeps them cached. rustix has no `sync_file_range`.
+    /// Linux starts the writeback of dirty pages on this advice, and keeps them cached. rustix has no
+    /// `sync_file_range`.
     pub(crate) fn start_writeback(&self, range: Range<u64>) {
         if let Some(length) = NonZeroU64::new(range.end - range.start) {
             let _ = rustix::fs::fadvise(&self.file, range.start, Some(length), Advice::DontNeed);

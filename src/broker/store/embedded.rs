@@ -1,16 +1,18 @@
-//! Implements the embedded database, which keeps the rows of all tenants' streams in files under `state_dir`. This module sees only
-//! encrypted values.
+//! Implements the embedded database, which keeps the rows of all tenants' streams in files under `state_dir`. This
+//! module sees only encrypted values.
 //!
-//! Each tenant has a [head](crate::heads), which names the *space* of its rows: a number in front of their keys. One small commit can therefore
-//! replace or drop all rows of a tenant.
+//! Each tenant has a [head](crate::heads), which names the *space* of its rows: a number in front of their keys. One
+//! small commit can therefore replace or drop all rows of a tenant.
 //!
-//! A commit appends its changes to the [log](crate::log), syncs once, and puts them into the [memtable](crate::memtable). Readers merge
-//! the memtable with the tables of `streams.redb`. A [checkpoint] moves it into the tables, while a new one takes the [commits](commit).
-//! Large values are in [segments](crate::segment), whose dead space a [compaction] gives back.
+//! A commit appends its changes to the [log](crate::log), syncs once, and puts them into the
+//! [memtable](crate::memtable). Readers merge the memtable with the tables of `streams.redb`. A [checkpoint] moves it
+//! into the tables, while a new one takes the [commits](commit). Large values are in [segments](crate::segment), whose
+//! dead space a [compaction] gives back.
 //!
 //! The main locks of [`Embedded`] are [ranked], which fixes their order.
 //!
-//! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from its files.
+//! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from
+//! its files.
 
 mod aging;
 mod checkpoint;
@@ -61,8 +63,8 @@ use crate::tree::Tree;
 use crate::verified::Verified;
 use crate::version::Layout;
 
-/// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it, so a store
-/// beside this file was put there by an operator.
+/// Name of a file with which a broker can note in `state_dir` that it has no store. The creation of a store deletes it,
+/// so a store beside this file was put there by an operator.
 pub const NO_STORE_FILE: &str = "no-store";
 
 /// Contents of one commit.
@@ -138,8 +140,8 @@ struct Logged {
     is_urgent: bool,
 }
 
-/// Store of encrypted rows. Its *writer* is the caller of `open`, `write`, `checkpoint` and `measure`: no two may run at once.
-/// [`Self::move_frozen`] and [`Self::separate`] run beside it.
+/// Store of encrypted rows. Its *writer* is the caller of `open`, `write`, `checkpoint` and `measure`: no two may run
+/// at once. [`Self::move_frozen`] and [`Self::separate`] run beside it.
 #[derive(Debug)]
 pub(crate) struct Embedded {
     /// Path of the database.
@@ -154,7 +156,8 @@ pub(crate) struct Embedded {
     separating: Ranked<(), { ranked::SEPARATING }>,
     /// A commit holds this lock until its record is synced. Readers never take it.
     files: Ranked<Option<Files>, { ranked::FILES }>,
-    /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges the file.
+    /// State after the last commit, shared by all readers. A new read transaction would wait for a commit that enlarges
+    /// the file.
     view: Ranked<View, { ranked::VIEW }>,
     /// Reason why the store must be opened before its next use.
     failure: Ranked<Option<StoreError>, { ranked::FAILURE }>,
@@ -261,7 +264,8 @@ impl Embedded {
         unknown
     }
 
-    /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it already.
+    /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it
+    /// already.
     pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
         if self.quarantine.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
@@ -324,7 +328,8 @@ impl Embedded {
 
     /// Returns true if the free space in the database is worth the pause in which redb compacts it.
     ///
-    /// The file is sparse, and redb may fill its holes before it reuses free pages. So a half-empty file can fill the disk.
+    /// The file is sparse, and redb may fill its holes before it reuses free pages. So a half-empty file can fill the
+    /// disk.
     fn needs_shrinking(&self, sizes: Sizes, is_full: bool) -> bool {
         let least = sizes.live.max(STORE_RESERVE_BYTES);
         self.reusable_bytes(sizes) > if is_full { least / 4 } else { least }
@@ -340,7 +345,8 @@ impl Embedded {
         self.path.metadata().map_or(0, |file| file.blocks() * 512)
     }
 
-    /// Returns the state after the last commit. No page is reused and no segment deleted while it exists, so it must be short-lived.
+    /// Returns the state after the last commit. No page is reused and no segment deleted while it exists, so it must be
+    /// short-lived.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         // The lock stays held, so that a database that is being opened again never looks like an empty one.
         let failure = self.failure.lock();

@@ -1,9 +1,9 @@
-//! Encrypts each stored value with its tenant's data key, and checks that this broker may write the tenant. A *term* numbers each
-//! period of ownership, and a *generation* each move of the tenant to another broker.
+//! Encrypts each stored value with its tenant's data key, and checks that this broker may write the tenant. A *term*
+//! numbers each period of ownership, and a *generation* each move of the tenant to another broker.
 //!
-//! Each read and commit takes the tenant's data keys from the same snapshot as its rows, so no cache can be out of date after a
-//! rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads never do. The other
-//! locks of this module are never held during I/O.
+//! Each read and commit takes the tenant's data keys from the same snapshot as its rows, so no cache can be out of date
+//! after a rotation, an import or a failed commit. Every change of the database holds the lock of the [`Writer`]; reads
+//! never do. The other locks of this module are never held during I/O.
 
 mod backup;
 mod check;
@@ -317,7 +317,8 @@ fn not_stored(tenant: &TenantId) -> StoreError {
 
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.
 ///
-/// A home starts empty only in generation 1. Otherwise the old and the new home could each write a history of their own.
+/// A home starts empty only in generation 1. Otherwise the old and the new home could each write a history of their
+/// own.
 fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result<Option<TenantHead>, StoreError> {
     let stored = head.as_ref().map_or(1, |head| head.generation);
     let is_closed = head.as_ref().is_some_and(|head| head.is_closed);

@@ -13,8 +13,8 @@ use crate::disk;
 
 /// Reason why the store did not do its work.
 ///
-/// The text of an error does not repeat its source. [`Self::report`] joins the two. Sources are shared, because the store returns
-/// the same failure to every caller until it has recovered.
+/// The text of an error does not repeat its source. [`Self::report`] joins the two. Sources are shared, because the
+/// store returns the same failure to every caller until it has recovered.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// A key file cannot be used.
@@ -65,7 +65,8 @@ pub enum StoreError {
     /// The database of a cell cannot be reached, or has refused a statement. Nothing was stored.
     #[error("{0}")]
     Postgres(String),
-    /// This broker is not the active one of its cell. Nothing was stored. The value is the active broker, if there is one.
+    /// This broker is not the active one of its cell. Nothing was stored. The value is the active broker, if there is
+    /// one.
     #[error("this broker stands by; {}", match .0 {
         Some(active) => format!("'{active}' is active; run the command there"),
         None => "it knows no active broker; see 'glocal status'".to_owned(),

@@ -1,11 +1,13 @@
-//! Defines a tenant's *head*, and stores the heads in redb, the embedded database. A head is the metadata record that leads to a
-//! tenant's rows: it has the tenant's encryption keys, and the number of its *space*. That number is the prefix of all its rows' keys.
+//! Defines a tenant's *head*, and stores the heads in redb, the embedded database. A head is the metadata record that
+//! leads to a tenant's rows: it has the tenant's encryption keys, and the number of its *space*. That number is the
+//! prefix of all its rows' keys.
 //!
-//! Encryption reveals damage in the value of a row, but of a head only the data keys are encrypted. One flipped bit elsewhere in it
-//! could make a tenant look empty. So each head has a checksum in a second table, and a tenant that is in only one of the two tables is
-//! damaged, not absent.
+//! Encryption reveals damage in the value of a row, but of a head only the data keys are encrypted. One flipped bit
+//! elsewhere in it could make a tenant look empty. So each head has a checksum in a second table, and a tenant that is
+//! in only one of the two tables is damaged, not absent.
 //!
-//! A third table, `garbage`, lists the spaces whose rows are to be deleted, as after an erasure. A missing head alone deletes nothing.
+//! A third table, `garbage`, lists the spaces whose rows are to be deleted, as after an erasure. A missing head alone
+//! deletes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -224,12 +226,12 @@ impl<'t> HeadsMut<'t> {
         Ok(())
     }
 
-    /// Adds checksums and garbage to the heads of format version 1, where every space without a head was garbage. `filled` are
-    /// the spaces with rows.
+    /// Adds checksums and garbage to the heads of format version 1, where every space without a head was garbage.
+    /// `filled` are the spaces with rows.
     ///
-    /// A head may already have a damaged number of its space. So if a head with data keys names an empty space, or one that another
-    /// head names too, no space becomes garbage. If there are also rows without a head, that head gets no checksum unless it is closed,
-    /// and so counts as damaged.
+    /// A head may already have a damaged number of its space. So if a head with data keys names an empty space, or one
+    /// that another head names too, no space becomes garbage. If there are also rows without a head, that head gets no
+    /// checksum unless it is closed, and so counts as damaged.
     pub(crate) fn upgrade(&mut self, filled: &BTreeSet<u64>) -> Result<(), redb::Error> {
         let mut heads = Vec::new();
         let mut owners = BTreeMap::<u64, usize>::new();

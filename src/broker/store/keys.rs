@@ -1,7 +1,8 @@
 //! Holds lists of encryption keys, reads and creates key files, and encrypts values with AES-256-GCM-SIV (RFC 8452).
 //!
-//! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the start of the
-//! key's SHA-256 hash. The associated data says where a value belongs, so a value that was moved does not decrypt.
+//! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the
+//! start of the key's SHA-256 hash. The associated data says where a value belongs, so a value that was moved does not
+//! decrypt.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -58,7 +59,8 @@ impl Keys {
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
 
-        // A buffer that grows would leave copies of the keys in freed memory. One more byte shows that the file is too long.
+        // A buffer that grows would leave copies of the keys in freed memory. One more byte shows that the file is too
+        // long.
         let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
         let text = std::str::from_utf8(&text).unwrap_or_default();
@@ -206,7 +208,8 @@ impl Keys {
     }
 }
 
-/// Encryption of several values. One call of the random generator and one allocation for each would cost more than the cipher.
+/// Encryption of several values. One call of the random generator and one allocation for each would cost more than the
+/// cipher.
 pub(crate) struct Sealer<'a> {
     label: &'a [u8; LABEL_BYTES],
     cipher: &'a LessSafeKey,
@@ -238,7 +241,8 @@ impl Sealer<'_> {
     }
 }
 
-/// Returns true if an encrypted value may share its memory. One that goes to a segment must be freed without the others.
+/// Returns true if an encrypted value may share its memory. One that goes to a segment must be freed without the
+/// others.
 const fn is_small(bytes: usize) -> bool {
     bytes < Limits::DEFAULT.large_value_bytes
 }

@@ -11,7 +11,8 @@ pub(crate) struct Lag {
 }
 
 impl Lag {
-    /// Notes whether a frozen memtable awaits the end of its checkpoint, and whether the active one should take no more.
+    /// Notes whether a frozen memtable awaits the end of its checkpoint, and whether the active one should take no
+    /// more.
     pub(crate) fn set(&self, is_due: bool, is_crowded: bool) {
         self.is_due.store(is_due, Ordering::SeqCst);
         let is_behind = is_due && is_crowded;

@@ -1,8 +1,8 @@
-//! Counts the live bytes in each *segment*, a file with large values. An entry is live while a row points to it. The counts decide
-//! which segments are compacted and deleted.
+//! Counts the live bytes in each *segment*, a file with large values. An entry is live while a row points to it. The
+//! counts decide which segments are compacted and deleted.
 //!
-//! Each checkpoint counts the pointers that it adds and removes. A count that is too low would delete messages. So each count has a
-//! checksum, and a segment without a sound count is kept for ever.
+//! Each checkpoint counts the pointers that it adds and removes. A count that is too low would delete messages. So each
+//! count has a checksum, and a segment without a sound count is kept for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,7 +90,8 @@ impl Segment {
 }
 
 impl Ledger {
-    /// Reads the counts. `next` is the number that the last checkpoint has stored, and `files` has the length of each segment.
+    /// Reads the counts. `next` is the number that the last checkpoint has stored, and `files` has the length of each
+    /// segment.
     pub(crate) fn read(
         transaction: &ReadTransaction,
         next: u64,
@@ -134,7 +135,8 @@ impl Ledger {
         }
     }
 
-    /// Returns the counts after a checkpoint. They hold only after [`Self::settle`], so that no segment is deleted before.
+    /// Returns the counts after a checkpoint. They hold only after [`Self::settle`], so that no segment is deleted
+    /// before.
     pub(crate) fn count(&mut self, Growth(growth): &Growth) -> Counts {
         // The number of a file that was lost must not name another one.
         self.next = self.next.max(growth.keys().last().map_or(0, |last| last.saturating_add(1)));

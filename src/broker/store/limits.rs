@@ -1,37 +1,45 @@
-//! Defines the limits of the write-ahead log, the memtable, the files with large values, and the PostgreSQL backend. Those that the
-//! stream logic needs, too, are in [`glocal_core::limits`].
+//! Defines the limits of the write-ahead log, the memtable, the files with large values, and the PostgreSQL backend.
+//! Those that the stream logic needs, too, are in [`glocal_core::limits`].
 
 use glocal_stream::load::{LARGE_VALUE_BYTES, SEPARATED_BYTES};
 
-/// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with acknowledged data.
+/// Unit in which a disk writes, in bytes. A power cut can destroy all of a block, so no write shares one with
+/// acknowledged data.
 pub(crate) const BLOCK_BYTES: usize = 4096;
-/// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only afterwards.
+/// Longest time that a change stays in the memtable, in milliseconds. The space of deleted messages returns only
+/// afterwards.
 pub(crate) const MEMTABLE_MS_MAX: u64 = 30_000;
-/// The same time in an embedded store whose checkpoint would free little, in milliseconds. A checkpoint writes far more than a commit.
+/// The same time in an embedded store whose checkpoint would free little, in milliseconds. A checkpoint writes far more
+/// than a commit.
 pub(crate) const QUIET_MEMTABLE_MS_MAX: u64 = 1_200_000;
 /// Space that is too little to be worth a checkpoint, in bytes.
 pub(crate) const QUIET_FREED_BYTES_MAX: usize = 256 * 1024;
-/// Multiple of a full memtable from which the commits of a cell wait for the running checkpoint. The home slows large writers before that.
+/// Multiple of a full memtable from which the commits of a cell wait for the running checkpoint. The home slows large
+/// writers before that.
 pub(crate) const MEMTABLE_OVERFILL: u64 = 2;
-/// Multiple of a full memtable's rows from which the commits of an embedded store wait for the running checkpoint. Its log limits the
-/// bytes. A commit counts as one memtable at most. The home's throttle lets about half as many rows pass, and the pages that the
-/// checkpoint copies fit the reserve of disk space.
+/// Multiple of a full memtable's rows from which the commits of an embedded store wait for the running checkpoint. Its
+/// log limits the bytes. A commit counts as one memtable at most. The home's throttle lets about half as many rows
+/// pass, and the pages that the checkpoint copies fit the reserve of disk space.
 pub(crate) const LOGGED_MEMTABLES_MAX: u64 = 6;
 /// Size of the rows above which a start does not compact the database, in bytes: all tenants would wait for it.
 pub(crate) const START_COMPACTION_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Number of rows of one kind and stream from which a checkpoint tries to build their pages at once.
 pub(crate) const APPENDED_ROWS_MIN: usize = 16;
-/// Maximum number of reads in one step of a compaction. A step ends earlier when it has found as many live bytes as one read has.
+/// Maximum number of reads in one step of a compaction. A step ends earlier when it has found as many live bytes as one
+/// read has.
 pub(crate) const COMPACTION_READS_MAX: usize = 8;
 /// Maximum part of a segment that the file system must free at once, in bytes.
 pub(crate) const FREED_BYTES_MAX: u64 = 1024 * 1024;
-/// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared core.
+/// Amount by which the thread of checkpoints has a lower priority than the others. It then gets a quarter of a shared
+/// core.
 pub(crate) const CHECKPOINT_NICENESS: i32 = 5;
-/// Time for which a checkpoint works before it [yields](crate::courtesy), in microseconds: as long as the turn of a session.
+/// Time for which a checkpoint works before it [yields](crate::courtesy), in microseconds: as long as the turn of a
+/// session.
 pub(crate) const CHECKPOINT_SLICE_US: u64 = 200;
 /// Time that one checkpoint may lose by yielding, in microseconds. A flood fills the next memtable sooner.
 pub(crate) const CHECKPOINT_YIELD_US_MAX: u64 = 200_000;
-/// Time that it may still lose once the next memtable is full, in microseconds. Small tenants need far longer to fill the rest of the log.
+/// Time that it may still lose once the next memtable is full, in microseconds. Small tenants need far longer to fill
+/// the rest of the log.
 pub(crate) const BEHIND_YIELD_US_MAX: u64 = 30_000;
 /// Number of damaged pages from which each further one quarantines a whole space. Each checkpoint reads their margins.
 pub(crate) const QUARANTINED_PAGES_MAX: usize = 1024;
@@ -41,7 +49,8 @@ pub(crate) const MARGIN_LEAVES_MIN: usize = 2;
 pub(crate) const MARGIN_LEAVES_MAX: usize = 128;
 /// Size by which the file of copies may exceed twice its pages in use, in bytes. It is then written anew.
 pub(crate) const DEAD_COPIES_BYTES_MAX: u64 = 1024 * 1024;
-/// Maximum number of discrepancies about missing rows that one step of a rotation settles. Each costs a read, for which commits wait.
+/// Maximum number of discrepancies about missing rows that one step of a rotation settles. Each costs a read, for which
+/// commits wait.
 pub(crate) const DISCREPANCIES_STEP_MAX: usize = 8;
 
 /// Sizes that tests make small.
@@ -53,11 +62,14 @@ pub(crate) struct Limits {
     pub(crate) memtable_bytes: u64,
     /// Weight of the memtable that causes a checkpoint, in rows.
     pub(crate) memtable_rows: u64,
-    /// Size of one tenant's held changes from which it may write no more rows to quarantined pages, in bytes. Each checkpoint stores them.
+    /// Size of one tenant's held changes from which it may write no more rows to quarantined pages, in bytes. Each
+    /// checkpoint stores them.
     pub(crate) held_bytes: usize,
-    /// Size from which the value of a message goes to a segment, in bytes. The database reuses the pages of smaller ones.
+    /// Size from which the value of a message goes to a segment, in bytes. The database reuses the pages of smaller
+    /// ones.
     pub(crate) large_value_bytes: usize,
-    /// Size of the large values from which a commit writes them to a segment itself, in bytes. That costs a second sync.
+    /// Size of the large values from which a commit writes them to a segment itself, in bytes. That costs a second
+    /// sync.
     pub(crate) batch_bytes: usize,
     /// Length from which a segment takes no more values, in bytes.
     pub(crate) segment_bytes: u64,
@@ -80,16 +92,17 @@ impl Limits {
         compaction_step_bytes: 1024 * 1024,
     };
 
-    /// Returns the limits for a disk with this much room. Deleted values stay on the disk until a checkpoint has seen them, and until
-    /// their segment is empty or compacted. On a small disk, all of that must happen before the room is gone.
+    /// Returns the limits for a disk with this much room. Deleted values stay on the disk until a checkpoint has seen
+    /// them, and until their segment is empty or compacted. On a small disk, all of that must happen before the room is
+    /// gone.
     pub(crate) fn within(self, room_bytes: u64) -> Self {
         let part = |divisor: u64| (room_bytes / divisor).max(self.compaction_step_bytes);
         Self { segment_bytes: self.segment_bytes.min(part(16)), dead_bytes: self.dead_bytes.min(part(2)), ..self }
     }
 
-    /// Returns the limits of a cell that may use this much memory. A row costs PostgreSQL far more than redb, and most jobs of a queue
-    /// end before a large memtable is full. The memory holds both memtables, the buffers of their commits, and the statement of a
-    /// checkpoint.
+    /// Returns the limits of a cell that may use this much memory. A row costs PostgreSQL far more than redb, and most
+    /// jobs of a queue end before a large memtable is full. The memory holds both memtables, the buffers of their
+    /// commits, and the statement of a checkpoint.
     pub(crate) const fn of_cell(memory_bytes: usize) -> Self {
         let memtable_bytes = memory_bytes as u64 / 8;
         Self { memtable_bytes, memtable_rows: memtable_bytes / 128, log_bytes: memory_bytes / 4, ..Self::DEFAULT }
@@ -98,7 +111,8 @@ impl Limits {
 
 /// Time for which the active broker of a cell may answer after it sent a successful write, in milliseconds.
 pub(crate) const LEASE_MS: u64 = 2500;
-/// Time for which a standby must see the owner row unchanged, in milliseconds. The excess over the lease allows for clocks that drift.
+/// Time for which a standby must see the owner row unchanged, in milliseconds. The excess over the lease allows for
+/// clocks that drift.
 pub(crate) const TAKEOVER_MS: u64 = 3000;
 /// Time without a write after which the active broker renews its lease, in milliseconds.
 pub(crate) const RENEW_MS: u64 = 500;
@@ -108,7 +122,8 @@ pub(crate) const LOOK_MS: u64 = 250;
 pub(crate) const LOOKUP_MS_MAX: u64 = 8000;
 /// Maximum number of addresses of one host that are tried. Each silent one delays a connection.
 pub(crate) const HOST_ADDRESSES_MAX: usize = 8;
-/// Time after which a broker looks for the schema of its tables again, and checks that they are logged, in milliseconds.
+/// Time after which a broker looks for the schema of its tables again, and checks that they are logged, in
+/// milliseconds.
 pub(crate) const PLACE_MS_MAX: u64 = 2000;
 /// Writes to a table of a cell that are not worth a vacuum, in bytes.
 pub(crate) const VACUUM_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -118,7 +133,8 @@ pub(crate) const TUPLE_BYTES: usize = 100;
 pub(crate) const SILENCE_MS_MAX: u64 = 3000;
 /// Longest wait for a checkpoint or a read while the lease is being renewed, in milliseconds.
 pub(crate) const STATEMENT_MS_MAX: u64 = 60_000;
-/// Time in which a failed commit or read is sent again, in milliseconds. It hides a short restart of the database from clients.
+/// Time in which a failed commit or read is sent again, in milliseconds. It hides a short restart of the database from
+/// clients.
 pub(crate) const RETRIES_MS_MAX: u64 = 5000;
 /// Time between two attempts, and between two checks whether a statement is still wanted, in milliseconds.
 pub(crate) const STATEMENT_PAUSE_MS: u64 = 100;
@@ -128,7 +144,8 @@ pub(crate) const HANDOVER_PAUSE_MS: u64 = 50;
 pub(crate) const HANDOVER_MS_MAX: u64 = 10_000;
 /// Longest wait of a broker that leaves, first for its running commit and then for the database, in milliseconds.
 pub(crate) const RELEASE_MS_MAX: u64 = 1000;
-/// Number of commits in the log of a cell that causes a checkpoint. With the size of the log, it bounds the work of a takeover.
+/// Number of commits in the log of a cell that causes a checkpoint. With the size of the log, it bounds the work of a
+/// takeover.
 pub(crate) const LOG_ROWS_MAX: u64 = 1024;
 /// Maximum number of open connections without a statement: one for each read that can run, and one for commits.
 pub(crate) const IDLE_CONNECTIONS_MAX: usize = STORE_READS_MAX + 1;

@@ -1,7 +1,7 @@
 //! Gives a broker its stream store, and runs the store's blocking work on threads.
 //!
-//! There are two threads for commits, one for checkpoints, and one for maintenance. With PostgreSQL, two more serve the lease and the
-//! vacuums. Reads use a few of the runtime's blocking threads.
+//! There are two threads for commits, one for checkpoints, and one for maintenance. With PostgreSQL, two more serve the
+//! lease and the vacuums. Reads use a few of the runtime's blocking threads.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
@@ -68,7 +68,8 @@ impl Local {
         Self::with(tables, key_file, watch::Sender::new(Role::Embedded))
     }
 
-    /// Returns the store of a cell for the broker with this name, without I/O. It stands by until after [`Self::start`].
+    /// Returns the store of a cell for the broker with this name, without I/O. It stands by until after
+    /// [`Self::start`].
     #[must_use]
     pub fn in_cell(database: Database, broker: String, key_file: &Path, memory_bytes: usize) -> Self {
         let role = watch::Sender::new(Role::Standby);
@@ -105,8 +106,8 @@ impl Local {
         Ok(())
     }
 
-    /// Tells whether a tenant names this broker in its cell. Otherwise it hands over, and takes the store only while no such broker
-    /// runs, for the commands of operators. Its role then stays [`Role::Standby`].
+    /// Tells whether a tenant names this broker in its cell. Otherwise it hands over, and takes the store only while no
+    /// such broker runs, for the commands of operators. Its role then stays [`Role::Standby`].
     pub fn set_candidate(&self, is_candidate: bool) {
         if let Some(cell) = self.encrypted.tables.cell() {
             cell.set_spare(!is_candidate);
@@ -132,7 +133,8 @@ impl Local {
         self.role.subscribe()
     }
 
-    /// Returns true if no other broker can have changed the store, without I/O. The home must check this before each answer.
+    /// Returns true if no other broker can have changed the store, without I/O. The home must check this before each
+    /// answer.
     pub fn may_answer(&self) -> bool {
         self.encrypted.tables.cell().is_none_or(Postgres::may_answer)
     }
@@ -152,12 +154,14 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
-    /// Returns the last result of [`Self::disk_use`] that the store has got by itself, without I/O. It is at most a second old.
+    /// Returns the last result of [`Self::disk_use`] that the store has got by itself, without I/O. It is at most a
+    /// second old.
     pub fn measured_disk_use(&self) -> Option<DiskUse> {
         *self.encrypted.tables.embedded()?.measured.lock()
     }
 
-    /// Returns true if checkpoints lag so far that all commits will soon wait, without I/O. The home should slow large writers.
+    /// Returns true if checkpoints lag so far that all commits will soon wait, without I/O. The home should slow large
+    /// writers.
     pub fn is_behind(&self) -> bool {
         self.encrypted.tables.lag().is_behind()
     }
@@ -174,24 +178,28 @@ impl Local {
         self.encrypted.tables.lag().caught_up().await;
     }
 
-    /// Returns true while the files of the embedded store are damaged, unreadable or of a later release. It does no I/O.
+    /// Returns true while the files of the embedded store are damaged, unreadable or of a later release. It does no
+    /// I/O.
     pub fn has_failed(&self) -> bool {
         self.encrypted.tables.embedded().is_some_and(Embedded::has_failed)
     }
 
-    /// Returns the names of the files that were deleted or replaced while the store was open, including a deleted master key.
+    /// Returns the names of the files that were deleted or replaced while the store was open, including a deleted
+    /// master key.
     pub fn lost_files(&self) -> Vec<String> {
         let mut names = self.encrypted.tables.embedded().map(Embedded::lost_files).unwrap_or_default();
         names.extend(self.encrypted.master.lost_file().map(|path| path.display().to_string()));
         names
     }
 
-    /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were suspect at the start.
+    /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were
+    /// suspect at the start.
     pub fn warnings(&self) -> Vec<String> {
         self.encrypted.warnings()
     }
 
-    /// Checks the master key without opening the database. Returns the path of its file if the first commit must create it.
+    /// Checks the master key without opening the database. Returns the path of its file if the first commit must create
+    /// it.
     ///
     /// # Errors
     /// The file is unusable, or it is missing although there is a database.
@@ -407,8 +415,8 @@ fn vacuum(encrypted: &EncryptedStore) {
     }
 }
 
-/// Runs maintenance jobs until the store is dropped. The pause after a step is three times as long as the step, up to `STORE_RETRY_MS`,
-/// however busy the home is.
+/// Runs maintenance jobs until the store is dropped. The pause after a step is three times as long as the step, up to
+/// `STORE_RETRY_MS`, however busy the home is.
 fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
     let rest = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;

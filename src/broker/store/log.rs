@@ -4,15 +4,15 @@
 //! record   checksum u64 · id u64 · number u32 · length u32 · edits · zeros to the end of the block
 //! ```
 //!
-//! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. It is a ring, and its last block has
-//! a [`Stamp`].
+//! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. It is a ring, and
+//! its last block has a [`Stamp`].
 //!
-//! The records of one memtable are a *generation*: they have one id, and numbers from 0. Each checkpoint stores the id of the generation
-//! that follows it. The next generation can begin before that checkpoint has ended, so its id follows from the id and the number of the
-//! records before it. Records with other ids mean nothing.
+//! The records of one memtable are a *generation*: they have one id, and numbers from 0. Each checkpoint stores the id
+//! of the generation that follows it. The next generation can begin before that checkpoint has ended, so its id follows
+//! from the id and the number of the records before it. Records with other ids mean nothing.
 //!
-//! A record is synced before the next one is written. So a crash can tear only the last one, which was not acknowledged. A sound record
-//! after a bad one shows that the bad one was acknowledged, and is damaged.
+//! A record is synced before the next one is written. So a crash can tear only the last one, which was not
+//! acknowledged. A sound record after a bad one shows that the bad one was acknowledged, and is damaged.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -54,7 +54,8 @@ impl Log {
         let path = disk.log();
         let fill = |file| {
             let file = disk.wrap(file, &path);
-            // After larger writes, the kernel would cache the file in larger units, and each record would make a whole one dirty.
+            // After larger writes, the kernel would cache the file in larger units, and each record would make a whole
+            // one dirty.
             for offset in (0..file_bytes).step_by(BLOCK_BYTES) {
                 file.write(offset as u64, &[0; BLOCK_BYTES])?;
             }
@@ -64,7 +65,8 @@ impl Log {
         created.map_err(|error| StoreError::file(&path, error))
     }
 
-    /// Opens the log, and returns the changes since the checkpoint with one of these ids. It takes no record before [`Self::restart`].
+    /// Opens the log, and returns the changes since the checkpoint with one of these ids. It takes no record before
+    /// [`Self::restart`].
     pub(crate) fn open(disk: &Disk, file_bytes: usize, ids: [u64; 2]) -> Result<(Self, Edits), StoreError> {
         let path = disk.log();
         let failed = |error| StoreError::file(&path, error);
@@ -125,8 +127,8 @@ impl Log {
         self.id
     }
 
-    /// Frees the place of the previous generation. The checkpoint with this stamp must be on stable storage. The next sync stores the
-    /// stamp.
+    /// Frees the place of the previous generation. The checkpoint with this stamp must be on stable storage. The next
+    /// sync stores the stamp.
     pub(crate) fn release(&mut self, stamp: Stamp) -> Result<(), StoreError> {
         self.tail = self.start;
         let written = self.file.write((self.file_bytes - BLOCK_BYTES) as u64, &stamp.encode());
@@ -177,7 +179,8 @@ impl Log {
     }
 }
 
-/// Returns the id of the generation after one with this id and number of records. So a replay notices if the last of them is damaged.
+/// Returns the id of the generation after one with this id and number of records. So a replay notices if the last of
+/// them is damaged.
 fn successor(id: u64, records: u32) -> u64 {
     edit::checksum(&id.to_be_bytes()).wrapping_add(records.into())
 }
@@ -201,8 +204,8 @@ pub(crate) fn write_record(
     record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
 }
 
-/// Returns the changes of the generation with one of these ids and of the next one, in their order. Returns `None` if a record
-/// before the last is damaged.
+/// Returns the changes of the generation with one of these ids and of the next one, in their order. Returns `None` if a
+/// record before the last is damaged.
 pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
     let first = Generation::find(content, |id| ids.contains(&id))?;
     let blocks = content.len().div_ceil(BLOCK_BYTES) as u64;

@@ -1,10 +1,11 @@
 //! Loads and checks the file with the master key, which encrypts the data keys of all tenants.
 //!
-//! The file is read again before a tenant is opened and before data keys are stored. So a repaired file needs no restart, and no new
-//! data key depends on a master key that exists only in memory. Open tenants continue with the last usable content of the file.
+//! The file is read again before a tenant is opened and before data keys are stored. So a repaired file needs no
+//! restart, and no new data key depends on a master key that exists only in memory. Open tenants continue with the last
+//! usable content of the file.
 //!
-//! The database of a cell names its master key. A key that was added to the file encrypts nothing before the rotation, because the
-//! other brokers may lack it.
+//! The database of a cell names its master key. A key that was added to the file encrypts nothing before the rotation,
+//! because the other brokers may lack it.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -68,8 +69,8 @@ impl Master {
         self.recent().unwrap_or_else(|| self.note(self.load(tables)).map(drop))
     }
 
-    /// Checks the file as far as possible without the database, which a running broker has locked. Returns the path if the
-    /// file is yet to be created.
+    /// Checks the file as far as possible without the database, which a running broker has locked. Returns the path if
+    /// the file is yet to be created.
     pub(crate) fn inspect(&self, has_database: bool) -> Result<Option<&Path>, StoreError> {
         match Keys::read(&self.path)? {
             Some(_) => Ok(None),
@@ -94,7 +95,8 @@ impl Master {
         }
     }
 
-    /// Returns the keys that are in the file now, on stable storage. Creates the file for an embedded store without data keys.
+    /// Returns the keys that are in the file now, on stable storage. Creates the file for an embedded store without
+    /// data keys.
     pub(crate) fn newest(&self, tables: &Backend) -> Result<Arc<Keys>, StoreError> {
         self.note(self.load_durably(tables))
     }

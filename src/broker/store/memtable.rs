@@ -1,8 +1,8 @@
-//! Implements the *memtable*, which holds the changes since the last checkpoint in memory, in the order of their keys. This module
-//! knows no files.
+//! Implements the *memtable*, which holds the changes since the last checkpoint in memory, in the order of their keys.
+//! This module knows no files.
 //!
-//! A row of the memtable replaces a stored row with its key. A deleted range hides stored rows, but not those of the memtable: they
-//! were written after it.
+//! A row of the memtable replaces a stored row with its key. A deleted range hides stored rows, but not those of the
+//! memtable: they were written after it.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,8 @@ impl Memtable {
         is_deleted || (range.start.next() == range.end && self.value(space, range.start).is_some())
     }
 
-    /// Returns a range that is not empty without the deleted keys at its beginning. Returns `None` if no stored row can be visible.
+    /// Returns a range that is not empty without the deleted keys at its beginning. Returns `None` if no stored row can
+    /// be visible.
     pub(crate) fn unhidden(&self, space: u64, mut range: KeyRange) -> Option<KeyRange> {
         if self.hides_all(space, range) {
             return None;

@@ -1,5 +1,5 @@
-//! Combines a store's two [memtables](crate::memtable), which hold the changes that no checkpoint has stored yet, into one view for
-//! readers.
+//! Combines a store's two [memtables](crate::memtable), which hold the changes that no checkpoint has stored yet, into
+//! one view for readers.
 //!
 //! Commits change the *active* one. A checkpoint *freezes* it, and stores it while a new one takes the commits.
 
@@ -59,8 +59,8 @@ impl Memtables {
         Arc::clone(&self.frozen)
     }
 
-    /// Replaces the frozen memtable with the changes that its checkpoint has left out. Returns the old one, so that the caller can
-    /// free it outside its locks.
+    /// Replaces the frozen memtable with the changes that its checkpoint has left out. Returns the old one, so that the
+    /// caller can free it outside its locks.
     #[must_use]
     pub(crate) fn release(&mut self, rest: Memtable) -> Arc<Memtable> {
         std::mem::replace(&mut self.frozen, Arc::new(rest))

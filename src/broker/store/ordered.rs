@@ -1,11 +1,13 @@
-//! Orders the writes to the file of redb, the embedded database, so that a failed sync cannot corrupt it. This gives two phases to
-//! the commits that redb makes by itself, as in a compaction.
+//! Orders the writes to the file of redb, the embedded database, so that a failed sync cannot corrupt it. This gives
+//! two phases to the commits that redb makes by itself, as in a compaction.
 //!
-//! Some of them write pages and header with one sync. If that sync fails, the kernel can show a complete commit that is only partly on
-//! the disk. The next commits would build on it, and a power cut would destroy the file. So the header waits for a sync of the pages.
+//! Some of them write pages and header with one sync. If that sync fails, the kernel can show a complete commit that is
+//! only partly on the disk. The next commits would build on it, and a power cut would destroy the file. So the header
+//! waits for a sync of the pages.
 //!
-//! After a panic in a transaction, redb closes the file with a commit that makes the next start verify every row, and refuse the file
-//! for a single damaged page. So after a failed transaction the file takes no more writes, and stays as a kill would leave it.
+//! After a panic in a transaction, redb closes the file with a commit that makes the next start verify every row, and
+//! refuse the file for a single damaged page. So after a failed transaction the file takes no more writes, and stays as
+//! a kill would leave it.
 
 use std::io;
 use std::sync::Arc;

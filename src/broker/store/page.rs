@@ -1,7 +1,8 @@
-//! Parses the header and the pages of a redb database in file format 3, and computes their checksums. This module does no I/O.
+//! Parses the header and the pages of a redb database in file format 3, and computes their checksums. This module does
+//! no I/O.
 //!
-//! The header has the checksums of the roots, and each page those of its children. A page does not name its table, so only its parent
-//! tells how to read it.
+//! The header has the checksums of the roots, and each page those of its children. A page does not name its table, so
+//! only its parent tells how to read it.
 
 use std::ops::Range;
 
@@ -75,7 +76,8 @@ impl Header {
         !self.0.starts_with(MAGIC)
     }
 
-    /// Returns the root of the list of the store's tables. Returns `None` if redb will verify or refuse the commit by itself.
+    /// Returns the root of the list of the store's tables. Returns `None` if redb will verify or refuse the commit by
+    /// itself.
     pub(crate) fn tables(&self) -> Option<PageRef> {
         self.root(SLOT_HAS_TABLES_AT, SLOT_TABLES_AT)
     }
@@ -132,8 +134,8 @@ impl Header {
 
 /// Content of a page.
 ///
-/// A *leaf* has the ends of all keys and values without a fixed width, then the keys, then the values. A *branch* has the checksums of
-/// its children, then their numbers, then the highest key of each child but the last.
+/// A *leaf* has the ends of all keys and values without a fixed width, then the keys, then the values. A *branch* has
+/// the checksums of its children, then their numbers, then the highest key of each child but the last.
 #[derive(Clone, Copy)]
 pub(crate) struct Page<'p> {
     pub(crate) bytes: &'p [u8],

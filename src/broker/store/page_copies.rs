@@ -1,17 +1,18 @@
-//! Keeps spare copies of the database pages that several streams need, in `state_dir/streams.copies`, to repair damaged ones. This
-//! module sees only encrypted values.
+//! Keeps spare copies of the database pages that several streams need, in `state_dir/streams.copies`, to repair damaged
+//! ones. This module sees only encrypted values.
 //!
-//! A page is *shared* if more than one stream needs it, see [`crate::tree`]. Its loss would stop a tenant or all of them. Such pages are
-//! few, so each checkpoint appends those that it has changed:
+//! A page is *shared* if more than one stream needs it, see [`crate::tree`]. Its loss would stop a tenant or all of
+//! them. Such pages are few, so each checkpoint appends those that it has changed:
 //!
 //! ```text
 //! record   offset in the database u64 · length u32 · page
 //! ```
 //!
-//! A copy is used only if it has the checksum that the page's parent demands. So the file needs no sync and no version, and it does no
-//! harm if it is missing, torn, outdated or from another store. Each start writes it anew.
+//! A copy is used only if it has the checksum that the page's parent demands. So the file needs no sync and no version,
+//! and it does no harm if it is missing, torn, outdated or from another store. Each start writes it anew.
 //!
-//! The header has no parent. Its copy is used only if it is destroyed, and the [stamps](crate::stamp) then refuse an outdated one.
+//! The header has no parent. Its copy is used only if it is destroyed, and the [stamps](crate::stamp) then refuse an
+//! outdated one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

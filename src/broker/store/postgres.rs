@@ -1,12 +1,14 @@
-//! Keeps the rows of all tenants' streams in PostgreSQL. The brokers that share this database for failover are a *cell*. This module
-//! sees only encrypted values.
+//! Keeps the rows of all tenants' streams in PostgreSQL. The brokers that share this database for failover are a
+//! *cell*. This module sees only encrypted values.
 //!
-//! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a row to the log.
-//! Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it there. `schema.sql` has the layout.
+//! One broker of the cell is active, and the others stand by: see [`lease`]. A commit is one statement, which adds a
+//! row to the log. Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it
+//! there. `schema.sql` has the layout.
 //!
-//! **Each statement has a [`FencingToken`].** The database refuses it in another term, or if it has lost commits. It stores each number once,
-//! so a commit without an answer is simply sent again. If its outcome stays unknown, the state in memory counts for nothing. Opening
-//! then uses up the number, so that the commit cannot arrive later, and loads the store again.
+//! **Each statement has a [`FencingToken`].** The database refuses it in another term, or if it has lost commits. It
+//! stores each number once, so a commit without an answer is simply sent again. If its outcome stays unknown, the state
+//! in memory counts for nothing. Opening then uses up the number, so that the commit cannot arrive later, and loads the
+//! store again.
 
 mod address;
 mod catalog;
@@ -77,7 +79,8 @@ pub(crate) struct Postgres {
     broker: String,
     key_file: PathBuf,
     pub(crate) limits: Limits,
-    /// Time in which a failed statement is sent again, in milliseconds. Tests change it, so that their results do not depend on speed.
+    /// Time in which a failed statement is sent again, in milliseconds. Tests change it, so that their results do not
+    /// depend on speed.
     pub(crate) retries_ms: AtomicU64,
     /// Age of the log that causes a checkpoint.
     pub(crate) log_age_max: Duration,
@@ -201,7 +204,8 @@ impl Postgres {
         now().0 < self.answers_until.load(Ordering::SeqCst)
     }
 
-    /// Returns the state after the last commit, or an error if the store must be opened. The next change of a head waits for its end.
+    /// Returns the state after the last commit, or an error if the store must be opened. The next change of a head
+    /// waits for its end.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         let state = self.state.lock();
         match &state.view {
@@ -306,7 +310,8 @@ impl Postgres {
         let _moving = self.moving.lock();
         let mut view = self.snapshot()?.view;
         if is_plain && matches!(view.moving, Move::Done(_)) {
-            // An empty commit confirms the move that has just ended, and freezes the full memtable. That is far less than a checkpoint.
+            // An empty commit confirms the move that has just ended, and freezes the full memtable. That is far less
+            // than a checkpoint.
             self.log(view, Vec::new())?;
             view = self.snapshot()?.view;
             if self.has_room(&view, &changes.edits) {
@@ -352,7 +357,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Gives the database the version for new kinds of rows. In another term this changes nothing, and the next commit fails.
+    /// Gives the database the version for new kinds of rows. In another term this changes nothing, and the next commit
+    /// fails.
     fn raise_version(&self, token: FencingToken, kinds: Kinds) -> Result<(), StoreError> {
         let version = version_for(kinds);
         let waits = |age| self.waits(token, Length::Short, age);
@@ -484,7 +490,8 @@ impl Postgres {
     }
 }
 
-/// Returns the time since the machine's start. Unlike [`Instant`], it includes the time in which the machine was suspended.
+/// Returns the time since the machine's start. Unlike [`Instant`], it includes the time in which the machine was
+/// suspended.
 fn now() -> Time {
     #[cfg(target_os = "linux")]
     let clock = rustix::time::ClockId::Boottime;

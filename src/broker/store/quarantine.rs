@@ -1,12 +1,13 @@
-//! Quarantines damaged pages of the embedded database, so that checkpoints go on. They leave out the rows that the database cannot
-//! change on these pages.
+//! Quarantines damaged pages of the embedded database, so that checkpoints go on. They leave out the rows that the
+//! database cannot change on these pages.
 //!
-//! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill up and stop all
-//! tenants. So a page at which a change has failed is quarantined. Changes to it are *held*: they stay in the memtable, and each
-//! checkpoint stores them apart from the rows. The quarantine is only in memory. A start tries the held changes again, and finds the pages anew.
+//! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill
+//! up and stop all tenants. So a page at which a change has failed is quarantined. Changes to it are *held*: they stay
+//! in the memtable, and each checkpoint stores them apart from the rows. The quarantine is only in memory. A start
+//! tries the held changes again, and finds the pages anew.
 //!
-//! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page are its *margin*. They take
-//! new rows, but the deletion of their rows is held, too.
+//! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page are its
+//! *margin*. They take new rows, but the deletion of their rows is held, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -87,7 +88,8 @@ impl Quarantine {
         (self.lost.iter().map(|(end, start)| *start..*end).collect(), self.margin())
     }
 
-    /// Takes the changes of quarantined pages out of `edits`, and returns them. `edits` must have each space once, with its rows in order.
+    /// Takes the changes of quarantined pages out of `edits`, and returns them. `edits` must have each space once, with
+    /// its rows in order.
     pub(crate) fn hold(&mut self, edits: &mut Edits, zones: &Zones, held_bytes_max: usize) -> Edits {
         let lost = zones.0.iter().filter(|(_, zone)| zone.stored.is_none());
         self.lost = lost.map(|(end, zone)| (*end, zone.start)).collect();

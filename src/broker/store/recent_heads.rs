@@ -1,8 +1,8 @@
-//! Holds the changes of metadata since the last checkpoint: those of tenants' records ([heads](crate::heads)), and those of the list
-//! of key ranges (*spaces*) that are to be deleted.
+//! Holds the changes of metadata since the last checkpoint: those of tenants' records ([heads](crate::heads)), and
+//! those of the list of key ranges (*spaces*) that are to be deleted.
 //!
-//! They are rows of a space of their own, so that the log and the memtable take them like any other commit. A checkpoint moves them into
-//! their tables. Numbers are big-endian.
+//! They are rows of a space of their own, so that the log and the memtable take them like any other commit. A
+//! checkpoint moves them into their tables. Numbers are big-endian.
 //!
 //! ```text
 //! head   key: stream 0, a hash of the tenant   value: space u64 · generation u32 · flags u8 · length u32 · tenant · keys

@@ -1,5 +1,5 @@
-//! Defines the role of this broker for its store: sole owner of embedded files, or active or standby among the brokers that share a
-//! PostgreSQL database (a *cell*).
+//! Defines the role of this broker for its store: sole owner of embedded files, or active or standby among the brokers
+//! that share a PostgreSQL database (a *cell*).
 
 /// Role of a broker for its store. After each change, all that the broker has read from the store is out of date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
-//! Reads and writes *segments*: the files in `state_dir/streams.values` that hold the large values of messages outside the database.
-//! This module sees only encrypted values.
+//! Reads and writes *segments*: the files in `state_dir/streams.values` that hold the large values of messages outside
+//! the database. This module sees only encrypted values.
 //!
-//! The database would write such a value more than twice, and store it in twice its size. So its row has only a pointer.
+//! The database would write such a value more than twice, and store it in twice its size. So its row has only a
+//! pointer.
 //!
 //! ```text
 //! segment   stamp · batch …
@@ -10,8 +11,9 @@
 //! pointer   0 · segment u64 · offset u32 · length u32 · checksum u64
 //! ```
 //!
-//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0. The checksum covers the row's address, too. A batch is synced before any pointer to it is
-//! stored. No file is continued after a start or an error, so a torn batch is always the last one of its file.
+//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0. The checksum covers the
+//! row's address, too. A batch is synced before any pointer to it is stored. No file is continued after a start or an
+//! error, so a torn batch is always the last one of its file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -164,7 +166,8 @@ impl Appender {
         Ok(pointers)
     }
 
-    /// Writes parts at the end of the file. The disk stores each piece while the next one is copied into the page cache.
+    /// Writes parts at the end of the file. The disk stores each piece while the next one is copied into the page
+    /// cache.
     fn write_in_pieces(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
         // The next piece continues the last block, which must not go to the disk twice.
         let block_of = |offset: u64| offset - offset % BLOCK_BYTES as u64;
@@ -249,7 +252,8 @@ pub(crate) struct Entry {
     pub(crate) pointer: Pointer,
 }
 
-/// Returns the entries in about `bytes` from an offset on, and the offset of the next one. A damaged entry ends its segment.
+/// Returns the entries in about `bytes` from an offset on, and the offset of the next one. A damaged entry ends its
+/// segment.
 pub(crate) fn entries(disk: &Disk, segment: u64, from: u64, bytes: u64) -> io::Result<(Vec<Entry>, Option<u64>)> {
     let file = File::open(disk.segment(segment))?;
     let file_bytes = file.metadata()?.len();

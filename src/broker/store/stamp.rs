@@ -1,15 +1,16 @@
-//! Defines *stamps*: marks which show that the database, the write-ahead log and the files with large values (*segments*) belong
-//! together.
+//! Defines *stamps*: marks which show that the database, the write-ahead log and the files with large values
+//! (*segments*) belong together.
 //!
-//! A database from a backup would take the segments beside it for dead, and start the log again. So the database has a [`Lineage`],
-//! and the log and each segment have a block with a stamp:
+//! A database from a backup would take the segments beside it for dead, and start the log again. So the database has a
+//! [`Lineage`], and the log and each segment have a block with a stamp:
 //!
 //! ```text
 //! stamp   0 · "stamp-1" · store u64 · run u64 · count u64 · checksum u64 · zeros to the end of the block
 //! ```
 //!
-//! A stamp is written only after its checkpoint is on stable storage, so no crash leaves one that is ahead of the database. It needs
-//! no sync of its own, and a file without a sound stamp is accepted. Releases that know no stamps pass over these blocks.
+//! A stamp is written only after its checkpoint is on stable storage, so no crash leaves one that is ahead of the
+//! database. It needs no sync of its own, and a file without a sound stamp is accepted. Releases that know no stamps
+//! pass over these blocks.
 
 use std::collections::BTreeSet;
 
@@ -148,7 +149,8 @@ impl Recorded {
 pub(crate) struct Stamper {
     lineage: Lineage,
     run: u64,
-    /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel shows.
+    /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel
+    /// shows.
     last: Option<Stamp>,
     /// Segments that have grown since the memtable was frozen.
     grown_segments: BTreeSet<u64>,
@@ -180,8 +182,8 @@ impl Stamper {
         self.grown_segments.insert(number);
     }
 
-    /// Returns the segments that need the stamp of the checkpoint that begins. Without it, the database from before this checkpoint
-    /// would take their new entries for dead.
+    /// Returns the segments that need the stamp of the checkpoint that begins. Without it, the database from before
+    /// this checkpoint would take their new entries for dead.
     pub(crate) fn take_grown(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut self.grown_segments)
     }

@@ -1,7 +1,8 @@
-//! Traverses the B-tree pages of redb's file as of one checkpoint, without redb and its cache, so that reads can pass damaged pages.
+//! Traverses the B-tree pages of redb's file as of one checkpoint, without redb and its cache, so that reads can pass
+//! damaged pages.
 //!
-//! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has held. Reads,
-//! the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies) build on that.
+//! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has
+//! held. Reads, the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies) build on that.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -17,7 +18,8 @@ use crate::verified::{PageSource, Verified};
 use glocal_stream::store::KeyRange;
 use redb::TableDefinition;
 
-/// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being reused.
+/// Tables after one checkpoint. A transaction of redb, or the lock of the database, must keep their pages from being
+/// reused.
 #[derive(Debug)]
 pub(crate) struct Tree {
     file: Verified,
@@ -79,8 +81,8 @@ impl Tree {
         self.leaves(address::ALL, false).try_fold(true, |is_whole, leaf| Ok(is_whole && !leaf?.is_lost()))
     }
 
-    /// Brings the copies of the header and of the shared pages up to date, and restores each page that it finds damaged.
-    /// `is_thorough` reads them all.
+    /// Brings the copies of the header and of the shared pages up to date, and restores each page that it finds
+    /// damaged. `is_thorough` reads them all.
     pub(crate) fn copy_shared_pages(&self, is_thorough: bool) -> Result<(), BackendError> {
         let mut update = self.file.copies().update(is_thorough)?;
         update.add(0, &self.header.0, Content { checksum: 0, has_links: true })?;
@@ -144,7 +146,8 @@ impl Node {
             && wanted.start < self.addresses.end
     }
 
-    /// Returns false if the page can have only rows of one kind and stream, and if a home opens their tenant without them.
+    /// Returns false if the page can have only rows of one kind and stream, and if a home opens their tenant without
+    /// them.
     fn is_shared(&self) -> bool {
         address::sole_kind(&self.addresses).is_none_or(Kind::is_catalog)
     }

@@ -1,14 +1,16 @@
-//! Verifies the checksum of each page that redb, the embedded database, reads from its file. redb itself compares no checksum then.
+//! Verifies the checksum of each page that redb, the embedded database, reads from its file. redb itself compares no
+//! checksum then.
 //!
-//! Encryption reveals a damaged value, but not an older one. A lost write leaves a well-formed page whose values decrypt. Only the
-//! checksum in its parent shows that it is not the page that was written.
+//! Encryption reveals a damaged value, but not an older one. A lost write leaves a well-formed page whose values
+//! decrypt. Only the checksum in its parent shows that it is not the page that was written.
 //!
-//! redb reaches each page through its parent, so this module notes the checksums of the children of each page that it lets through.
-//! For a page that redb writes, it notes the checksum of the written bytes instead, because the parent need not be complete yet.
+//! redb reaches each page through its parent, so this module notes the checksums of the children of each page that it
+//! lets through. For a page that redb writes, it notes the checksum of the written bytes instead, because the parent
+//! need not be complete yet.
 //!
-//! redb does not get a damaged page, so no checkpoint can give one a new checksum. It gets the page's [copy](crate::page_copies), or
-//! the read unwinds. An error would make redb refuse all further work. The exception is a leaf of the table `heads` without a copy:
-//! each of its records has a checksum in another table.
+//! redb does not get a damaged page, so no checkpoint can give one a new checksum. It gets the page's
+//! [copy](crate::page_copies), or the read unwinds. An error would make redb refuse all further work. The exception is
+//! a leaf of the table `heads` without a copy: each of its records has a checksum in another table.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -77,7 +79,8 @@ impl Verified {
         Ok(Self(Arc::new(Shared { file, copies, header, checksums: checksums.into(), is_closed: false.into() })))
     }
 
-    /// Returns false if the last commit had one phase. Its pages are then not verified, because redb may go back to the commit before.
+    /// Returns false if the last commit had one phase. Its pages are then not verified, because redb may go back to the
+    /// commit before.
     pub(crate) fn knows_roots(&self) -> bool {
         self.0.header.is_some()
     }

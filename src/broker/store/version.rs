@@ -1,19 +1,20 @@
-//! Checks and upgrades the format version of the embedded store. It covers the tables, the log, the segments, the encryption of
-//! values, and the encoding of rows.
+//! Checks and upgrades the format version of the embedded store. It covers the tables, the log, the segments, the
+//! encryption of values, and the encoding of rows.
 //!
 //! The table `format` of `streams.redb` holds the version. A database without this table has version 1.
 //!
-//! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Version 3 adds the log and the segments. Opening
-//! upgrades a database in one commit, which changes no row. The release that wrote version 1 reads no version, so each upgrade
-//! renames a table that it needs.
+//! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Version 3 adds the log and the
+//! segments. Opening upgrades a database in one commit, which changes no row. The release that wrote version 1 reads no
+//! version, so each upgrade renames a table that it needs.
 //!
-//! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store without them
-//! still opens in earlier releases.
+//! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store
+//! without them still opens in earlier releases.
 //!
-//! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A database has them
-//! only while it is in use: its last checkpoint before a stop sets the version back.
+//! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A
+//! database has them only while it is in use: its last checkpoint before a stop sets the version back.
 //!
-//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of a new kind.
+//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of a new
+//! kind.
 //!
 //! Version 9 adds the rows of MQTT sessions to version 4, with the first such row. Version 10 is 9 in use.
 

@@ -1,4 +1,5 @@
-//! Reads the key that encrypts backups: from a file in the form of the store's master key, or from an environment variable.
+//! Reads the key that encrypts backups: from a file in the form of the store's master key, or from an environment
+//! variable.
 
 use std::path::PathBuf;
 
@@ -8,7 +9,8 @@ use glocal_node::ops::protocol::streams::Keys;
 use crate::failure::new_path;
 use crate::{WithHint as _, usage};
 
-/// Environment variable with the key. It is for containers: the image has no program that could put a key file into one.
+/// Environment variable with the key. It is for containers: the image has no program that could put a key file into
+/// one.
 const VARIABLE: &str = "GLOCAL_BACKUP_KEY";
 
 /// The flag that names the key.

@@ -1,4 +1,5 @@
-//! `glocal bench request`: time until replies arrive, at a rate (open loop) or with a fixed number of requests in flight.
+//! `glocal bench request`: time until replies arrive, at a rate (open loop) or with a fixed number of requests in
+//! flight.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

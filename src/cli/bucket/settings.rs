@@ -1,4 +1,5 @@
-//! Settings of buckets as users give them, by flags or in the tenant's file. Those that a user leaves out keep their values.
+//! Settings of buckets as users give them, by flags or in the tenant's file. Those that a user leaves out keep their
+//! values.
 
 use glocal_client::{BucketConfig, BucketKind};
 use glocal_core::limits::BUCKET_HISTORY_MAX;

@@ -1,5 +1,5 @@
-//! Refuses a plan that the running controller could not read. After an upgrade, the commands are newer than the controller until it
-//! restarts, and a controller that cannot read its plan enrols and renews nobody.
+//! Refuses a plan that the running controller could not read. After an upgrade, the commands are newer than the
+//! controller until it restarts, and a controller that cannot read its plan enrols and renews nobody.
 
 use glocal_node::ops::protocol::Request;
 use glocal_node::ops::protocol::status::Status;

@@ -1,5 +1,5 @@
-//! Waits until the brokers have fetched a change of the bundle, and reports those that have not. It also ends the enrolment tokens that the
-//! change has made invalid.
+//! Waits until the brokers have fetched a change of the bundle, and reports those that have not. It also ends the
+//! enrolment tokens that the change has made invalid.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -98,7 +98,8 @@ impl Control {
 }
 
 impl Spread {
-    /// Prints the result of a change, see [`Control::conclude`]. With `--wait`, it then fails unless all brokers have the change.
+    /// Prints the result of a change, see [`Control::conclude`]. With `--wait`, it then fails unless all brokers have
+    /// the change.
     pub(crate) fn print(
         &self,
         changed: &Changed,
@@ -135,7 +136,8 @@ impl Spread {
         self.confirmed.contains(broker)
     }
 
-    /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not count.
+    /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not
+    /// count.
     pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
         self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
     }

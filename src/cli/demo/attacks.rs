@@ -1,5 +1,5 @@
-//! The attacks that `glocal demo` tries: those of the threat model that work on a single machine. The numbers are those of the
-//! model's catalogue.
+//! The attacks that `glocal demo` tries: those of the threat model that work on a single machine. The numbers are those
+//! of the model's catalogue.
 //!
 //! Each attack must be refused for the expected reason. Any other failure of an attempt is a failed step.
 

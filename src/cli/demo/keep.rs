@@ -1,5 +1,5 @@
-//! `glocal demo --keep`: leaves the brokers running, saves the connection settings (*contexts*) of its clients, and prints commands
-//! to try.
+//! `glocal demo --keep`: leaves the brokers running, saves the connection settings (*contexts*) of its clients, and
+//! prints commands to try.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;

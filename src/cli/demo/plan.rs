@@ -1,4 +1,5 @@
-//! Defines the brokers, tenants and clients of `glocal demo`, and writes their files from a *plan*, the description of a fabric.
+//! Defines the brokers, tenants and clients of `glocal demo`, and writes their files from a *plan*, the description of
+//! a fabric.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Low-level clients for the demo's attacks. Unlike the client library, they can use any certificate or none, any ALPN protocol,
-//! and any frame.
+//! Low-level clients for the demo's attacks. Unlike the client library, they can use any certificate or none, any ALPN
+//! protocol, and any frame.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

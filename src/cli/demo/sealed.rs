@@ -1,5 +1,5 @@
-//! Demo of a *sealed* tenant, whose payloads are encrypted between its own brokers: the broker in the middle relays a payload that
-//! it cannot read.
+//! Demo of a *sealed* tenant, whose payloads are encrypted between its own brokers: the broker in the middle relays a
+//! payload that it cannot read.
 
 use anyhow::{Context as _, ensure};
 use glocal_client::Scheme;

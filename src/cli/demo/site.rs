@@ -1,5 +1,5 @@
-//! Demo of a network partition: a *site*, a tenant's further stream store, keeps storing without its link. The main store (*home*)
-//! catches up when the link is back.
+//! Demo of a network partition: a *site*, a tenant's further stream store, keeps storing without its link. The main
+//! store (*home*) catches up when the link is back.
 
 use std::time::{Duration, Instant};
 

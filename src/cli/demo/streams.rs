@@ -1,5 +1,5 @@
-//! Demo of a work queue across brokers: a job that kills its workers, a second tenant with the same names, and the encryption of
-//! the file on disk.
+//! Demo of a work queue across brokers: a job that kills its workers, a second tenant with the same names, and the
+//! encryption of the file on disk.
 
 use std::time::{Duration, Instant};
 

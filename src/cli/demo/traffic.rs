@@ -126,7 +126,8 @@ async fn queue(cast: &Cast) -> anyhow::Result<String> {
     let amos = cast.player(AMOS)?;
     let alice = cast.player(ALICE)?;
     let anna = cast.player(ANNA)?;
-    // Only the nearest regions get jobs, and on a busy machine the two may not measure as equally near. So each has two members.
+    // Only the nearest regions get jobs, and on a busy machine the two may not measure as equally near. So each has two
+    // members.
     let mut members = Vec::new();
     for player in [alice, alice, anna, anna] {
         members.push(player.client.subscribe("jobs.*", Some("workers")).await?);

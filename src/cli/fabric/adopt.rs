@@ -1,5 +1,5 @@
-//! `glocal fabric adopt`: gives a fabric whose files were copied by hand a *controller*, the broker that enrols machines and renews
-//! certificates.
+//! `glocal fabric adopt`: gives a fabric whose files were copied by hand a *controller*, the broker that enrols
+//! machines and renews certificates.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let plan = Plan::parse(&text, &args.plan.display().to_string())?;
     let node = plan.node(&config.node).with_context(|| format!("the plan has no broker {}", config.node))?.clone();
 
-    // The service overrides `state_dir`. Without the flag, only the configuration can say which directory is this broker's.
+    // The service overrides `state_dir`. Without the flag, only the configuration can say which directory is this
+    // broker's.
     let state = args
         .common
         .change

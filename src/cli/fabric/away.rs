@@ -1,5 +1,5 @@
-//! `glocal fabric away`: shows or sets for how many days a broker may be disconnected from the fabric before its certificate or its
-//! signed rules expire, and for how long its absence raises no alarm.
+//! `glocal fabric away`: shows or sets for how many days a broker may be disconnected from the fabric before its
+//! certificate or its signed rules expire, and for how long its absence raises no alarm.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
-//! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed. The *plan*,
-//! the file that describes the fabric, does not show these.
+//! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed.
+//! The *plan*, the file that describes the fabric, does not show these.
 
 use glocal_controller::issuer::Dependant;
 use glocal_controller::single_port_warning;
@@ -15,7 +15,8 @@ use crate::control::Control;
 use crate::output::{complain, counted};
 use crate::socket;
 
-/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has warned.
+/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has
+/// warned.
 pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> bool {
     // From then on the controller warns itself. It also knows the flags and variables of its start.
     if old.controller().is_some_and(|node| node.ports.get(Listener::Single).is_some()) {
@@ -28,7 +29,8 @@ pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> 
     true
 }
 
-/// Names the brokers and clients that could no longer renew, because the `new` plan drops their address of the controller.
+/// Names the brokers and clients that could no longer renew, because the `new` plan drops their address of the
+/// controller.
 pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> anyhow::Result<()> {
     let kept = new.controller_addresses();
     let dropped = Vec::from_iter(old.controller_addresses().into_iter().filter(|address| !kept.contains(address)));
@@ -47,7 +49,8 @@ pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> a
     Ok(())
 }
 
-/// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its streams are moved.
+/// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its
+/// streams are moved.
 pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     for tenant in &old.tenants {
         let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
@@ -68,7 +71,8 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     }
 }
 
-/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, and reports its copies.
+/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, and reports its
+/// copies.
 pub(super) fn status_of_home(control: &Control, tenant: &TenantPlan) -> Option<Status> {
     let status: Status =
         socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;

@@ -1,4 +1,5 @@
-//! `glocal fabric recover`: brings the plan of a restored controller up to date, from the signed rules that other brokers have brought.
+//! `glocal fabric recover`: brings the plan of a restored controller up to date, from the signed rules that other
+//! brokers have brought.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

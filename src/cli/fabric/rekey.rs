@@ -137,8 +137,8 @@ fn confirm(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Begins the *overlap*, in which old and new certificates work: signs a bundle that lists both the old and the new CAs, and then replaces
-/// the keys on this machine. Does only what is missing.
+/// Begins the *overlap*, in which old and new certificates work: signs a bundle that lists both the old and the new
+/// CAs, and then replaces the keys on this machine. Does only what is missing.
 fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
     let changed = control.installation.as_owner(|| replace_own_keys(control))?;
     conclude(control, &changed, json)
@@ -154,7 +154,8 @@ fn check_hazards(control: &Control, turn: &Turn<'_>) -> anyhow::Result<()> {
 }
 
 fn replace_own_keys(control: &Control) -> anyhow::Result<Changed> {
-    // With an expired root there is no overlap: no bundle can be signed under it, and no old certificate works any more.
+    // With an expired root there is no overlap: no bundle can be signed under it, and no old certificate works any
+    // more.
     let has_expired = has_expired_root(control)?;
     if last_rekey(control)?.phase == Phase::Begun && !has_expired {
         let changed = control.turn()?.sign_rekey().map_err(advised)?;
@@ -208,8 +209,8 @@ fn has_expired_root(control: &Control) -> anyhow::Result<bool> {
     Ok(inspect(roots.first().context("root/root.pem has no certificate")?)?.not_after < now())
 }
 
-/// Returns the key of the new root. With a `file`, the key is stored there before anything depends on it. A repeated command finds it
-/// again.
+/// Returns the key of the new root. With a `file`, the key is stored there before anything depends on it. A repeated
+/// command finds it again.
 fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<NewRoot> {
     let Some(file) = file else { return Ok(NewRoot { key: pki::new_key()?, is_kept_elsewhere: false }) };
     let failed = || format!("--new-root-key: '{}'", file.display());
@@ -231,7 +232,8 @@ fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<
     Ok(NewRoot { key, is_kept_elsewhere: true })
 }
 
-/// Refuses to continue a rekey if `key_file` does not have the key of its new root. The user would otherwise keep the wrong file.
+/// Refuses to continue a rekey if `key_file` does not have the key of its new root. The user would otherwise keep the
+/// wrong file.
 fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result<()> {
     let Some(file) = key_file else { return Ok(()) };
     let newest =

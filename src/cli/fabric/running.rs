@@ -1,5 +1,5 @@
-//! The commands of `glocal fabric` that change a running fabric, such as `add` and `remove`. They run on the machine of the
-//! *controller*, the broker that manages it.
+//! The commands of `glocal fabric` that change a running fabric, such as `add` and `remove`. They run on the machine of
+//! the *controller*, the broker that manages it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,7 +85,8 @@ pub(super) struct TenantArgs {
     /// Clients that may create tokens, revoke clients, and change the tenant's rules.
     #[arg(long, value_name = "REGION/NAME", value_delimiter = ',', value_parser = node_name)]
     administrators: Vec<NodeId>,
-    /// Broker that stores its streams, or one broker of a cell; by default the controller, or another broker of its regions.
+    /// Broker that stores its streams, or one broker of a cell; by default the controller, or another broker of its
+    /// regions.
     #[arg(long, value_name = "REGION/NAME", value_parser = node_name)]
     home: Option<NodeId>,
     /// Certificate of the tenant's own CA, which issues its clients. An existing tenant also keeps the regions' CAs.

@@ -1,5 +1,5 @@
-//! `glocal fabric seal`: manages a tenant's *sealing*, the encryption of its payloads between brokers. It sets the brokers that may
-//! see the payloads, replaces the key, or ends the sealing.
+//! `glocal fabric seal`: manages a tenant's *sealing*, the encryption of its payloads between brokers. It sets the
+//! brokers that may see the payloads, replaces the key, or ends the sealing.
 
 use std::process::ExitCode;
 

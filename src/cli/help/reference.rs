@@ -1,4 +1,5 @@
-//! Makes two pages from the help of all commands: the index `docs/reference/commands.md`, and the reference that replaces it in the book.
+//! Makes two pages from the help of all commands: the index `docs/reference/commands.md`, and the reference that
+//! replaces it in the book.
 
 use std::fmt::Write as _;
 use std::path::Path;

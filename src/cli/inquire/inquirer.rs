@@ -1,5 +1,5 @@
-//! Sends *inquiries*, diagnostic requests to brokers, over a client connection. Each travels as a request of the tenant that it is
-//! about.
+//! Sends *inquiries*, diagnostic requests to brokers, over a client connection. Each travels as a request of the tenant
+//! that it is about.
 
 use std::time::Duration;
 

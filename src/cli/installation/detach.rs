@@ -1,7 +1,7 @@
 //! Starts a broker as a background process, on machines without the package's system service.
 //!
-//! The command waits for a line on the broker's standard output. So it succeeds only when all ports are open, and learns of a
-//! failed start or a long wait.
+//! The command waits for a line on the broker's standard output. So it succeeds only when all ports are open, and
+//! learns of a failed start or a long wait.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};

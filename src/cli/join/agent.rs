@@ -1,5 +1,5 @@
-//! `glocal join` for a client (*agent*): saves its connection settings as a *context*, and prints example lines for NATS and MQTT
-//! libraries.
+//! `glocal join` for a client (*agent*): saves its connection settings as a *context*, and prints example lines for
+//! NATS and MQTT libraries.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,6 +1,7 @@
 //! `glocal join` for a broker: writes its files and its configuration, and starts it.
 //!
-//! The file with the token's id is written last. Until then, the key has a name of its own, and the command can be repeated.
+//! The file with the token's id is written last. Until then, the key has a name of its own, and the command can be
+//! repeated.
 
 use std::process::ExitCode;
 use std::time::Duration;

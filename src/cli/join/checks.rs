@@ -1,5 +1,5 @@
-//! Checks the network paths that a machine needs after `glocal join`, and warns of blocked ones. The join itself has used only TCP
-//! to the token's address.
+//! Checks the network paths that a machine needs after `glocal join`, and warns of blocked ones. The join itself has
+//! used only TCP to the token's address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,8 +22,8 @@ use crate::output::complain;
 const UDP_PATIENCE: Duration = Duration::from_secs(3);
 /// Interval at which a probe is sent again.
 const RESEND: Duration = Duration::from_millis(300);
-/// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server answers with
-/// its versions, and keeps no state (section 6.1).
+/// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server
+/// answers with its versions, and keeps no state (section 6.1).
 const PROBE_HEAD: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08glocal-d\x08glocal-s";
 /// Servers ignore smaller datagrams (RFC 9000 section 14.1).
 const PROBE_BYTES: usize = 1_200;
@@ -41,8 +41,9 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
     ))
 }
 
-/// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's exceptions. Such a
-/// broker is inside the local network. Returns a warning for each one that is out of reach in both ways.
+/// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's
+/// exceptions. Such a broker is inside the local network. Returns a warning for each one that is out of reach in both
+/// ways.
 pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
     let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
     let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
@@ -68,8 +69,8 @@ pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<
     warnings
 }
 
-/// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's enrolment proxy
-/// accepts that target, so only a handshake shows it.
+/// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's
+/// enrolment proxy accepts that target, so only a handshake shows it.
 pub(super) async fn session(way: &Way, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
     let controller = enrolled.chain.controller()?;
     let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
@@ -136,7 +137,8 @@ async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
     if targets.is_empty() {
         return Some(format!("this machine cannot resolve the host {host}"));
     }
-    // A broker that listens on loopback cannot dial other machines. The probe would not show this, because it has a socket of its own.
+    // A broker that listens on loopback cannot dial other machines. The probe would not show this, because it has a
+    // socket of its own.
     let reasons: Option<Vec<_>> = targets.iter().map(|target| beyond_loopback(listen, target.ip())).collect();
     if let Some(reason) = reasons.and_then(|reasons| reasons.into_iter().next()) {
         return Some(format!("the token had no --host, so {reason}"));

@@ -1,8 +1,9 @@
-//! Stores the keys and certificates that `glocal join` gets for clients, in `keys/<context>/` beside the saved connections
-//! (*contexts*).
+//! Stores the keys and certificates that `glocal join` gets for clients, in `keys/<context>/` beside the saved
+//! connections (*contexts*).
 //!
-//! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is complete. So
-//! an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the [`Turn`] makes and stores a key.
+//! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is
+//! complete. So an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the
+//! [`Turn`] makes and stores a key.
 
 use std::path::{Path, PathBuf};
 
@@ -84,7 +85,8 @@ impl Keys {
         Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
     }
 
-    /// Returns the client that has joined with a token. With a `wanted` name, only that context counts: a token may have several uses.
+    /// Returns the client that has joined with a token. With a `wanted` name, only that context counts: a token may
+    /// have several uses.
     pub(crate) fn find(&self, token: &str, wanted: Option<&str>) -> anyhow::Result<Option<Stored>> {
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -126,7 +128,8 @@ impl Keys {
         let _ = std::fs::remove_dir_all(self.unfinished(token));
     }
 
-    /// Refuses a name that the context of another client has, or whose files one uses. `agent` is `<tenant>/<region>/<name>`.
+    /// Refuses a name that the context of another client has, or whose files one uses. `agent` is
+    /// `<tenant>/<region>/<name>`.
     pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
         let Some(other) = self.obstacle(name, root, agent) else { return Ok(()) };
         let text = if other == name {
@@ -164,7 +167,8 @@ impl Keys {
         })
     }
 
-    /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if they are new.
+    /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if
+    /// they are new.
     pub(crate) fn update_brokers(&self, name: &str, brokers: Brokers) -> anyhow::Result<bool> {
         let dir = self.dir.join(name);
         let saved = self.contexts.load(name)?;
@@ -237,7 +241,8 @@ impl Keys {
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
-        // The same client joins again, for example after a revocation, or the context was removed. Programs keep their paths.
+        // The same client joins again, for example after a revocation, or the context was removed. Programs keep their
+        // paths.
         if dir.exists() {
             Forms::default().and_maintained_in(&dir).write_in(&unfinished)?;
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
@@ -249,7 +254,8 @@ impl Keys {
         Ok(stored)
     }
 
-    /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are sealed for it.
+    /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are
+    /// sealed for it.
     fn set_aside(&self, name: &str) -> std::io::Result<PathBuf> {
         let replaced = self.dir.join(REPLACED);
         make_directory(&replaced, SECRET_DIRECTORY)?;
@@ -269,8 +275,8 @@ impl Keys {
         name
     }
 
-    /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so these must be
-    /// of a client with the same name.
+    /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so
+    /// these must be of a client with the same name.
     fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
         let dir = self.dir.join(name);
         (!dir.exists() || is_of_agent(&dir, agent)) && self.obstacle(name, root, agent).is_none()

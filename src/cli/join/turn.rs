@@ -1,4 +1,5 @@
-//! A file lock that lets only one `glocal join` at a time work in a directory. Two would take each other's key, or the same name.
+//! A file lock that lets only one `glocal join` at a time work in a directory. Two would take each other's key, or the
+//! same name.
 
 use std::fs::{File, TryLockError};
 

@@ -1,4 +1,5 @@
-//! Flags that name the NATS server and the login there. Secrets come from files, so that no list of processes shows them.
+//! Flags that name the NATS server and the login there. Secrets come from files, so that no list of processes shows
+//! them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -35,7 +35,8 @@ pub(super) struct Args {
     bucket: String,
     /// Name of the object.
     name: String,
-    /// File or directory for the object; '-' is standard output. In a directory, the file gets the last part of the name.
+    /// File or directory for the object; '-' is standard output. In a directory, the file gets the last part of the
+    /// name.
     #[arg(short, long, value_name = "PATH", default_value = ".", value_parser = new_path)]
     output: PathBuf,
     /// Replaces an existing file.

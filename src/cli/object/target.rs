@@ -1,5 +1,5 @@
-//! Chooses and writes the output file of `glocal object get`. Any client of the tenant chooses the names of objects, so a name
-//! never selects a directory, and never leads through a symbolic link.
+//! Chooses and writes the output file of `glocal object get`. Any client of the tenant chooses the names of objects, so
+//! a name never selects a directory, and never leads through a symbolic link.
 
 use std::fs;
 use std::io;

@@ -63,13 +63,15 @@ pub(super) struct Args {
     /// Allows a port without TLS beyond loopback. The network can then read and change passwords and messages.
     #[arg(long, requires = "ports")]
     plain: bool,
-    /// Origin of the web pages that may open a WebSocket, such as `https://panel.example`, `null`, or `*` for all; repeat for more.
+    /// Origin of the web pages that may open a WebSocket, such as `https://panel.example`, `null`, or `*` for all;
+    /// repeat for more.
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',', value_parser = parse_origin, requires = "ports")]
     origin: Vec<String>,
     /// Address for /metrics, or only a port on 127.0.0.1.
     #[arg(long, value_name = "ADDRESS", value_parser = address, requires = "ports")]
     metrics: Option<SocketAddr>,
-    /// Directory of the broker on this machine, whose status and backup include the proxy; by default that of 'glocal start'.
+    /// Directory of the broker on this machine, whose status and backup include the proxy; by default that of 'glocal
+    /// start'.
     #[arg(long, value_name = "DIR", value_parser = new_path, requires = "ports")]
     dir: Option<PathBuf>,
 }

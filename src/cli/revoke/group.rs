@@ -1,7 +1,8 @@
-//! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has enrolled.
+//! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has
+//! enrolled.
 //!
-//! A revocation names one client, so only the names that the controller knows can be revoked. If it may lack some, the command
-//! revokes the known ones, says what it cannot know, and fails.
+//! A revocation names one client, so only the names that the controller knows can be revoked. If it may lack some, the
+//! command revokes the known ones, says what it cannot know, and fails.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;

@@ -1,7 +1,8 @@
-//! Names the schedules that revoked clients have left. They belong to their streams and keep publishing, under the name that a new device
-//! may get.
+//! Names the schedules that revoked clients have left. They belong to their streams and keep publishing, under the name
+//! that a new device may get.
 //!
-//! Only a client of the tenant can list them. So the operator needs a saved context of that tenant, and gets a general hint without one.
+//! Only a client of the tenant can list them. So the operator needs a saved context of that tenant, and gets a general
+//! hint without one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +30,8 @@ const NAMED_MAX: usize = 10;
 /// Result of the search.
 #[derive(Debug, Default)]
 pub(crate) struct Left {
-    /// Schedules as `glocal stream schedules --json` has them, with their store and the command that cancels them. It is `None` if no store
-    /// could be asked.
+    /// Schedules as `glocal stream schedules --json` has them, with their store and the command that cancels them. It
+    /// is `None` if no store could be asked.
     schedules: Option<Vec<Value>>,
     unchecked_stores: Vec<String>,
 }

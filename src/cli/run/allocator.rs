@@ -1,23 +1,25 @@
-//! Tunes the broker's memory allocator, jemalloc, and the GNU C library. Both read their settings from the environment at the start
-//! of a process, so the broker restarts itself in the same process.
+//! Tunes the broker's memory allocator, jemalloc, and the GNU C library. Both read their settings from the environment
+//! at the start of a process, so the broker restarts itself in the same process.
 //!
-//! The allocator is jemalloc because it keeps least of the memory that earlier floods have freed. With 16 threads and 48 MiB of queued
-//! messages, a broker grew by 79 MiB with jemalloc, by 151 MiB with mimalloc and by 164 MiB with glibc, which both keep freed memory for
-//! each thread. With one heap of glibc it grew by 98 MiB, but that heap is one lock for all threads, and a stored message took 10 µs of
-//! CPU time instead of 6 µs. Two arenas are not measured on more than two cores.
+//! The allocator is jemalloc because it keeps least of the memory that earlier floods have freed. With 16 threads and
+//! 48 MiB of queued messages, a broker grew by 79 MiB with jemalloc, by 151 MiB with mimalloc and by 164 MiB with
+//! glibc, which both keep freed memory for each thread. With one heap of glibc it grew by 98 MiB, but that heap is one
+//! lock for all threads, and a stored message took 10 µs of CPU time instead of 6 µs. Two arenas are not measured on
+//! more than two cores.
 //!
-//! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use to the
-//!   others. Threads have caches of their own, so they seldom meet in an arena.
-//! - **Few and small pieces in these caches,** and the TLS records of one write. Each piece keeps its pages resident, also while
-//!   its thread is idle: with all sizes in their caches, 16 threads keep up to 15 MiB after a flood.
-//!   But a busy session needs a record for every 16 KiB, or with MQTT for every 4 KiB, and an arena takes several times as long
-//!   for one. jemalloc caches nothing above 32 KiB, so a busy session keeps its two large buffers.
+//! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use
+//!   to the others. Threads have caches of their own, so they seldom meet in an arena.
+//! - **Few and small pieces in these caches,** and the TLS records of one write. Each piece keeps its pages resident,
+//!   also while its thread is idle: with all sizes in their caches, 16 threads keep up to 15 MiB after a flood. But a
+//!   busy session needs a record for every 16 KiB, or with MQTT for every 4 KiB, and an arena takes several times as
+//!   long for one. jemalloc caches nothing above 32 KiB, so a busy session keeps its two large buffers.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
-//! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in one long call.
+//! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in
+//!   one long call.
 //! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
 //!   processor reports that it is fast. Zen does so, but takes 25 times as long if the destination is a few bytes above
-//!   the source, relative to a page (glibc bug 30994). This is the case for TLS records: a record begins five bytes into
-//!   a buffer, and its plaintext at the start of the next one.
+//!   the source, relative to a page (glibc bug 30994). This is the case for TLS records: a record begins five bytes
+//!   into a buffer, and its plaintext at the start of the next one.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -31,8 +33,8 @@ const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";
 /// Minimum size of copies with `rep movsb`, so large that it is never reached.
 const NEVER_BY_STRING: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
 
-/// Restarts this program with the necessary environment. Variables that the user has set stay as they are. Returns if no restart is
-/// needed, or if it fails. The broker then works, but it can exceed its memory limit.
+/// Restarts this program with the necessary environment. Variables that the user has set stay as they are. Returns if
+/// no restart is needed, or if it fails. The broker then works, but it can exceed its memory limit.
 pub(crate) fn restart_with_settings() {
     if !cfg!(target_os = "linux") {
         return;

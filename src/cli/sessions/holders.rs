@@ -42,7 +42,8 @@ fn store_cells(row: &StoreUsage) -> Vec<String> {
     [row.tenant.clone(), row.node.clone()].into_iter().chain(limits).collect()
 }
 
-/// Returns the commands against the first stored session and the first holder, if these hold much and are not the asker.
+/// Returns the commands against the first stored session and the first holder, if these hold much and are not the
+/// asker.
 pub(super) fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let command = |tenant: &str, agent: &str, node: &str, which: &str| {
         let is_own = survey.own.as_ref().is_some_and(|own| own.is_named(tenant, agent));

@@ -1,7 +1,7 @@
 //! Decides for which rows `glocal sessions` and `glocal top` suggest a command that disconnects or revokes a client.
 //!
-//! People on call copy these commands, and a revocation cannot be taken back. So there is none against the asker, and none against a row
-//! that only comes first because everybody is quiet.
+//! People on call copy these commands, and a revocation cannot be taken back. So there is none against the asker, and
+//! none against a row that only comes first because everybody is quiet.
 
 use glocal_client::Session;
 use glocal_engine::inquiry::usage::{Report, Row, Sort};
@@ -40,8 +40,8 @@ impl Own {
         row.nodes.contains(&self.node) && row.session.as_ref().is_some_and(|session| session.id == self.session)
     }
 
-    /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other sessions cause a notable
-    /// load.
+    /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other
+    /// sessions cause a notable load.
     pub(super) fn step_back(&self, report: &mut Report, sort: Sort) {
         let asking = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
         report.agents.sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(asking) < notable(sort));

@@ -110,8 +110,8 @@ pub(crate) const fn title(sort: Sort) -> &'static str {
     }
 }
 
-/// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the filters get the
-/// rest.
+/// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the
+/// filters get the rest.
 pub(crate) fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &str, width: u16) -> Vec<(usize, u16)> {
     let needed = |column: usize, title: &str| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| Line::from(cell.as_str()).width());

@@ -1,5 +1,5 @@
-//! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the health of
-//! the other brokers.
+//! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the
+//! health of the other brokers.
 
 use glocal_fabric::words::some;
 use glocal_node::controller::brokers::{BrokerState, BrokerStatus};
@@ -14,7 +14,8 @@ pub(super) fn backup_line(backup: &LastBackup) -> String {
     format!("last backup: {}", backup.age_s.map_or_else(|| none.to_owned(), ago))
 }
 
-/// Returns a line for each problem that a broker reports. The list of problems quotes only one of the brokers that report alike ones.
+/// Returns a line for each problem that a broker reports. The list of problems quotes only one of the brokers that
+/// report alike ones.
 pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
     let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
     of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))

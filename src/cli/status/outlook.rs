@@ -1,4 +1,5 @@
-//! Prints the forecast in `glocal status` for a *site*, a tenant's further stream store: how long it can work without its link.
+//! Prints the forecast in `glocal status` for a *site*, a tenant's further stream store: how long it can work without
+//! its link.
 
 use glocal_core::time::UnixTime;
 use glocal_node::ops::protocol::status::{Outlook, SiteOutlook};

@@ -1,6 +1,7 @@
 //! `--broker`: asks another broker for a report, through the controller on this machine.
 //!
-//! The other broker may be hostile. Its answer is only parsed as the wanted report, and printed with the same escaping as any other.
+//! The other broker may be hostile. Its answer is only parsed as the wanted report, and printed with the same escaping
+//! as any other.
 
 use std::hash::{BuildHasher as _, RandomState};
 

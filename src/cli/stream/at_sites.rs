@@ -128,8 +128,9 @@ fn states(info: &StreamInfo) -> Vec<SiteState> {
     states.into_iter().flatten().map(|state| SiteState { stream: info.config.name.clone(), ..state }).collect()
 }
 
-/// Waits until the sites have answered, and returns those that lack the settings of these streams. With `insists`, the settings count as the
-/// latest ones. This client then also becomes their author if a site has refused them, or if the former one has lost its rights.
+/// Waits until the sites have answered, and returns those that lack the settings of these streams. With `insists`, the
+/// settings count as the latest ones. This client then also becomes their author if a site has refused them, or if the
+/// former one has lost its rights.
 pub(crate) async fn await_sites(
     home: &Home,
     streams: &[String],
@@ -189,7 +190,8 @@ pub(crate) fn warn_of_namesakes(home: &Home, deleted: Option<&StreamInfo>) {
     }
 }
 
-/// Prints a table with the state at each site, if the stream is at every site. A site is `current` only if its settings and its data are.
+/// Prints a table with the state at each site, if the stream is at every site. A site is `current` only if its settings
+/// and its data are.
 pub(crate) fn print(out: &mut Out, info: &StreamInfo, all: &SiteData) -> anyhow::Result<()> {
     let row = |SiteState { stream, site, state, cause }| {
         let data = all.at(&site, &stream);

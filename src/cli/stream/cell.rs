@@ -1,5 +1,5 @@
-//! `glocal stream init` and `handover` manage a *cell*, a group of brokers that store streams in one PostgreSQL database. They
-//! prepare the database, and let another broker take over.
+//! `glocal stream init` and `handover` manage a *cell*, a group of brokers that store streams in one PostgreSQL
+//! database. They prepare the database, and let another broker take over.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,5 +1,5 @@
-//! `glocal stream confirm`: accepts that a broker has started without its earlier stream store, and so ends the warning about
-//! missing streams.
+//! `glocal stream confirm`: accepts that a broker has started without its earlier stream store, and so ends the warning
+//! about missing streams.
 
 use std::process::ExitCode;
 

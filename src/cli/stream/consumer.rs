@@ -1,5 +1,5 @@
-//! `glocal stream seek` and `pause` move and pause a stream's consumer. This module also has the arguments with which commands
-//! select a consumer.
+//! `glocal stream seek` and `pause` move and pause a stream's consumer. This module also has the arguments with which
+//! commands select a consumer.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};

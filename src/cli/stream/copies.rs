@@ -43,7 +43,8 @@ pub(crate) fn show_origin(source: &Source) -> String {
     }
 }
 
-/// Returns the origin in `old` with the name, site and filter of `given`, or else `given`. So an update keeps settings that have no flag.
+/// Returns the origin in `old` with the name, site and filter of `given`, or else `given`. So an update keeps settings
+/// that have no flag.
 pub(super) fn kept<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
     old.into_iter().find(|old| show_origin(old) == show_origin(given)).unwrap_or(given).clone()
 }

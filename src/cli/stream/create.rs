@@ -169,8 +169,8 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     Ok(())
 }
 
-/// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's source from
-/// collecting the jobs.
+/// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's
+/// source from collecting the jobs.
 async fn needs_workers(home: &Home, args: &Args) -> bool {
     if args.given.0.is_queue != Some(true) || args.no_consumer {
         return false;
@@ -323,8 +323,8 @@ fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {
     }
 }
 
-/// Adds the next step to the refusal of a configuration. All invalid settings give the same kind of error, so this function finds out
-/// itself whether the duplicate window is the cause.
+/// Adds the next step to the refusal of a configuration. All invalid settings give the same kind of error, so this
+/// function finds out itself whether the duplicate window is the cause.
 fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) -> anyhow::Error {
     let age = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
     let allowed =

@@ -1,7 +1,8 @@
-//! `glocal stream dead` and `redrive`: list the messages that a consumer has given up (dead letters), and deliver them again.
+//! `glocal stream dead` and `redrive`: list the messages that a consumer has given up (dead letters), and deliver them
+//! again.
 //!
-//! A consumer with a dead-letter subject moves dead messages to another stream. Any other consumer leaves them in place.
-//! Both commands look in both places.
+//! A consumer with a dead-letter subject moves dead messages to another stream. Any other consumer leaves them in
+//! place. Both commands look in both places.
 
 use std::process::ExitCode;
 

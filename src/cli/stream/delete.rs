@@ -119,7 +119,8 @@ pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::
     confirm_named(home, &home.placed(object), is_confirmed)
 }
 
-/// Works as [`confirm`] for an object whose text names its store. A deletion through a mirror takes effect at the origin.
+/// Works as [`confirm`] for an object whose text names its store. A deletion through a mirror takes effect at the
+/// origin.
 pub(crate) fn confirm_named(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
     if is_confirmed || !is_interactive() {
         return Ok(());

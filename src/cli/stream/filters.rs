@@ -12,7 +12,8 @@ use super::home::Home;
 use super::settings::own_subjects;
 use crate::output::{complain, escape};
 
-/// Explains a filter that matches none of a stream's subjects. Returns `None` for a stream that can get others from origins or transforms.
+/// Explains a filter that matches none of a stream's subjects. Returns `None` for a stream that can get others from
+/// origins or transforms.
 pub(crate) fn explain_outside(stream: &StreamConfig, filter: &str) -> Option<String> {
     let parse = |text: &str| RawFilter::parse(text.as_bytes()).ok();
     let wanted = parse(filter)?;
@@ -41,7 +42,8 @@ pub(super) async fn warn_of_outside(home: &Home, stream: &str, filters: &[String
     !texts.is_empty()
 }
 
-/// Warns if a filter has found nothing because it cannot match, or because the messages are one level above or below it.
+/// Warns if a filter has found nothing because it cannot match, or because the messages are one level above or below
+/// it.
 pub(super) async fn warn_of_no_match(home: &Home, stream: &str, filter: &str) {
     if filter == ">" || warn_of_outside(home, stream, &[filter.to_owned()]).await {
         return;

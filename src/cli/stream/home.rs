@@ -1,5 +1,5 @@
-//! Sends the JetStream requests of commands to the tenant's *home*, the broker that stores its streams, or to a *site*, a further
-//! store. It adds advice to their errors.
+//! Sends the JetStream requests of commands to the tenant's *home*, the broker that stores its streams, or to a *site*,
+//! a further store. It adds advice to their errors.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -62,8 +62,8 @@ pub(crate) struct Remote<A: clap::Args> {
 }
 
 impl<A: clap::Args> Remote<A> {
-    /// Lets the command survive an outage of its broker or the home, if its arguments ask for that. Its requests must be safe
-    /// to repeat.
+    /// Lets the command survive an outage of its broker or the home, if its arguments ask for that. Its requests must
+    /// be safe to repeat.
     pub(crate) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
         Self { reconnects: is_wanted(&self.args), ..self }
     }
@@ -135,8 +135,8 @@ impl Home {
         self.is_in_vain.set(is_in_vain);
     }
 
-    /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag, too. If it has named no
-    /// store and its own broker is a site, the hint proposes that site.
+    /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag, too.
+    /// If it has named no store and its own broker is a site, the hint proposes that site.
     async fn with_site_in_hint(&self, error: anyhow::Error) -> anyhow::Error {
         if let Some(site) = self.site() {
             let names_command = |hint: &str| {
@@ -156,7 +156,8 @@ impl Home {
         rehint(error, |hint| Some(hint.map_or_else(|| own.clone(), |hint| format!("{own}; for the home: {hint}"))))
     }
 
-    /// Awaits the transfer of single messages, with a spinner if it takes long. Relays forward whole messages, so their progress is unknown.
+    /// Awaits the transfer of single messages, with a spinner if it takes long. Relays forward whole messages, so their
+    /// progress is unknown.
     pub(crate) async fn with_spinner<T>(&self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = Box::pin(transfer);
         if let Ok(result) = tokio::time::timeout(LONG_WAIT, &mut transfer).await {
@@ -232,13 +233,15 @@ impl Home {
         }
     }
 
-    /// Returns the information about a stream for a warning. The command must work without it, also for a client that may not ask.
+    /// Returns the information about a stream for a warning. The command must work without it, also for a client that
+    /// may not ask.
     pub(crate) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
     }
 
-    /// Returns a site that serves MQTT, and has no stream for one of these subjects. Returns `None` if that is not known in time.
+    /// Returns a site that serves MQTT, and has no stream for one of these subjects. Returns `None` if that is not
+    /// known in time.
     pub(super) async fn site_without_stream(&self, subjects: &[String]) -> Option<String> {
         let search = async {
             for site in sites_with_devices(&self.client).await {
@@ -254,7 +257,8 @@ impl Home {
         tokio::time::timeout(GLANCE, search).await.ok()?
     }
 
-    /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the broker is no site.
+    /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the
+    /// broker is no site.
     pub(super) async fn at_own_site(&self) -> Option<Self> {
         if self.streams.site_name().is_some() {
             return None;

@@ -1,4 +1,5 @@
-//! Finds out, for hints, whether a command's broker is a *site* (a further stream store) of its tenant, and which sites serve MQTT.
+//! Finds out, for hints, whether a command's broker is a *site* (a further stream store) of its tenant, and which sites
+//! serve MQTT.
 
 use std::time::Duration;
 

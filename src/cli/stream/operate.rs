@@ -1,5 +1,5 @@
-//! `glocal stream rotate`, `erase`, `export` and `import`: operators' commands for a broker's stream store, sent over its Unix
-//! socket.
+//! `glocal stream rotate`, `erase`, `export` and `import`: operators' commands for a broker's stream store, sent over
+//! its Unix socket.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -161,8 +161,8 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     })
 }
 
-/// Returns a new key, and checks that its file can be created. The file is created only after a successful export: deleting it
-/// after a failure could take the key from another export that has read it meanwhile.
+/// Returns a new key, and checks that its file can be created. The file is created only after a successful export:
+/// deleting it after a failure could take the key from another export that has read it meanwhile.
 fn draw_key(path: &Path) -> anyhow::Result<Keys> {
     let trial = tempfile::tempdir_in(path.with_file_name("."));
     let trial = trial.with_context(|| format!("the key file {} cannot be created", name(path)))?;

@@ -1,5 +1,5 @@
-//! Waits until the reader of a pipe on standard output has taken all bytes. A write only fills the buffer of the kernel, which is
-//! lost if the reader ends.
+//! Waits until the reader of a pipe on standard output has taken all bytes. A write only fills the buffer of the
+//! kernel, which is lost if the reader ends.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -38,7 +38,8 @@ impl Pipe {
     pub(super) fn await_empty(self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            // In the other order, a reader that takes the bytes and ends between both calls would seem to have left them.
+            // In the other order, a reader that takes the bytes and ends between both calls would seem to have left
+            // them.
             let is_closed = self.is_closed();
             let unread = rustix::io::ioctl_fionread(io::stdout()).context("cannot examine standard output")?;
             if unread == 0 {

@@ -1,7 +1,8 @@
 //! `glocal stream pull`: takes messages from a consumer. A message is acknowledged only after it is printed.
 //!
-//! With `--follow` into a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one message
-//! at a time, because a reader such as `head -1` takes all bytes that are there, and discards those that it does not need.
+//! With `--follow` into a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one
+//! message at a time, because a reader such as `head -1` takes all bytes that are there, and discards those that it
+//! does not need.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -235,7 +236,8 @@ fn print(entries: &[Entry], form: Form, progress: &mpsc::Sender<()>) -> Printed 
     Printed { count, duration: began.elapsed(), result }
 }
 
-/// Returns the size of the next batch. The command takes only what its reader keeps up with, and leaves the rest to others.
+/// Returns the size of the next batch. The command takes only what its reader keeps up with, and leaves the rest to
+/// others.
 fn next_size(size: usize, taken: usize, printing: Duration) -> usize {
     if printing > QUICK_BATCH {
         let fitting = taken as u128 * QUICK_BATCH.as_micros() / printing.as_micros();

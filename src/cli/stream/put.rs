@@ -118,7 +118,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
-                    // The hint must not propose `--site`: the site of this broker would have taken the message without that flag.
+                    // The hint must not propose `--site`: the site of this broker would have taken the message without
+                    // that flag.
                     home.set_in_vain(false);
                 }
                 Err(_) => {}
@@ -135,8 +136,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the site of the command's broker, if it takes a scheduled message. A schedule belongs to the store that would take its
-/// message now.
+/// Returns the site of the command's broker, if it takes a scheduled message. A schedule belongs to the store that
+/// would take its message now.
 async fn scheduling_site(home: &Home, args: &Args) -> anyhow::Result<Option<Home>> {
     if args.delay.or(args.every).is_none() && args.at.is_none() {
         return Ok(None);

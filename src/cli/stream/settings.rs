@@ -1,4 +1,5 @@
-//! Settings of streams and consumers as users give them, by flags or in the tenant's file. Those that a user leaves out keep their values.
+//! Settings of streams and consumers as users give them, by flags or in the tenant's file. Those that a user leaves out
+//! keep their values.
 
 use std::time::Duration;
 
@@ -243,7 +244,8 @@ impl Given {
             Some(true) => config.metadata.remove(SCHEDULES_KEY),
             None => None,
         };
-        // A store knows a stream of the command line by its subject for schedules. Without that, writers could delete their history.
+        // A store knows a stream of the command line by its subject for schedules. Without that, writers could delete
+        // their history.
         let is_stated = self.subjects.is_some() || self.takes_schedules.is_some();
         if is_stated && config.allow_msg_schedules && !config.subjects.contains(&schedule_subject(&config.name)) {
             config.metadata.entry(SCHEDULES_KEY.to_owned()).or_insert_with(|| "true".to_owned());
@@ -266,7 +268,8 @@ impl Limits {
         }
     }
 
-    /// Also raises a window that only a former maximum age has lowered. A file must give the same stream whatever came before it.
+    /// Also raises a window that only a former maximum age has lowered. A file must give the same stream whatever came
+    /// before it.
     pub(crate) fn follow_age(&self, old: Option<&StreamConfig>, config: &mut StreamConfig) {
         if self.duplicate_window.is_none() && old.is_some_and(|old| old.duplicate_window == Some(usual_window(old))) {
             config.duplicate_window = Some(usual_window(config));
@@ -351,8 +354,8 @@ pub(crate) fn consumer_defaults(stream: &StreamConfig, name: &str) -> ConsumerCo
     defaults.filter_subjects(own_subjects(stream))
 }
 
-/// Returns the stream that takes the dead letters of a consumer. A log keeps them in place, because a redriven copy would reach its other
-/// consumers twice.
+/// Returns the stream that takes the dead letters of a consumer. A log keeps them in place, because a redriven copy
+/// would reach its other consumers twice.
 pub(crate) fn dead_letter_stream(stream: &StreamConfig, old: Option<&ConsumerConfig>) -> Option<String> {
     let dead = format!("{}-dead", stream.name);
     let is_used = old.is_none_or(|old| old.dead_letter_subject() == Some(&dead));

@@ -1,7 +1,7 @@
 //! Asks the sites how far their data is from the home's, for `stream info`, `kv info` and `object info`.
 //!
-//! The home knows only that a site has the settings, and what it has copied from it. Only the site knows that it refuses messages, or
-//! what its mirror has. A site that does not tell is shown as unknown, and never as current.
+//! The home knows only that a site has the settings, and what it has copied from it. Only the site knows that it
+//! refuses messages, or what its mirror has. A site that does not tell is shown as unknown, and never as current.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Turns one table of settings into the flags of a command, the keys of the tenant's file, and the lines that show a configuration. A setting
-//! has the same meaning and the same checks in all of them, because it is one [`Row`].
+//! Turns one table of settings into the flags of a command, the keys of the tenant's file, and the lines that show a
+//! configuration. A setting has the same meaning and the same checks in all of them, because it is one [`Row`].
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Pulls and acknowledges messages for `glocal stream pull`. It extends their *leases*, the deadlines for acknowledgements, while
-//! the output is blocked, and repeats acknowledgements across a restart of the store.
+//! Pulls and acknowledges messages for `glocal stream pull`. It extends their *leases*, the deadlines for
+//! acknowledgements, while the output is blocked, and repeats acknowledgements across a restart of the store.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,7 +12,8 @@ use super::consumer::Consumer;
 use super::home::Home;
 use crate::output::complain;
 
-/// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is harmless.
+/// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is
+/// harmless.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Size of the first pull, before the speed of the path is known.
 const FIRST_BATCH: usize = 8;

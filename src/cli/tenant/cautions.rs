@@ -27,8 +27,8 @@ pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
     }
 }
 
-/// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it needs. The controller
-/// refuses other such rules by itself.
+/// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it
+/// needs. The controller refuses other such rules by itself.
 pub(super) fn check_own_rights(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
     let Some((own, refusal)) = lock_out(options, after).filter(|_| AgentRule::are_closed(&after.rules)) else {
         return Ok(());
@@ -40,7 +40,8 @@ pub(super) fn check_own_rights(options: &ConnectOptions, after: &Section) -> any
     ))
 }
 
-/// Tells an administrator how it gives itself rules, if a request about streams has failed because the rules in force keep it from the brokers.
+/// Tells an administrator how it gives itself rules, if a request about streams has failed because the rules in force
+/// keep it from the brokers.
 pub(super) async fn explain_lock_out<T>(
     options: &ConnectOptions,
     timeout: Duration,

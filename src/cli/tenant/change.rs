@@ -1,5 +1,5 @@
-//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. A dry run is the first of
-//! these parts. An apply that has stopped can be repeated.
+//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. A dry run is
+//! the first of these parts. An apply that has stopped can be repeated.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -304,7 +304,8 @@ impl Rules<'_> {
     }
 }
 
-/// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts have relied on it.
+/// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts
+/// have relied on it.
 fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     for loss in losses {
         complain("warning", loss);

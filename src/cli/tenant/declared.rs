@@ -1,5 +1,5 @@
-//! Reads the tables `[[stream]]`, `[[bucket]]` and `[[consumer]]` of a tenant's file. Their keys are the flags of the commands, see
-//! [`crate::stream::table`].
+//! Reads the tables `[[stream]]`, `[[bucket]]` and `[[consumer]]` of a tenant's file. Their keys are the flags of the
+//! commands, see [`crate::stream::table`].
 
 use std::collections::BTreeSet;
 

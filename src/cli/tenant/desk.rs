@@ -84,7 +84,8 @@ impl Desk {
         tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
     }
 
-    /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces it.
+    /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces
+    /// it.
     pub(super) async fn check_confinement(&self, part: TenantPart) -> anyhow::Result<()> {
         let answer = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
         if answer.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
@@ -96,7 +97,8 @@ impl Desk {
         Ok(())
     }
 
-    /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by itself.
+    /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by
+    /// itself.
     pub(super) async fn check_releases(&self) -> anyhow::Result<()> {
         let Way::Session(client) = &self.way else { return Ok(()) };
         let mut desk = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
@@ -124,7 +126,8 @@ impl Desk {
     pub(super) async fn check(&self, part: TenantPart) -> anyhow::Result<()> {
         match self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await? {
             Ok(_) => {}
-            // A refusal crosses the wire as a text. Releases before 0.9.0 answer with this one, because no section has that base.
+            // A refusal crosses the wire as a text. Releases before 0.9.0 answer with this one, because no section has
+            // that base.
             Err(refusal) if refusal == TenantRefusal::Outdated.to_string() => {
                 complain(
                     "note",

@@ -1,5 +1,5 @@
-//! Checks the effects of `confine_sites` in a tenant's file on its brokers: the paths that it takes away, and the brokers
-//! that it leaves unconfined.
+//! Checks the effects of `confine_sites` in a tenant's file on its brokers: the paths that it takes away, and the
+//! brokers that it leaves unconfined.
 
 use std::time::Duration;
 

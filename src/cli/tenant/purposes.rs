@@ -1,7 +1,8 @@
-//! Expands the rules by purpose of a tenant's file to plain rules: the narrowest with which unmodified NATS libraries and the commands work.
-//! It does no I/O.
+//! Expands the rules by purpose of a tenant's file to plain rules: the narrowest with which unmodified NATS libraries
+//! and the commands work. It does no I/O.
 //!
-//! The result depends only on the file and on the streams and consumers after its apply, so a second apply changes nothing.
+//! The result depends only on the file and on the streams and consumers after its apply, so a second apply changes
+//! nothing.
 
 use glocal_client::{BucketKind, StreamConfig};
 use glocal_core::access::bundle::AgentRule;
@@ -110,7 +111,8 @@ impl Known<'_> {
                 ));
             }
             if filters.is_none() {
-                // The file does not have this consumer, so its readers manage it. Libraries put its filter behind its name.
+                // The file does not have this consumer, so its readers manage it. Libraries put its filter behind its
+                // name.
                 rights.allow_requests(&["CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE", "CONSUMER.DELETE"], &consumer);
                 rights.write.extend([format!("$JS.API.CONSUMER.CREATE.{consumer}.>"), format!("$JS.FC.{consumer}.*")]);
             }
@@ -127,15 +129,16 @@ impl Known<'_> {
         Ok(rights)
     }
 
-    /// Returns the filters of a consumer, if the file has it. Those of any other one are its readers' choice, and must give no right.
+    /// Returns the filters of a consumer, if the file has it. Those of any other one are its readers' choice, and must
+    /// give no right.
     fn declared_filters(&self, stream: &str, name: &str) -> Option<Vec<String>> {
         self.declared.consumers.iter().find(|one| one.settings.stream == stream && one.name == name)?;
         let config = self.steps.consumers.get(&(stream.to_owned(), name.to_owned()))?;
         Some(config.filters().map(str::to_owned).collect())
     }
 
-    /// Warns of an allow rule that misses a stream's subject by its `.>`: if it matches nothing of this stream, or if its clients then
-    /// cannot use a consumer of the whole stream.
+    /// Warns of an allow rule that misses a stream's subject by its `.>`: if it matches nothing of this stream, or if
+    /// its clients then cannot use a consumer of the whole stream.
     fn warn_of_miss(&self, rule: &AgentRule, all: &[&AgentRule]) -> Option<String> {
         let filter = Some(rule.filter.as_str()).filter(|_| !rule.deny)?;
         let (config, subject, explanation) = self.steps.streams.values().find_map(|config| {
@@ -162,7 +165,8 @@ impl Known<'_> {
         ))
     }
 
-    /// Warns if a stream loses subjects whose stored messages would stop a reader. A consumer of the file keeps them, and so does its rule.
+    /// Warns if a stream loses subjects whose stored messages would stop a reader. A consumer of the file keeps them,
+    /// and so does its rule.
     fn warn_of_former_subjects(&self, purpose: &Purpose) -> Option<String> {
         let Target::Stream { name, consumers } = &purpose.target else { return None };
         let (old, new) = self.held.streams.get(name).zip(self.steps.streams.get(name))?;
@@ -217,7 +221,8 @@ impl Rights {
     }
 }
 
-/// Returns the filters of `part`, or all subjects without any. A rule for a stream must give no permission outside of it.
+/// Returns the filters of `part`, or all subjects without any. A rule for a stream must give no permission outside of
+/// it.
 fn narrowed(stream: &str, subjects: Vec<String>, part: &[RawFilter]) -> Result<Vec<String>, String> {
     let Some(last) = part.last() else { return Ok(subjects) };
     let is_inside = |filter: &&RawFilter| subjects.iter().any(|subject| covers(subject, filter.as_str()));

@@ -1,7 +1,9 @@
-//! Has the steps of a tenant's file checked, and sends them. The dry run and the apply make the same check, and it is the home's own code.
+//! Has the steps of a tenant's file checked, and sends them. The dry run and the apply make the same check, and it is
+//! the home's own code.
 //!
-//! The home checks and makes all steps as one *set of changes*. A home of release 0.8.0 knows no sets, and a set has a limited size. The
-//! steps are then sent one by one, in an order that has worked on a copy of the home's settings, the *rehearsal*.
+//! The home checks and makes all steps as one *set of changes*. A home of release 0.8.0 knows no sets, and a set has a
+//! limited size. The steps are then sent one by one, in an order that has worked on a copy of the home's settings, the
+//! *rehearsal*.
 
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Applies the [safeguard](glocal_fabric::safeguard) of closed tenants to an administrator's request, before it is sent.
+//! Applies the [safeguard](glocal_fabric::safeguard) of closed tenants to an administrator's request, before it is
+//! sent.
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::bundle::{Revocation, Section, TenantPart};
@@ -12,8 +13,8 @@ use crate::reach;
 
 /// Refuses the hazards of an administrator's request that replaces the `held` part of its tenant by the `next` one.
 ///
-/// The sender can act, so only a request that revokes the sender can take the last administrator. The controller then names the others.
-/// Without its answer, the sender counts as the only one.
+/// The sender can act, so only a request that revokes the sender can take the last administrator. The controller then
+/// names the others. Without its answer, the sender counts as the only one.
 pub(super) async fn check_request(
     options: &ConnectOptions,
     tenant: &TenantId,

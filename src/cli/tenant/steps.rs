@@ -1,5 +1,5 @@
-//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the requests that lead from one to the
-//! other. It does no I/O, and checks nothing that the home checks, see [`super::requests`].
+//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the requests that
+//! lead from one to the other. It does no I/O, and checks nothing that the home checks, see [`super::requests`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,7 +168,8 @@ impl Steps {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
-        // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so another one is a slip.
+        // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so
+        // another one is a slip.
         let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
         let slip = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&of, filter));
         match slip.filter(|_| at_sites::is_marked(&of)) {
@@ -241,8 +242,8 @@ impl Steps {
     }
 }
 
-/// Returns a consumer that reads all subjects of its stream, as a new one without subjects of its own does. With `keeps_former`, it also
-/// keeps the subjects that the stream has lost, because their messages may still wait.
+/// Returns a consumer that reads all subjects of its stream, as a new one without subjects of its own does. With
+/// `keeps_former`, it also keeps the subjects that the stream has lost, because their messages may still wait.
 fn following(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
     // The source that a former `at_sites` has left brings no other subjects.
     let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");

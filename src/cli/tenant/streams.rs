@@ -17,7 +17,8 @@ use crate::stream::settings::{Given, Reader, collide, own_subjects};
 use crate::stream::table::{Keys, Settings};
 use crate::stream::{Home, at_sites};
 
-/// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home can follow the file.
+/// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home
+/// can follow the file.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<Held> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
     let marks = declared.into_iter().flat_map(|declared| {
@@ -93,7 +94,8 @@ pub(super) fn render(held: &Held) -> String {
     text
 }
 
-/// Returns true for a consumer that reads all subjects of its stream, and some former ones. A new tenant would refuse such a list.
+/// Returns true for a consumer that reads all subjects of its stream, and some former ones. A new tenant would refuse
+/// such a list.
 fn has_followed(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
     let is_former = |filter| !stream.subjects.iter().any(|subject| collide(subject, filter));
     let is_plain = stream.mirror.is_none() && at_sites::own_sources(stream).next().is_none();

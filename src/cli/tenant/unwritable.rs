@@ -1,4 +1,5 @@
-//! Warns of a stream at the sites that no device may write. A mistyped topic in the stream or in a rule has this effect.
+//! Warns of a stream at the sites that no device may write. A mistyped topic in the stream or in a rule has this
+//! effect.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ struct Places {
     administrators: Vec<NodeId>,
 }
 
-/// Prints the warnings for a file with these rules and steps. If it has only one of them, the other half is the one in force.
+/// Prints the warnings for a file with these rules and steps. If it has only one of them, the other half is the one in
+/// force.
 pub(super) async fn warn(options: &ConnectOptions, rules: Option<(&Desk, &[AgentRule])>, steps: Option<&Steps>) {
     let streams = steps.map(|steps| Vec::from_iter(steps.streams.values().filter(|one| is_collected(one)).cloned()));
     if streams.as_ref().is_some_and(Vec::is_empty) {

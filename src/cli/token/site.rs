@@ -1,5 +1,5 @@
-//! The flag `--site` of `glocal token`. It makes a new broker a *site*, a further stream store of its tenants, in the same change
-//! that adds the broker.
+//! The flag `--site` of `glocal token`. It makes a new broker a *site*, a further stream store of its tenants, in the
+//! same change that adds the broker.
 
 use glocal_controller::edit::{Draft, NewSite};
 use glocal_core::name::{NodeId, SiteName, TenantId};

@@ -188,8 +188,8 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     texts
 }
 
-/// Escapes a text, and breaks it into a few lines. A command that was cut could name another session or client, so an ellipsis
-/// marks a cut.
+/// Escapes a text, and breaks it into a few lines. A command that was cut could name another session or client, so an
+/// ellipsis marks a cut.
 fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
     let width = usize::from(width.max(1));
     let mut characters: Vec<char> = escape(text.as_bytes()).chars().collect();

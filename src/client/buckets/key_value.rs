@@ -135,7 +135,8 @@ impl KeyValue {
     /// Reads from the returned bucket are never stale.
     ///
     /// # Errors
-    /// [`BucketError::OriginAway`], [`BucketError::NoBucket`], or [`BucketError::Invalid`] if the origin is a mirror, too.
+    /// [`BucketError::OriginAway`], [`BucketError::NoBucket`], or [`BucketError::Invalid`] if the origin is a mirror,
+    /// too.
     pub async fn origin(&self) -> Result<Self, BucketError> {
         Ok(self.bucket.open_origin().await?.map_or_else(|| self.clone(), |(origin, info)| Self::new(origin, &info)))
     }

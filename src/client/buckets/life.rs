@@ -1,10 +1,10 @@
 //! Detects that a bucket was deleted, recreated or restored from a backup while a reader was using it.
 //!
-//! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give out revisions a
-//! second time. So the reader also keeps the time of the latest revision that it knows. The home lists *resume points*: the revision and
-//! the time at which the bucket continued after a start or an import. If a resume point has the reader's revision or a lower one, but a
-//! later time, that revision was rolled back. A mirror keeps the times of its origin, so the reader compares how often it has
-//! emptied itself and begun again.
+//! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give
+//! out revisions a second time. So the reader also keeps the time of the latest revision that it knows. The home lists
+//! *resume points*: the revision and the time at which the bucket continued after a start or an import. If a resume
+//! point has the reader's revision or a lower one, but a later time, that revision was rolled back. A mirror keeps the
+//! times of its origin, so the reader compares how often it has emptied itself and begun again.
 
 use std::time::SystemTime;
 
@@ -44,7 +44,8 @@ impl Life {
                 revision: info.revision,
                 time: time(answer.pointer("/state/last_ts")).unwrap_or(info.created),
             },
-            // A mirror's resume point can be later than revisions that were still being copied, although none was rolled back.
+            // A mirror's resume point can be later than revisions that were still being copied, although none was
+            // rolled back.
             resumed: resumed.filter(|_| info.origin.is_none()).into_iter().flatten().filter_map(point).collect(),
         }
     }

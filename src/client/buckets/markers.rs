@@ -1,4 +1,5 @@
-//! Removes the tombstones (*markers*) that deleted keys and objects leave for watchers. They count for the size of their bucket.
+//! Removes the tombstones (*markers*) that deleted keys and objects leave for watchers. They count for the size of
+//! their bucket.
 
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use super::{Bucket, BucketError};
 use crate::stored::StoredMessage;
 
 impl Bucket {
-    /// Removes the markers among a reader's messages that are at least `older_than` old, each with the earlier messages of its subject.
-    /// Returns their number.
+    /// Removes the markers among a reader's messages that are at least `older_than` old, each with the earlier messages
+    /// of its subject. Returns their number.
     pub(super) async fn remove_markers(
         &self,
         mut reader: Reader,

@@ -1,5 +1,5 @@
-//! Creates and opens *mirrors*, the read replicas of key-value and object buckets. A mirror serves reads from its own store, also while the
-//! original bucket (its *origin*) is unreachable. Changes go to the origin.
+//! Creates and opens *mirrors*, the read replicas of key-value and object buckets. A mirror serves reads from its own
+//! store, also while the original bucket (its *origin*) is unreachable. Changes go to the origin.
 //!
 //! A value that a mirror has was once the origin's. An absence or a list is true only if the mirror is complete.
 
@@ -20,7 +20,8 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(50);
 
 impl Streams {
-    /// Creates a bucket that mirrors the bucket `origin`, such as `config@home`. Changes nothing if it exists with these settings.
+    /// Creates a bucket that mirrors the bucket `origin`, such as `config@home`. Changes nothing if it exists with
+    /// these settings.
     ///
     /// The origin need not exist or be reachable. If the origin responds, its history and its time to live become the
     /// mirror's defaults. Otherwise the mirror gets the longest history and no time to live, so that only deletions at

@@ -1,4 +1,5 @@
-//! Lists the keys or object names in a bucket one by one, so that a bucket of any size needs only the memory of one batch.
+//! Lists the keys or object names in a bucket one by one, so that a bucket of any size needs only the memory of one
+//! batch.
 
 use super::reader::Reader;
 use super::{BucketError, Change, Entry, ObjectInfo};

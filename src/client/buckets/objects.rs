@@ -2,7 +2,8 @@
 //! `$O.<bucket>.M.<name in base64>`.
 //!
 //! Each put has a new id and stores its description last, so readers get the old object or the new one. A description
-//! replaces only the revision that its writer has read. So exactly one writer learns of the old chunks, and deletes them.
+//! replaces only the revision that its writer has read. So exactly one writer learns of the old chunks, and deletes
+//! them.
 
 mod chunks;
 mod download;
@@ -361,8 +362,8 @@ impl ObjectStore {
         Ok(count.and_then(Value::as_u64).unwrap_or(0))
     }
 
-    /// Returns the error for chunks that do not match their description: `Changed` if another client has replaced or deleted the object,
-    /// otherwise `Damaged`.
+    /// Returns the error for chunks that do not match their description: `Changed` if another client has replaced or
+    /// deleted the object, otherwise `Damaged`.
     async fn explain(&self, info: &ObjectInfo, reason: String) -> BucketError {
         let name = info.meta.name.clone();
         match self.info(&name).await {

@@ -1,5 +1,5 @@
-//! Reads the messages of a key-value or object bucket in order, each once. It continues after a restart of the client's broker, or of the
-//! *home*, the broker that stores the bucket.
+//! Reads the messages of a key-value or object bucket in order, each once. It continues after a restart of the client's
+//! broker, or of the *home*, the broker that stores the bucket.
 //!
 //! The reader pulls from a consumer of its own, without acknowledgements, and keeps its position itself. The consumer
 //! numbers its deliveries. After a missing number or an error, the reader makes a new consumer at its position. It
@@ -124,7 +124,8 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Works as [`Self::new`] for a caller that needs the complete contents. The reader fails if the bucket is an incomplete mirror.
+    /// Works as [`Self::new`] for a caller that needs the complete contents. The reader fails if the bucket is an
+    /// incomplete mirror.
     pub(super) fn of_list(bucket: &Bucket, selection: Selection) -> Self {
         Self { completeness: Completeness::Required, ..Self::new(bucket, selection) }
     }

@@ -1,5 +1,5 @@
-//! Time limit for retrying one step of a long bucket operation while the client's broker, or the broker that stores the bucket, is
-//! unavailable.
+//! Time limit for retrying one step of a long bucket operation while the client's broker, or the broker that stores the
+//! bucket, is unavailable.
 
 use std::time::Duration;
 

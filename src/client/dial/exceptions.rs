@@ -1,12 +1,13 @@
 //! Hosts that are dialled without the proxy, in the forms of `NO_PROXY`.
 //!
-//! No standard defines them. These are the forms that curl and Go have in common, with Go's ports. Names are never resolved.
+//! No standard defines them. These are the forms that curl and Go have in common, with Go's ports. Names are never
+//! resolved.
 
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 
-/// Returns true if an entry of the list covers the host. Commas, semicolons or spaces separate the entries. One that cannot be read
-/// covers nothing, because other programs share the variable and have forms of their own.
+/// Returns true if an entry of the list covers the host. Commas, semicolons or spaces separate the entries. One that
+/// cannot be read covers nothing, because other programs share the variable and have forms of their own.
 pub(super) fn cover(list: &str, host: &str, port: u16) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let list = list.to_ascii_lowercase();

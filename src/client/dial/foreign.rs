@@ -1,5 +1,5 @@
-//! Recognises server certificates that no Glocal deployment (*fabric*) has issued. A middlebox that inspects TLS presents such a
-//! certificate.
+//! Recognises server certificates that no Glocal deployment (*fabric*) has issued. A middlebox that inspects TLS
+//! presents such a certificate.
 
 use glocal_core::access::identity::leaf_name;
 use glocal_core::text::printable;
@@ -7,7 +7,8 @@ use glocal_core::text::printable;
 /// Longest name of a foreign certificate's issuer in a message, in bytes. A stranger chooses it.
 const FOREIGN_ISSUER_BYTES_MAX: usize = 200;
 
-/// A server's certificate that no fabric has issued. The handshake has ended before the client sent a token or a certificate.
+/// A server's certificate that no fabric has issued. The handshake has ended before the client sent a token or a
+/// certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "its certificate was issued by '{issuer}', so a device on the way inspects TLS, or this is another server; ask for an exemption \

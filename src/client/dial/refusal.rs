@@ -1,5 +1,5 @@
-//! Remembers that a proxy has refused a password, so that it is not tried again at once. Brokers and clients dial again every few seconds,
-//! which would lock the proxy's account.
+//! Remembers that a proxy has refused a password, so that it is not tried again at once. Brokers and clients dial again
+//! every few seconds, which would lock the proxy's account.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};

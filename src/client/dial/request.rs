@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 use super::{DialError, Proxy};
 use crate::limits::PROXY_HEAD_BYTES_MAX;
 
-/// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a log.
+/// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a
+/// log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];
 
 /// Size of one read of a proxy's answer, in bytes. Most answers are smaller.
@@ -67,7 +68,8 @@ pub(super) async fn exchange(
     }
 }
 
-/// Head of an answer, as far as it has arrived. Only its status and its challenges matter, so no malformed field is refused.
+/// Head of an answer, as far as it has arrived. Only its status and its challenges matter, so no malformed field is
+/// refused.
 #[derive(Default)]
 struct Answer {
     head_bytes: usize,

@@ -16,7 +16,8 @@ async fn read_head(stream: &mut TcpStream) -> String {
     String::from_utf8(head).unwrap()
 }
 
-/// Starts a proxy that sends these pieces to its first client, and then joins it with `server`. The task returns the request.
+/// Starts a proxy that sends these pieces to its first client, and then joins it with `server`. The task returns the
+/// request.
 pub(crate) async fn scripted(user: &str, pieces: &[&str], server: Option<SocketAddr>) -> (Proxy, JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = Proxy::parse(&format!("{user}{}", listener.local_addr().unwrap())).unwrap();

@@ -1,5 +1,5 @@
-//! The recipients and the accepted senders of end-to-end encrypted messages, identified by their certificates. Both are *agents* (clients):
-//! the certificate of a broker is never accepted.
+//! The recipients and the accepted senders of end-to-end encrypted messages, identified by their certificates. Both are
+//! *agents* (clients): the certificate of a broker is never accepted.
 
 use std::fmt;
 
@@ -148,7 +148,8 @@ impl Senders {
         Ok(Self { authorities: Roots::new(&authorities).ok(), of_stored: None, pinned })
     }
 
-    /// Returns the agent that had this chain at `time`, if it is accepted. The caller has verified a signature of the leaf's key.
+    /// Returns the agent that had this chain at `time`, if it is accepted. The caller has verified a signature of the
+    /// leaf's key.
     pub(super) fn identify(
         &self,
         own: &TenantId,

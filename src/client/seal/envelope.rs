@@ -1,8 +1,8 @@
-//! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message. `docs/reference/protocol.md` has the
-//! layout.
+//! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message.
+//! `docs/reference/protocol.md` has the layout.
 //!
-//! The signature is inside the encryption, and covers the head with the recipients. So a recipient cannot pass a message on as if
-//! it were sealed for somebody else. Each envelope has a key of its own, so the nonce is constant.
+//! The signature is inside the encryption, and covers the head with the recipients. So a recipient cannot pass a
+//! message on as if it were sealed for somebody else. Each envelope has a key of its own, so the nonce is constant.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::{BufMut as _, Bytes};

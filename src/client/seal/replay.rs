@@ -1,7 +1,9 @@
-//! Replay protection for end-to-end encrypted messages. A message's id is remembered for as long as its timestamp would be accepted.
+//! Replay protection for end-to-end encrypted messages. A message's id is remembered for as long as its timestamp would
+//! be accepted.
 //!
-//! Each id is charged to its sender and to the sender's tenant. The more these hold, the more room they must leave free. So one
-//! sender gets at most eight ninths of the room, a tenant with any number of keys sixteen seventeenths, and the rest is for others.
+//! Each id is charged to its sender and to the sender's tenant. The more these hold, the more room they must leave
+//! free. So one sender gets at most eight ninths of the room, a tenant with any number of keys sixteen seventeenths,
+//! and the rest is for others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use super::envelope::Id;
 use super::error::OpenError;
 use crate::limits::SEALED_AGE_SECONDS_MAX;
 
-/// Maximum number of ids of sealed messages that a recipient remembers for one sender: those of five minutes at 6,990 messages/s, in
-/// about 130 MB. All senders together have an eighth more.
+/// Maximum number of ids of sealed messages that a recipient remembers for one sender: those of five minutes at 6,990
+/// messages/s, in about 130 MB. All senders together have an eighth more.
 const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
 
 /// Number of ids that a sender and its tenant together may hold for each free place.
@@ -30,8 +32,8 @@ pub(super) struct Sender {
 
 /// The messages of the last minutes.
 pub(super) struct Replays {
-    /// Signed time, and a digest of sender and id. Without the sender in the digest, one recipient could send its own message with the
-    /// same id to another recipient, which would then refuse the original as a replay.
+    /// Signed time, and a digest of sender and id. Without the sender in the digest, one recipient could send its own
+    /// message with the same id to another recipient, which would then refuse the original as a replay.
     seen: BTreeMap<(UnixTime, [u8; 16]), Arc<Sender>>,
     /// Numbers of ids in `seen`.
     by_sender: BTreeMap<Arc<Sender>, usize>,

@@ -15,8 +15,9 @@ impl Streams {
     /// The same atomic step acknowledges the jobs that each message lists in its header `Glocal-Acks`.
     ///
     /// # Errors
-    /// After [`StreamError::Refused`], nothing is stored. After a timeout or a lost connection, the outcome is unknown: send
-    /// the batch again with the same `Nats-Msg-Id`. [`crate::ErrorKind::DuplicateInBatch`] then says that the first attempt was stored.
+    /// After [`StreamError::Refused`], nothing is stored. After a timeout or a lost connection, the outcome is unknown:
+    /// send the batch again with the same `Nats-Msg-Id`. [`crate::ErrorKind::DuplicateInBatch`] then says that the
+    /// first attempt was stored.
     pub async fn publish_atomically(&self, publishes: Vec<Publish>) -> Result<Confirmed, StreamError> {
         if publishes.len() > ATOMIC_BATCH_MESSAGES_MAX {
             return Err(StreamError::refused(ApiError::batch_too_long()));

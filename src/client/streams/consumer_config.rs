@@ -118,7 +118,8 @@ pub struct ConsumerConfig {
 }
 
 impl ConsumerConfig {
-    /// Returns the settings of a consumer that stays until it is deleted. Each of its messages needs an acknowledgement.
+    /// Returns the settings of a consumer that stays until it is deleted. Each of its messages needs an
+    /// acknowledgement.
     pub fn durable(name: impl Into<String>) -> Self {
         let name = name.into();
         Self { durable_name: name.clone(), ..Self::ephemeral(name) }

@@ -1,5 +1,5 @@
-//! Responses of the JetStream API that describe streams and consumers. Each keeps its JSON, so that the keys of later releases are not
-//! lost.
+//! Responses of the JetStream API that describe streams and consumers. Each keeps its JSON, so that the keys of later
+//! releases are not lost.
 
 use std::time::{Duration, SystemTime};
 

@@ -87,7 +87,8 @@ pub(super) mod timestamp {
         time.map(format).transpose().map_err(S::Error::custom)?.serialize(to)
     }
 
-    /// A malformed time is `None`. The home keeps an unused `opt_start_time` unread, and it must not spoil a whole list.
+    /// A malformed time is `None`. The home keeps an unused `opt_start_time` unread, and it must not spoil a whole
+    /// list.
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SystemTime>, D::Error> {
         let time = Option::<String>::deserialize(from)?.and_then(|text| parse_time(&text).ok());
         Ok(time.filter(|time| *time >= SystemTime::UNIX_EPOCH))

@@ -1,7 +1,8 @@
 //! Joins the pages of a list that can change while it is read.
 //!
-//! The JetStream API pages by offset. So a deletion before the offset would hide an item, and a creation would repeat one. Each page
-//! therefore begins a little before the end of the previous one, and counts only from the last known item on.
+//! The JetStream API pages by offset. So a deletion before the offset would hide an item, and a creation would repeat
+//! one. Each page therefore begins a little before the end of the previous one, and counts only from the last known
+//! item on.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! Classifies the error responses of the JetStream API, which come from the *home*, the broker that stores the tenant's streams.
+//! Classifies the error responses of the JetStream API, which come from the *home*, the broker that stores the tenant's
+//! streams.
 //!
-//! The number and the code in an answer decide the kind. [`StreamError::Refused`] has no field for the code, and programs
-//! match all its fields. So where two kinds share a number, the client itself records the kind at the start of the
-//! description, in the words of its own catalogue. The home's wording never matters.
+//! The number and the code in an answer decide the kind. [`StreamError::Refused`] has no field for the code, and
+//! programs match all its fields. So where two kinds share a number, the client itself records the kind at the start of
+//! the description, in the words of its own catalogue. The home's wording never matters.
 
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 

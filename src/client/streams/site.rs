@@ -1,4 +1,5 @@
-//! Checks and formats the names of a tenant's stream stores: `home` for the main store, or the name of a *site*, a further store.
+//! Checks and formats the names of a tenant's stream stores: `home` for the main store, or the name of a *site*, a
+//! further store.
 
 use glocal_core::name::SiteName;
 

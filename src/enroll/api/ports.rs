@@ -7,7 +7,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serializer};
 use serde_json::Value;
 
-/// Listeners whose field is `null` when they are closed, as in the first version of the route. Other closed ones have no field.
+/// Listeners whose field is `null` when they are closed, as in the first version of the route. Other closed ones have
+/// no field.
 const NULL_IF_CLOSED: [Listener; 2] = [Listener::Nats, Listener::NatsWs];
 
 pub(super) fn serialize<S: Serializer>(ports: &Ports, serializer: S) -> Result<S::Ok, S::Error> {

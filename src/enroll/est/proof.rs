@@ -13,7 +13,8 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use super::{RSA_BITS, RequestError, parts};
 
-/// The parts of a request that its proof needs. Devices write names and attributes in many forms, or leave them out, so they are not parsed.
+/// The parts of a request that its proof needs. Devices write names and attributes in many forms, or leave them out, so
+/// they are not parsed.
 pub(super) struct Signed<'d> {
     /// The whole request.
     pub(super) der: &'d [u8],

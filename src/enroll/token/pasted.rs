@@ -1,4 +1,5 @@
-//! Cleans up an enrolment token that a person has pasted. It removes quotes, marks of mail and chat, line breaks and invisible characters.
+//! Cleans up an enrolment token that a person has pasted. It removes quotes, marks of mail and chat, line breaks and
+//! invisible characters.
 
 /// Text without its white space and marks.
 pub(super) struct Pasted {
@@ -8,7 +9,8 @@ pub(super) struct Pasted {
 }
 
 impl Pasted {
-    /// Removes only characters that no token has. Other letters stay, so a damaged address never becomes another valid one.
+    /// Removes only characters that no token has. Other letters stay, so a damaged address never becomes another valid
+    /// one.
     pub(super) fn new(original: &str) -> Self {
         let mut text = String::new();
         let mut gaps = Vec::new();

@@ -1,4 +1,5 @@
-//! Creates directories, and renames and deletes files, durably. Such a change survives a power cut only after its directory is synced.
+//! Creates directories, and renames and deletes files, durably. Such a change survives a power cut only after its
+//! directory is synced.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};

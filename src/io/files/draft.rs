@@ -84,8 +84,8 @@ impl Write for Draft {
     }
 }
 
-/// Deletes the drafts that killed processes have left in a directory. Recent ones stay, because a command may still write them.
-/// Errors are ignored: such a file only takes room.
+/// Deletes the drafts that killed processes have left in a directory. Recent ones stay, because a command may still
+/// write them. Errors are ignored: such a file only takes room.
 pub fn remove_stale_drafts(directory: &Path) {
     remove_drafts_if(directory, |age| age > STALE);
 }

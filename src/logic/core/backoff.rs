@@ -1,6 +1,7 @@
 //! Exponential backoff: the pauses between attempts double, up to a limit.
 //!
-//! The caller keeps the last pause or the number of failures. It also adds the jitter, because the core has no random numbers.
+//! The caller keeps the last pause or the number of failures. It also adds the jitter, because the core has no random
+//! numbers.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Build script that emits `--cfg glocal_guards` for the one build in which tests may disable single security checks (*guards*).
+//! Build script that emits `--cfg glocal_guards` for the one build in which tests may disable single security checks
+//! (*guards*).
 
 fn main() {
     println!("cargo:rerun-if-env-changed=GLOCAL_GUARDS_BUILD");

@@ -1,8 +1,9 @@
-//! Builds and parses the reply subjects of *calls*: requests that a client sends to another tenant, which has granted it that right.
+//! Builds and parses the reply subjects of *calls*: requests that a client sends to another tenant, which has granted
+//! it that right.
 //!
-//! The caller's broker replaces the reply subject by `_INBOX.$grant.<region>.<agent>.<ticket>`, a subject of the granting tenant,
-//! the *owner*. It names that broker, so no other one has to remember the way back, and a flood of calls takes none of the owner's
-//! reply routes.
+//! The caller's broker replaces the reply subject by `_INBOX.$grant.<region>.<agent>.<ticket>`, a subject of the
+//! granting tenant, the *owner*. It names that broker, so no other one has to remember the way back, and a flood of
+//! calls takes none of the owner's reply routes.
 
 use crate::name::NodeId;
 

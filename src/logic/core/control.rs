@@ -1,9 +1,9 @@
-//! The broker's control plane, or *control half*. It owns the subscriptions, the filters of remote subscribers (*interest*) and the
-//! topology, and publishes immutable routing tables.
+//! The broker's control plane, or *control half*. It owns the subscriptions, the filters of remote subscribers
+//! (*interest*) and the topology, and publishes immutable routing tables.
 //!
-//! Everything that changes routing passes through one [`Control`]. [`Control::commit`] publishes the changed tables at once and
-//! returns the records for other brokers. Records of a tenant are sent only over edges that may carry it. They are accepted only
-//! from origins that can reach this node over the same edge.
+//! Everything that changes routing passes through one [`Control`]. [`Control::commit`] publishes the changed tables at
+//! once and returns the records for other brokers. Records of a tenant are sent only over edges that may carry it. They
+//! are accepted only from origins that can reach this node over the same edge.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -169,8 +169,8 @@ impl Control {
     /// `local_only` subscriptions, other brokers learn only of [reply inboxes](crate::mesh::inboxes).
     ///
     /// # Errors
-    /// [`Deny::Limit`] if the session has too many subscriptions, or one with this number. [`Deny::Memory`] if its tenant has no
-    /// memory left.
+    /// [`Deny::Limit`] if the session has too many subscriptions, or one with this number. [`Deny::Memory`] if its
+    /// tenant has no memory left.
     pub fn subscribe(
         &mut self,
         session: &Arc<SessionHandle>,
@@ -250,8 +250,8 @@ impl Control {
         }
     }
 
-    /// Removes up to [`SUBSCRIPTIONS_ENDED_MAX`] subscriptions of a session that has ended. Returns true if none is left;
-    /// otherwise the caller must call again.
+    /// Removes up to [`SUBSCRIPTIONS_ENDED_MAX`] subscriptions of a session that has ended. Returns true if none is
+    /// left; otherwise the caller must call again.
     #[must_use]
     pub fn close_session(&mut self, session: u64) -> bool {
         self.interest.stop_publishing(session, self.mesh.now);
@@ -302,9 +302,9 @@ impl Control {
         self.subscriptions.len()
     }
 
-    /// Notes that a bridge is up on `edge` and may carry `effective`. `peer_incarnation` is that of the broker behind it. Returns
-    /// the number of tenants with full lists to send. The caller sends this number to the peer, which then knows when it has all
-    /// lists.
+    /// Notes that a bridge is up on `edge` and may carry `effective`. `peer_incarnation` is that of the broker behind
+    /// it. Returns the number of tenants with full lists to send. The caller sends this number to the peer, which then
+    /// knows when it has all lists.
     pub fn edge_up(&mut self, edge: EdgeKey, effective: TenantSet, peer_incarnation: u64) -> u32 {
         let Some(handle) = self.mesh.edges.get(&edge).map(|state| Arc::clone(&state.edge)) else { return 0 };
         let effective = self.mesh.allowed(&handle, &effective);
@@ -364,8 +364,8 @@ impl Control {
         self.refresh_followed();
     }
 
-    /// Ends the time in which edges may come up after the start. From now on, a tenant's view can be complete without the edges
-    /// that are down.
+    /// Ends the time in which edges may come up after the start. From now on, a tenant's view can be complete without
+    /// the edges that are down.
     pub fn end_startup(&mut self) {
         if !self.mesh.is_started {
             self.mesh.is_started = true;
@@ -463,22 +463,22 @@ impl Control {
         self.interest.publish_from(&mut self.mesh, &self.presence, session, tenant);
     }
 
-    /// Returns true if publishers of `tenant` need not wait: the interest of all reachable brokers is known, or the maximum wait
-    /// is over. Publishers never wait for edges that are down.
+    /// Returns true if publishers of `tenant` need not wait: the interest of all reachable brokers is known, or the
+    /// maximum wait is over. Publishers never wait for edges that are down.
     #[must_use]
     pub fn is_ready(&self, tenant: TenantKey) -> bool {
         self.interest.is_ready(&self.mesh, tenant)
     }
 
-    /// Returns true if all reachable brokers with publishers of `tenant` know the subjects of the streams that are stored here, or
-    /// if the time `until` has come.
+    /// Returns true if all reachable brokers with publishers of `tenant` know the subjects of the streams that are
+    /// stored here, or if the time `until` has come.
     #[must_use]
     pub fn is_home_known(&self, tenant: TenantKey, until: Time) -> bool {
         self.mesh.now >= until || self.interest.is_home_known(&self.mesh, tenant)
     }
 
-    /// Sets [`crate::table::Table::is_unopened`]. While it is true, other brokers get no interest from here, so they send every
-    /// message.
+    /// Sets [`crate::table::Table::is_unopened`]. While it is true, other brokers get no interest from here, so they
+    /// send every message.
     pub fn set_unopened(&mut self, tenant: TenantKey, is_unopened: bool) {
         self.mesh.tables.set_unopened(tenant, is_unopened);
         self.interest.resume(tenant);
@@ -489,11 +489,12 @@ impl Control {
         self.mesh.tables.set_lost_streams(tenant, has_lost_streams);
     }
 
-    /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not known yet; the
-    /// broker will ask again.
+    /// Processes a request of another broker for the interest here. Ignores it if that broker's incarnation is not
+    /// known yet; the broker will ask again.
     ///
     /// # Errors
-    /// [`RecordError::Origin`] if the request names this broker. [`RecordError::Full`] if too many brokers follow already.
+    /// [`RecordError::Origin`] if the request names this broker. [`RecordError::Full`] if too many brokers follow
+    /// already.
     pub fn pull(
         &mut self,
         tenant: TenantKey,
@@ -533,8 +534,8 @@ impl Control {
         self.interest.tick(&mut self.mesh, &self.presence);
     }
 
-    /// Computes new routes if the topology has changed since the last call. Tenants with unchanged routes keep their tables.
-    /// [`Self::commit`] begins with this.
+    /// Computes new routes if the topology has changed since the last call. Tenants with unchanged routes keep their
+    /// tables. [`Self::commit`] begins with this.
     pub fn follow_topology(&mut self) {
         if self.mesh.topology.take_observers_changed() {
             self.refresh_followed();
@@ -584,8 +585,8 @@ impl Control {
         self.presence.take_outgoing()
     }
 
-    /// Returns true if tables still have entries of replaced or ended (*void*) lists of interest. Then the next [`Self::commit`] is
-    /// due at once.
+    /// Returns true if tables still have entries of replaced or ended (*void*) lists of interest. Then the next
+    /// [`Self::commit`] is due at once.
     pub fn has_void(&self) -> bool {
         self.mesh.tables.has_void()
     }

@@ -67,7 +67,8 @@ drops! {
     Early = "early";
     /// A repeat of a message that was delivered, or that waits for preceding ones.
     Repeat = "repeat";
-    /// A control message between brokers found a full lane or no route, or a copy of `ctrl` or `bulk` found no route. It is sent again.
+    /// A control message between brokers found a full lane or no route, or a copy of `ctrl` or `bulk` found no route.
+    /// It is sent again.
     Unsaid = "unsaid";
     /// An advisory, a copy for an observer or for QoS 0, or a message for or from a home found a full lane.
     Congested = "congested";
@@ -83,7 +84,8 @@ drops! {
     SealedElsewhere = "sealed-elsewhere";
     /// Its subscriber speaks MQTT, and its name is no topic.
     NoTopic = "no-topic";
-    /// It was delivered but not retained, or retained messages could not be read: the tenant's home is missing or has refused.
+    /// It was delivered but not retained, or retained messages could not be read: the tenant's home is missing or has
+    /// refused.
     NotRetained = "not-retained";
     /// It answers another tenant's request, which has had its answer, is too old, or has lost its grant or its caller.
     Unasked = "unasked";

@@ -1,7 +1,7 @@
 //! Catalogue of the reasons for refusing an operation or a connection.
 //!
-//! Each entry has a code, a log text, a metric label and a row in `docs/reference/deny-reasons.md`. A test compares them. Texts are those
-//! of Cresco where it has the same reason.
+//! Each entry has a code, a log text, a metric label and a row in `docs/reference/deny-reasons.md`. A test compares
+//! them. Texts are those of Cresco where it has the same reason.
 
 use std::fmt;
 
@@ -54,26 +54,27 @@ catalogue! {
     AllTenants = "all-tenants", "cross-tenant namespaced dest (own tenant '{own}')";
     /// The inbox belongs to another client of the same tenant.
     InboxOwner = "inbox-owner", "read of peer inbox in region denied";
-    /// In a flat fabric, the name is none of those that the tenant may use: `<tenant>`, `<tenant>.…`, the inboxes of its region
-    /// and the shared destinations.
+    /// In a flat fabric, the name is none of those that the tenant may use: `<tenant>`, `<tenant>.…`, the inboxes of
+    /// its region and the shared destinations.
     OutsideTenant = "outside-tenant", "outside tenant '{own}' namespace";
-    /// A flat name on a broker with `strict = true`. Write `inbox.<region>.<client>` instead of `<region>_<client>`, and
-    /// `T.<tenant>.<class>.<name>` for names of another tenant.
+    /// A flat name on a broker with `strict = true`. Write `inbox.<region>.<client>` instead of `<region>_<client>`,
+    /// and `T.<tenant>.<class>.<name>` for names of another tenant.
     FlatName = "flat-name", "flat name in strict mode";
-    /// A subscription with a flat name has ended, because the broker changed to `tenant_namespacing = true`, which does not map
-    /// flat names. Set `transition = true` until no client uses them, and subscribe again.
+    /// A subscription with a flat name has ended, because the broker changed to `tenant_namespacing = true`, which does
+    /// not map flat names. Set `transition = true` until no client uses them, and subscribe again.
     FlatNameUnmapped = "flat-name-unmapped", "flat names are no longer mapped; set transition = true at the broker";
-    /// The flat name could be the inbox of two clients, because regions and clients contain `_`. Write `inbox.<region>.<client>`.
+    /// The flat name could be the inbox of two clients, because regions and clients contain `_`. Write
+    /// `inbox.<region>.<client>`.
     AmbiguousFlatName = "ambiguous-flat-name", "flat name could mean two inboxes";
-    /// Names that all tenants share take `live` and `tele` only. Otherwise, subscribers of one tenant could delay publishers of
-    /// others.
+    /// Names that all tenants share take `live` and `tele` only. Otherwise, subscribers of one tenant could delay
+    /// publishers of others.
     SharedClass = "shared-class", "shared destinations take live and tele only";
     /// The reply subject belongs to another client of the same tenant.
     ReplyOwner = "reply-owner", "reply subject of another agent";
     /// Only the broker itself writes advisories.
     AdvisoryWrite = "advisory-write", "advisories are written by the node only";
-    /// Only the tenant's stores read `$JS.API.>`, `$JS.ACK.>`, `$JS.FC.>`, `$JS.<site>.API.>` and `$JS.<site>.FC.>`, join the queue
-    /// groups `$JS` and `$JS.UNKNOWN`, and write the names of copies. Choose another name.
+    /// Only the tenant's stores read `$JS.API.>`, `$JS.ACK.>`, `$JS.FC.>`, `$JS.<site>.API.>` and `$JS.<site>.FC.>`,
+    /// join the queue groups `$JS` and `$JS.UNKNOWN`, and write the names of copies. Choose another name.
     HomeOnly = "home-only", "reserved for the home of the tenant's streams";
     /// The tenant's own deny list names this.
     DenyList = "deny-list", "denied by the tenant's own rules";
@@ -83,26 +84,29 @@ catalogue! {
     EdgeTenant = "edge-tenant", "tenant not allowed on this edge";
     /// The tenant is not in the signed bundle, or its rules are out of date.
     UnknownTenant = "unknown-tenant", "tenant is not in the fabric, or this broker does not serve it";
-    /// The tenant is sealed, and this broker is not one of its members. Connect to a broker in the tenant's `sealed_at`.
+    /// The tenant is sealed, and this broker is not one of its members. Connect to a broker in the tenant's
+    /// `sealed_at`.
     SealedElsewhere = "sealed-elsewhere", "tenant is sealed, and this broker only relays it";
-    /// The tenant is sealed, and the bundle has no copy of its key for this broker's certificate. A controller adds one within
-    /// seconds; with copied files, apply the plan again.
+    /// The tenant is sealed, and the bundle has no copy of its key for this broker's certificate. A controller adds one
+    /// within seconds; with copied files, apply the plan again.
     NoKey = "no-key", "this broker lacks the key of the sealed tenant";
     /// This role may not do this.
     Role = "role", "role may not do this";
     /// A limit of the session or the broker is reached; see the documentation of limits.
     Limit = "limit", "limit reached";
-    /// The session or its tenant publishes more than it may in messages or bytes per second. Try again when told, or publish less.
+    /// The session or its tenant publishes more than it may in messages or bytes per second. Try again when told, or
+    /// publish less.
     Rate = "rate-limited", "rate limit exceeded";
-    /// A broker or session that must take the message did not keep up for five seconds. Try again later, or publish less.
+    /// A broker or session that must take the message did not keep up for five seconds. Try again later, or publish
+    /// less.
     Congested = "congested", "a subscriber or its broker does not keep up";
-    /// The message has missed its stream, or all its subscribers, because their broker is out of reach. Subscribers in reach have it.
-    /// `glocal edges` shows the cause. Publish it again when the edge is up.
+    /// The message has missed its stream, or all its subscribers, because their broker is out of reach. Subscribers in
+    /// reach have it. `glocal edges` shows the cause. Publish it again when the edge is up.
     Unreachable = "unreachable", "a broker that wants the message is out of reach";
-    /// The tenant, or the share of the client's name, has no memory left on this broker for a new session, for a subscription, or for
-    /// a large message that it sends.
-    /// Sessions and subscriptions that exist are kept; a session that has waited for five seconds to send a large message ends.
-    /// Use fewer sessions, subscriptions and large messages at once, or allow the tenant more memory.
+    /// The tenant, or the share of the client's name, has no memory left on this broker for a new session, for a
+    /// subscription, or for a large message that it sends. Sessions and subscriptions that exist are kept; a session
+    /// that has waited for five seconds to send a large message ends. Use fewer sessions, subscriptions and large
+    /// messages at once, or allow the tenant more memory.
     Memory = "memory", "no memory left for this tenant";
     /// The payload is larger than the fabric allows.
     PayloadTooLarge = "payload-too-large", "maximum payload exceeded";
@@ -150,20 +154,27 @@ catalogue! {
     ShuttingDown = "shutting-down", "node is shutting down";
     /// An operator or an administrator has ended this session with `glocal disconnect`. The client may connect again.
     Disconnected = "disconnected", "disconnected by an administrator";
-    /// The request of a copy, or its answer, came from a broker that the bundle names neither as the tenant's home nor as its site.
-    /// This can happen for a moment after a site was added or removed. Otherwise the broker may be hostile.
+    /// The request of a copy, or its answer, came from a broker that the bundle names neither as the tenant's home nor
+    /// as its site. This can happen for a moment after a site was added or removed. Otherwise the broker may be
+    /// hostile.
     NotAStore = "not-a-store", "only a store of the tenant may copy its streams";
-    /// An MQTT topic or filter begins with `$` and capitals, as `$SYS`, or a filter with `_INBOX`. These names belong to the broker. Choose another first level.
+    /// An MQTT topic or filter begins with `$` and capitals, as `$SYS`, or a filter with `_INBOX`. These names belong
+    /// to the broker. Choose another first level.
     ReservedTopic = "reserved-topic", "the topic is reserved";
-    /// The name of an MQTT user property begins with `Nats-` or `Glocal-`. Only `Nats-Msg-Id` is allowed. Choose another name.
+    /// The name of an MQTT user property begins with `Nats-` or `Glocal-`. Only `Nats-Msg-Id` is allowed. Choose
+    /// another name.
     ReservedProperty = "reserved-property", "the name of a user property is reserved";
-    /// Only a client among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences and times.
+    /// Only a client among the tenant's `administrators` in the plan may use `glocal migrate`, which chooses sequences
+    /// and times.
     NotAdministrator = "not-administrator", "only an administrator of the tenant may do this";
     /// The session has 8,192 requests under grants that have had no answer for less than 30 s.
     OpenRequests = "open-requests", "too many requests to other tenants wait for an answer";
-    /// The tenant has `confine_sites`, and this broker serves only the clients of its own region. Connect to a broker of your region, or enrol a client in this one.
+    /// The tenant has `confine_sites`, and this broker serves only the clients of its own region. Connect to a broker
+    /// of your region, or enrol a client in this one.
     ConfinedRegion = "confined-region", "this broker is confined, and serves only clients of its own region";
-    /// The owner of the name has `confine_sites`, and a site in this broker's region. Here, a holder of a grant or a superuser can use only what the owner's own clients of this region may. Connect to a broker that is not confined, such as the owner's home.
+    /// The owner of the name has `confine_sites`, and a site in this broker's region. Here, a holder of a grant or a
+    /// superuser can use only what the owner's own clients of this region may. Connect to a broker that is not
+    /// confined, such as the owner's home.
     ConfinedTenant = "confined-tenant", "the owner of this name confines this broker to the permissions of its local clients";
 }
 
@@ -242,8 +253,8 @@ impl fmt::Display for Escaped<'_> {
     }
 }
 
-/// Returns true for invisible characters that change how their neighbours are shown, such as the direction of writing. They could
-/// disguise a log line.
+/// Returns true for invisible characters that change how their neighbours are shown, such as the direction of writing.
+/// They could disguise a log line.
 const fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}')
 }

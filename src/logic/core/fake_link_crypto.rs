@@ -1,5 +1,5 @@
-//! Fake signatures for the brokers' link-state records, in tests and in the simulation. They are deterministic and never valid by
-//! accident, but not secure.
+//! Fake signatures for the brokers' link-state records, in tests and in the simulation. They are deterministic and
+//! never valid by accident, but not secure.
 //!
 //! The tests of other crates and the simulation include this file by its path, because it is not part of the library.
 

@@ -1,6 +1,7 @@
 //! Fixtures for tests: names, sections, heads of bundles and principals.
 //!
-//! The tests of other crates include this file by its path, because the test code of a crate is not part of its library.
+//! The tests of other crates include this file by its path, because the test code of a crate is not part of its
+//! library.
 
 use std::sync::Arc;
 

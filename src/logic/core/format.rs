@@ -39,8 +39,8 @@ pub fn after_version_line(text: &str, known: u64) -> Result<&str, NewerFormat> {
     Ok(rest)
 }
 
-/// Checks a binary file that begins with `prefix` and one digit, its version. Other files pass, so that their reader can
-/// refuse them in its own words.
+/// Checks a binary file that begins with `prefix` and one digit, its version. Other files pass, so that their reader
+/// can refuse them in its own words.
 ///
 /// # Errors
 /// [`NewerFormat`] if the version is above `known`.

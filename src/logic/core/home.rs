@@ -1,9 +1,12 @@
-//! Reserved subjects and queue groups that route JetStream traffic to a tenant's *home*, the broker that stores its streams.
+//! Reserved subjects and queue groups that route JetStream traffic to a tenant's *home*, the broker that stores its
+//! streams.
 //!
-//! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the subjects of
-//! streams are announced like subscriptions, in a reserved queue group. They count only if the bundle's home announces them.
+//! The bundle names the home, so requests for it need no subscription, and no subscription attracts them. Only the
+//! subjects of streams are announced like subscriptions, in a reserved queue group. They count only if the bundle's
+//! home announces them.
 //!
-//! A [site](crate::site) uses the same groups. It never announces its subjects, so it stores only the messages that enter there.
+//! A [site](crate::site) uses the same groups. It never announces its subjects, so it stores only the messages that
+//! enter there.
 
 use std::sync::LazyLock;
 
@@ -16,8 +19,8 @@ use crate::site::{Addressed, home_form};
 /// Beginning of the names of pulls. `<stream>.<consumer>` follows.
 pub const PULL_PREFIX: &str = "$JS.API.CONSUMER.MSG.NEXT.";
 
-/// Name of the flow-control message that gives the home credit. Its payload is the number of bytes that have left the session's
-/// window.
+/// Name of the flow-control message that gives the home credit. Its payload is the number of bytes that have left the
+/// session's window.
 pub const CREDIT_SUBJECT: &str = "$JS.FC.CREDIT";
 
 /// Beginning of the names that end the pulls with the same reply subject. `<stream>.<consumer>` follows.
@@ -47,7 +50,8 @@ pub const BATCH_SEQUENCE_HEADER: &str = "Nats-Batch-Sequence";
 /// Header that ends an atomic batch. With the value `1` its message is stored, and with `eob` it is not.
 pub const BATCH_COMMIT_HEADER: &str = "Nats-Batch-Commit";
 
-/// Beginning of the names of a store's advisories. A stream can store those of its own store, but no publish of a client.
+/// Beginning of the names of a store's advisories. A stream can store those of its own store, but no publish of a
+/// client.
 pub const EVENT_PREFIX: &str = "$JS.EVENT.";
 
 /// Header of an update whose body is a JSON merge patch. Its value is `true`.
@@ -59,16 +63,19 @@ pub const CHANGES_HEADER: &str = "Glocal-Changes";
 /// Header of a publish with the name of the only store that may take it: a site, or `home`.
 pub const EXPECTED_SITE_HEADER: &str = "Glocal-Expected-Site";
 
-/// Header of a copied message with each `stream@site` that it has passed. Stores remove it from the publishes of clients.
+/// Header of a copied message with each `stream@site` that it has passed. Stores remove it from the publishes of
+/// clients.
 pub const PATH_HEADER: &str = "Glocal-Path";
 
-/// Header of a copied message with its stream and sequence at the origin. Stores remove it from the publishes of clients.
+/// Header of a copied message with its stream and sequence at the origin. Stores remove it from the publishes of
+/// clients.
 pub const SOURCE_HEADER: &str = "Nats-Stream-Source";
 
 /// First header of a dead letter, with the subject of the message in it.
 pub const DEAD_SUBJECT_HEADER: &str = "Glocal-Dead-Subject";
 
-/// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and payload.
+/// Returns the part of a window that a delivery takes. `bytes` is the size of its subject, reply subject, headers and
+/// payload.
 #[must_use]
 pub const fn window_bytes(bytes: u64) -> u64 {
     bytes + HOME_MESSAGE_OVERHEAD_BYTES as u64
@@ -89,14 +96,15 @@ pub fn is_request(name: &str) -> bool {
     is_for_home(name) && !Addressed::parse(name).is_some_and(|addressed| addressed.is_publish())
 }
 
-/// Returns true if only a session's broker may write a name. A client that gave itself credit or a window could fill its session,
-/// and block its whole tenant on its broker.
+/// Returns true if only a session's broker may write a name. A client that gave itself credit or a window could fill
+/// its session, and block its whole tenant on its broker.
 #[must_use]
 pub fn is_of_broker(name: RawName<'_>) -> bool {
     matches!(&*home_form(name.as_str()), CREDIT_SUBJECT | LISTEN_SUBJECT | LEAVE_SUBJECT)
 }
 
-/// Explains why a filter misses a subject, if one of the two is the other with `.>`. In MQTT, `a/#` also matches `a`, so users expect that.
+/// Explains why a filter misses a subject, if one of the two is the other with `.>`. In MQTT, `a/#` also matches `a`,
+/// so users expect that.
 #[must_use]
 pub fn explain_miss(filter: &str, subject: &str) -> Option<String> {
     if filter.strip_suffix(".>") == Some(subject) {
@@ -114,8 +122,8 @@ pub fn may_be_stored(name: RawName<'_>) -> bool {
     !name.as_str().starts_with(STREAMS_PREFIX) && !matches!(name.tokens().next(), Some(REPLY_TOKEN | INBOX_TOKEN))
 }
 
-/// Returns true if a stream's subject with a leading `*` leaves out a name, or all names of a filter: those of the broker, of replies
-/// and of buckets, and as in MQTT the topics that begin with `$`.
+/// Returns true if a stream's subject with a leading `*` leaves out a name, or all names of a filter: those of the
+/// broker, of replies and of buckets, and as in MQTT the topics that begin with `$`.
 #[must_use]
 pub fn escapes_wildcard(text: &str) -> bool {
     is_special(text) || text.starts_with(ESCAPED_DOLLAR)
@@ -143,8 +151,8 @@ fn leaves_out(subject: &RawFilter, text: &str) -> bool {
     subject.tokens().next() == Some("*") && escapes_wildcard(text)
 }
 
-/// Returns the queue group in which a home announces the deliver subjects of push consumers. Clients cannot join it, and it
-/// attracts no messages.
+/// Returns the queue group in which a home announces the deliver subjects of push consumers. Clients cannot join it,
+/// and it attracts no messages.
 pub fn push_group() -> &'static QueueGroup {
     static GROUP: LazyLock<QueueGroup> = LazyLock::new(|| QueueGroup::reserved("$JS.PUSH"));
     &GROUP
@@ -155,8 +163,8 @@ pub fn push_group() -> &'static QueueGroup {
 pub enum HomeGroup {
     /// `$JS`: the home stores the message, or answers it.
     Serves,
-    /// `$JS.UNKNOWN`: the home cannot read the tenant's streams, so their subjects are unknown. It gets the requests that have
-    /// no other responder, and refuses them.
+    /// `$JS.UNKNOWN`: the home cannot read the tenant's streams, so their subjects are unknown. It gets the requests
+    /// that have no other responder, and refuses them.
     Unknown,
 }
 

@@ -1,5 +1,5 @@
-//! Selects the broker to which the messages for a tenant's streams are routed. This is the one broker that stores them (the
-//! *home*), or the active broker of a *cell*, a group that shares a database.
+//! Selects the broker to which the messages for a tenant's streams are routed. This is the one broker that stores them
+//! (the *home*), or the active broker of a *cell*, a group that shares a database.
 
 use std::cmp::Reverse;
 
@@ -9,8 +9,8 @@ use crate::mesh::routes::{BrokerIndex, Brokers, Routes};
 /// Broker to which the messages for a home go at present.
 ///
 /// In a cell, it is the reachable broker with the highest term. If none has a term, the nearest standby of the
-/// cell gets the messages, and refuses them. Brokers may disagree for a moment. That is safe, because the database takes only
-/// the writes of one term, and a broker answers only under its lease.
+/// cell gets the messages, and refuses them. Brokers may disagree for a moment. That is safe, because the database
+/// takes only the writes of one term, and a broker answers only under its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HomeBroker {
     /// The broker. It is unreachable only if all brokers of the home are.

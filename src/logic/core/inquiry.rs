@@ -1,8 +1,8 @@
-//! Builds and parses the subjects of *inquiries*: diagnostic requests about a tenant, such as for its sessions, that one particular
-//! broker answers itself.
+//! Builds and parses the subjects of *inquiries*: diagnostic requests about a tenant, such as for its sessions, that
+//! one particular broker answers itself.
 //!
-//! They are among the subjects for stream stores ([`crate::home::is_for_home`]), which all releases reserve. So nobody can
-//! subscribe to them, and no subscription attracts them. The name alone decides which broker gets the request.
+//! They are among the subjects for stream stores ([`crate::home::is_for_home`]), which all releases reserve. So nobody
+//! can subscribe to them, and no subscription attracts them. The name alone decides which broker gets the request.
 
 use crate::name::{Label, NodeId};
 

@@ -1,4 +1,5 @@
-//! Definitions of the JetStream API that the broker and its clients share: errors, status lines, and valid names of streams and consumers.
+//! Definitions of the JetStream API that the broker and its clients share: errors, status lines, and valid names of
+//! streams and consumers.
 //!
 //! No other file has the number of an error, or compares the text of a status line (`tests/it/tidy/errors.rs`).
 
@@ -22,7 +23,8 @@ pub const AT_SITES_KEY: &str = "glocal.at_sites";
 pub const SCHEDULES_KEY: &str = "glocal.schedules";
 /// Key of a stream's metadata with the number of bytes up to which it sets aside the refused messages of each site.
 pub const QUARANTINE_KEY: &str = "glocal.quarantine";
-/// End of the first token of the subjects under which the schedules of a stream of the command line wait. It follows the stream's name.
+/// End of the first token of the subjects under which the schedules of a stream of the command line wait. It follows
+/// the stream's name.
 pub const SCHEDULES_SUFFIX: &str = "-scheduled";
 /// Key of a consumer's metadata that names the subject for messages that were given up.
 pub const DEAD_LETTER_KEY: &str = "glocal.dead_letter";

@@ -1,4 +1,5 @@
-//! The decision logic of the Glocal message broker, without I/O: subjects, identities, access policy, routing, queues and limits.
+//! The decision logic of the Glocal message broker, without I/O: subjects, identities, access policy, routing, queues
+//! and limits.
 //!
 //! This crate decides how subjects are parsed, which principal (authenticated identity) a certificate proves, and which
 //! operations that principal may perform. It also decides which subscribers and brokers receive a message, and in which

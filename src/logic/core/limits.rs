@@ -62,7 +62,8 @@ pub const RAW_BYTES_MAX: usize = 1024;
 pub const NAME_TOKENS_MAX: usize = 128;
 /// Longest qualified name: `T.`, tenant, class and the raw part with their dots.
 pub const QUALIFIED_BYTES_MAX: usize = 2 + LABEL_BYTES_MAX + 1 + 4 + 1 + RAW_BYTES_MAX;
-/// Longest entry of `broker_cross_tenant_sinks`, in bytes: a tenant id and a qualified name, with an arrow and an access word.
+/// Longest entry of `broker_cross_tenant_sinks`, in bytes: a tenant id and a qualified name, with an arrow and an
+/// access word.
 pub const SINK_BYTES_MAX: usize = LABEL_BYTES_MAX + 2 + QUALIFIED_BYTES_MAX + 6;
 /// Longest queue group name, in bytes: target lists encode its length in one byte.
 pub const QUEUE_GROUP_BYTES_MAX: usize = 128;
@@ -87,7 +88,8 @@ pub const HOST_BYTES_MAX: usize = 253;
 pub const UID_BYTES_MAX: usize = 64;
 /// Longest text of a refusal or error, in bytes: one line for a reader.
 pub const TEXT_BYTES_MAX: usize = 512;
-/// Maximum number of tenant codes in one allowed-set frame: half of a full control frame. Further codes follow in further frames.
+/// Maximum number of tenant codes in one allowed-set frame: half of a full control frame. Further codes follow in
+/// further frames.
 pub const ALLOWED_SET_MACS_MAX: usize = 2048;
 
 /// Maximum number of target brokers in one data frame. A larger fan-out is split over several frames.
@@ -105,26 +107,29 @@ pub const EDGE_RATE_BITS_MIN: u64 = 64_000;
 pub const EDGE_RATE_BITS_MAX: u64 = 1_000_000_000_000;
 /// Bytes that one class of a session's egress may queue before the rule of its class applies.
 pub const SESSION_LANE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small messages.
+/// Least that each tenant may queue in one class for a session that observes all tenants, in bytes: a batch of small
+/// messages.
 pub const OBSERVED_LANE_BYTES_MIN: usize = 64 * 1024;
-/// Default memory for queues and unacknowledged messages, in bytes. It applies where the size of the machine's memory is unknown.
+/// Default memory for queues and unacknowledged messages, in bytes. It applies where the size of the machine's memory
+/// is unknown.
 pub const MEMORY_BYTES_DEFAULT: usize = 1024 * 1024 * 1024;
 /// Lowest memory limit for a tenant that a section may set, in bytes: the steps of some sixty sessions.
 pub const TENANT_MEMORY_BYTES_MIN: usize = 1024 * 1024;
 /// Highest configurable memory of a node or tenant, in bytes: more than any machine has.
 pub const MEMORY_BYTES_MAX: usize = 1 << 44;
-/// Memory that every tenant may always reserve for sessions, subscriptions and interest, in bytes: a few sessions. A broker may
-/// take this much for each tenant beside `memory_bytes`.
+/// Memory that every tenant may always reserve for sessions, subscriptions and interest, in bytes: a few sessions. A
+/// broker may take this much for each tenant beside `memory_bytes`.
 pub const TENANT_RESERVED_BYTES_MIN: usize = 256 * 1024;
 /// Memory reserved for one session, in bytes: its TLS state, its task, its routing cache and light traffic.
 pub const SESSION_RESERVED_BYTES: usize = 40 * 1024;
-/// Divisor of a tenant's reservable memory. Optional reservations, which only make sessions faster, are refused above that part.
+/// Divisor of a tenant's reservable memory. Optional reservations, which only make sessions faster, are refused above
+/// that part.
 pub const SPARE_RESERVED_PARTS: usize = 4;
-/// Memory reserved for one subscription beside the text of its filter and id, in bytes: its entries in the tables of its session,
-/// its tenant and the tenant's interest.
+/// Memory reserved for one subscription beside the text of its filter and id, in bytes: its entries in the tables of
+/// its session, its tenant and the tenant's interest.
 pub const SUBSCRIPTION_RESERVED_BYTES: usize = 512;
-/// Unit in which a session, an edge or a flow charges its memory to its tenant, in bytes. The first unit is free: an idle session
-/// costs about as much, and light traffic touches no shared counters.
+/// Unit in which a session, an edge or a flow charges its memory to its tenant, in bytes. The first unit is free: an
+/// idle session costs about as much, and light traffic touches no shared counters.
 pub const MEMORY_STEP_BYTES: usize = 16 * 1024;
 /// Divisor of a tenant's memory: its sessions use at most that part for large messages that they read.
 pub const READING_TENANT_PARTS: usize = 2;
@@ -140,7 +145,8 @@ pub const SESSION_CONTROL_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const SESSION_CONTROL_QUEUE_BYTES_MIN: usize = 256 * 1024;
 /// Burst of subscribe, unsubscribe and ping commands of one session: a full session reconnects and subscribes again.
 pub const SESSION_COMMANDS_BURST: u64 = 200_000;
-/// Rate of these commands per session after the burst, per second: more than a client that waits for its answers can send.
+/// Rate of these commands per session after the burst, per second: more than a client that waits for its answers can
+/// send.
 pub const SESSION_COMMANDS_PER_S: u64 = 20_000;
 /// Burst of these commands for all sessions of one tenant on one broker: ten full sessions at once.
 pub const TENANT_COMMANDS_BURST: u64 = 2_000_000;
@@ -158,65 +164,73 @@ pub const SPARE_LANES_MAX: usize = 64;
 pub const LANE_KEEP_FRAMES: usize = 64;
 /// Age at which a queued `live` frame is dropped instead of sent, in milliseconds: its content is outdated.
 pub const LIVE_AGE_MS_MAX: u64 = 10_000;
-/// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. A subscriber that reads has
-/// half emptied the lane by then. One that has stopped delays a publisher by no more than that.
+/// Longest time that publishers wait for a full `live` lane of their own tenant, in milliseconds. A subscriber that
+/// reads has half emptied the lane by then. One that has stopped delays a publisher by no more than that.
 pub const PUBLISHER_WAIT_MS_MAX: u64 = 100;
-/// Longest time that a session's `ctrl` or `bulk` lane may stay full before the session is disconnected, in milliseconds.
+/// Longest time that a session's `ctrl` or `bulk` lane may stay full before the session is disconnected, in
+/// milliseconds.
 pub const SLOW_CONSUMER_MS_MAX: u64 = 5_000;
 
 /// Maximum number of subscriptions of one session.
 pub const SESSION_SUBSCRIPTIONS_MAX: usize = 100_000;
 /// Maximum number of sessions on one node.
 pub const SESSIONS_MAX: usize = 100_000;
-/// Maximum number of unfinished handshakes of clients on one node. 2,000 agents that reconnect together succeed at their first
-/// attempt. A node with little free memory allows fewer.
+/// Maximum number of unfinished handshakes of clients on one node. 2,000 agents that reconnect together succeed at
+/// their first attempt. A node with little free memory allows fewer.
 pub const HANDSHAKES_MAX: usize = 2_048;
 /// Number of unfinished handshakes among which a new one looks for a place to take.
 pub const HANDSHAKE_CANDIDATES_MAX: usize = 64;
 /// Number of file descriptors that clients cannot use: they are for files, name lookups, and [`OPS_CONNECTIONS_MAX`].
 pub const DESCRIPTORS_SPARE: usize = 128;
-/// Number of sessions that a tenant may hold for each free place. While only one tenant wants many, few places stay free.
+/// Number of sessions that a tenant may hold for each free place. While only one tenant wants many, few places stay
+/// free.
 pub const SESSIONS_PER_FREE_PLACE: usize = 8;
-/// Number of places that a broker keeps for each of its tenants. The memory that a tenant is guaranteed holds as many sessions.
+/// Number of places that a broker keeps for each of its tenants. The memory that a tenant is guaranteed holds as many
+/// sessions.
 pub const TENANT_SESSIONS_KEPT: usize = 6;
 /// Maximum number of simultaneous connections to `ops_listen`: a few monitors and operators.
 pub const OPS_CONNECTIONS_MAX: usize = 32;
-/// Time that one request to `ops_listen` may take, in milliseconds: enough for the metrics of all tenants over a slow link.
+/// Time that one request to `ops_listen` may take, in milliseconds: enough for the metrics of all tenants over a slow
+/// link.
 pub const OPS_REQUEST_MS_MAX: u64 = 30_000;
 /// Time that a connection has to finish TLS and send its hello, in milliseconds.
 pub const HANDSHAKE_MS_MAX: u64 = 10_000;
 /// Idle time after which a native session is probed, in milliseconds.
 pub const SESSION_PING_MS: u64 = 20_000;
-/// Maximum number of filters accepted from one origin for one tenant: ten full sessions' worth, about 200 MB where they are
-/// pulled. An origin with more filters is sent every message and matches itself, so nothing is lost.
+/// Maximum number of filters accepted from one origin for one tenant: ten full sessions' worth, about 200 MB where they
+/// are pulled. An origin with more filters is sent every message and matches itself, so nothing is lost.
 pub const INTEREST_FILTERS_MAX: usize = 1_000_000;
 /// Maximum number of brokers that follow the interest of one tenant at one origin: all of the largest fabric.
 pub const INTEREST_PULLERS_MAX: usize = NODES_MAX;
 /// Maximum number of changes in the log of one tenant's interest. A broker that lags further receives the full list.
 pub const INTEREST_LOG_MAX: usize = 65_536;
-/// Maximum size of the filters and queue groups in that log, in bytes: long filters must not take more memory than short ones.
+/// Maximum size of the filters and queue groups in that log, in bytes: long filters must not take more memory than
+/// short ones.
 pub const INTEREST_LOG_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Number of filters of void lists that are removed from tables at once. Those with many tokens are the most work.
 pub const VOID_REMOVED_MAX: usize = 32;
-/// Memory reserved for one filter that was pulled from another broker, beside its text, in bytes: its entries in the list of its
-/// origin and in the tenant's table.
+/// Memory reserved for one filter that was pulled from another broker, beside its text, in bytes: its entries in the
+/// list of its origin and in the tenant's table.
 pub const INTEREST_RESERVED_BYTES: usize = 192;
 /// Memory reserved for one reply route beside its subject, in bytes.
 pub const REPLY_ROUTE_RESERVED_BYTES: usize = 96;
-/// Size of the filters in one interest message, in bytes. The last filter may exceed it. The receiver must not be busy for long.
+/// Size of the filters in one interest message, in bytes. The last filter may exceed it. The receiver must not be busy
+/// for long.
 pub const INTEREST_UPDATE_BYTES_MAX: usize = 4 * 1024;
 /// Bytes that each filter adds to that size beside its text: short filters are as much work as long ones.
 pub const INTEREST_UPDATE_ENTRY_BYTES: usize = 32;
 /// Maximum number of unacknowledged interest messages to one broker.
 pub const INTEREST_UPDATES_WINDOW: u64 = 64;
-/// Maximum number of interest messages to one broker that are written at once. The next ones follow its acknowledgement.
+/// Maximum number of interest messages to one broker that are written at once. The next ones follow its
+/// acknowledgement.
 pub const INTEREST_UPDATES_AT_ONCE: usize = 8;
-/// Number of interest messages in one acknowledgement: half of [`INTEREST_UPDATES_AT_ONCE`], so that a list never stalls.
+/// Number of interest messages in one acknowledgement: half of [`INTEREST_UPDATES_AT_ONCE`], so that a list never
+/// stalls.
 pub const INTEREST_ACK_EVERY: u64 = 4;
 /// Longest delay of an acknowledgement for fewer interest messages, in milliseconds.
 pub const INTEREST_ACK_MS: u64 = 200;
-/// Maximum number of brokers that receive the full list of one tenant at the same time: the unacknowledged part for all of them
-/// fits into half of a lane.
+/// Maximum number of brokers that receive the full list of one tenant at the same time: the unacknowledged part for all
+/// of them fits into half of a lane.
 pub const INTEREST_LISTINGS_MAX: usize = 16;
 /// Time for which an origin sends changes to a broker that does not renew its pull, in milliseconds.
 pub const INTEREST_LEASE_MS: u64 = 30_000;
@@ -228,30 +242,31 @@ pub const INTEREST_RETRY_MS: u64 = 1_000;
 pub const INTEREST_RETRY_MS_MAX: u64 = 8_000;
 /// Time that an origin waits for an acknowledgement of interest messages before it sends a probe, in milliseconds.
 pub const INTEREST_PROBE_MS: u64 = 1_000;
-/// Time for which a broker keeps following a tenant's interest after its last publisher has gone, in milliseconds. An agent that
-/// reconnects finds everything in place.
+/// Time for which a broker keeps following a tenant's interest after its last publisher has gone, in milliseconds. An
+/// agent that reconnects finds everything in place.
 pub const PUBLISHER_IDLE_MS: u64 = 60_000;
-/// Maximum number of queue groups without a member that one answer to a request names. Further ones are only counted, and no
-/// other member is chosen for them.
+/// Maximum number of queue groups without a member that one answer to a request names. Further ones are only counted,
+/// and no other member is chosen for them.
 pub const UNSERVED_GROUPS_MAX: usize = 256;
-/// Interval at which a broker asks another one how many `live` and `tele` messages have arrived, in milliseconds. Each question
-/// is a small frame for one tenant, class and target.
+/// Interval at which a broker asks another one how many `live` and `tele` messages have arrived, in milliseconds. Each
+/// question is a small frame for one tenant, class and target.
 pub const LOSS_REPORT_MS: u64 = 5_000;
 /// The same interval while copies are missing, in milliseconds: longer than the delay of copies on another path.
 pub const LOSS_REPORT_AGAIN_MS: u64 = 4_000;
 /// Time after which unanswered copies for an unreachable broker count as lost, in milliseconds.
 pub const LOSS_REPORT_GIVE_UP_MS: u64 = 30_000;
-/// Time that the first publish of a tenant on a broker waits for the interest of other brokers, in milliseconds: enough for one
-/// lost question and the answer to a second.
+/// Time that the first publish of a tenant on a broker waits for the interest of other brokers, in milliseconds: enough
+/// for one lost question and the answer to a second.
 pub const PUBLISH_WAIT_MS: u64 = 2_000;
 /// Maximum number of reply routes per tenant. Each maps a reply subject to its origin broker.
 pub const REPLY_ROUTES_MAX: usize = 65_536;
 /// Lifetime of an unused reply route, in milliseconds.
 pub const REPLY_ROUTE_MS: u64 = 600_000;
-/// The same across the border of a confined region, where a route is also a permission. A full table evicts answered routes after
-/// this time, too.
+/// The same across the border of a confined region, where a route is also a permission. A full table evicts answered
+/// routes after this time, too.
 pub const REPLY_ROUTE_SHORT_MS: u64 = 30_000;
-/// Time after which a full broker announces a reply inbox without a wildcard, in milliseconds. Most of them serve one request.
+/// Time after which a full broker announces a reply inbox without a wildcard, in milliseconds. Most of them serve one
+/// request.
 pub const INBOX_DELAY_MS: u64 = 250;
 /// Time after which a thin broker announces any reply inbox, in milliseconds. Short connections then cause no traffic.
 pub const INBOX_THIN_DELAY_MS: u64 = 1_000;
@@ -260,9 +275,11 @@ pub const INBOX_WAIT_MS: u64 = 1_000;
 /// The same for a reply that has a route. It needs the inboxes only if its requester has moved.
 pub const INBOX_ROUTED_WAIT_MS: u64 = 200;
 
-/// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of a publish.
+/// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of
+/// a publish.
 pub const GROUP_PROBES_MAX: usize = 64;
-/// Cost by which a broker may be farther than the nearest members of a queue group in its region, and still share their messages.
+/// Cost by which a broker may be farther than the nearest members of a queue group in its region, and still share their
+/// messages.
 pub const GROUP_DETOUR_COST_MAX: u32 = 4;
 /// Age of the oldest waiting frame from which a queue group avoids an edge, in milliseconds.
 pub const GROUP_CONGESTED_MS: u64 = 250;
@@ -275,15 +292,17 @@ pub const PEM_BYTES_MAX: usize = 1024 * 1024;
 pub const SEND_WINDOW_PACKETS_FIRST: u64 = 10;
 /// Size to which the send window of a bridge may grow before it has measured a rate, in bytes.
 pub const SEND_WINDOW_BYTES_INITIAL: u64 = 128 * 1024;
-/// Largest send window of a bridge that has [borrowed](crate::queue::sched::WindowLimit) no memory, in bytes. It also limits the
-/// bytes that QUIC keeps behind lost packets.
+/// Largest send window of a bridge that has [borrowed](crate::queue::sched::WindowLimit) no memory, in bytes. It also
+/// limits the bytes that QUIC keeps behind lost packets.
 pub const SEND_WINDOW_BYTES_BASE: u64 = 4 * 1024 * 1024;
-/// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2 MB/s.
+/// Longest pause of a session between batches that are lost in full lanes, in milliseconds. A flood still publishes 2
+/// MB/s.
 pub const FLOOD_REST_MS_MAX: u64 = 32;
-/// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a busy machine.
+/// Longest burst of acknowledgements that is added to a send window, in microseconds of the rate: a time slice of a
+/// busy machine.
 pub const SEND_BURST_MICROS_MAX: u64 = 5_000;
-/// The same limit while the delivery rate stays high without a larger addition, in microseconds of the rate. Each addition delays
-/// other traffic.
+/// The same limit while the delivery rate stays high without a larger addition, in microseconds of the rate. Each
+/// addition delays other traffic.
 pub const SEND_BURST_MICROS_MIN: u64 = 500;
 /// Smallest send window of one bridge, in packets: fewer would wait for each other's acknowledgements.
 pub const SEND_WINDOW_PACKETS_MIN: u64 = 8;
@@ -300,7 +319,8 @@ pub const TENANTS_MAX: usize = 200_000;
 pub const TENANT_KEYS_MAX: usize = 2 * TENANTS_MAX;
 /// Maximum number of brokers that a node numbers in one incarnation, including brokers that have left the bundle.
 pub const BROKER_INDEXES_MAX: usize = 4 * NODES_MAX;
-/// Time after a change of the bundle for which a peer may violate it unpunished, in milliseconds: the change is on its way.
+/// Time after a change of the bundle for which a peer may violate it unpunished, in milliseconds: the change is on its
+/// way.
 pub const NARROWING_MS_MAX: u64 = 5_000;
 /// Maximum number of brokers in one bundle.
 pub const NODES_MAX: usize = 10_000;
@@ -330,7 +350,8 @@ pub const SERIAL_BYTES_MAX: usize = 20;
 pub const TENANT_WEIGHT_MAX: u32 = 1_000_000;
 /// Largest weight of a class within its tenant. The other classes keep about a hundredth of its share.
 pub const CLASS_WEIGHT_MAX: u32 = 100;
-/// Lowest cap of a tenant or class on an edge, in bytes per second. With less, its acknowledgements would wait for seconds.
+/// Lowest cap of a tenant or class on an edge, in bytes per second. With less, its acknowledgements would wait for
+/// seconds.
 pub const EDGE_CAP_BYTES_MIN: u64 = 8 * 1024;
 /// Burst of a capped tenant or class, in milliseconds of its cap. Light traffic is not delayed.
 pub const EDGE_CAP_BURST_MS: u64 = 50;
@@ -338,23 +359,26 @@ pub const EDGE_CAP_BURST_MS: u64 = 50;
 pub const HEAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// Time after a bundle's expiry in which existing sessions may stay, in seconds.
 pub const BUNDLE_GRACE_SECONDS: i64 = 86_400;
-/// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to notice it
-/// and to give the broker its bundle.
+/// Time for which an old section stays in force while its successor is awaited, in seconds. An operator needs time to
+/// notice it and to give the broker its bundle.
 pub const BUNDLE_AWAIT_SECONDS_MAX: i64 = 86_400;
-/// The same time if the successor has other critical extensions, in seconds: long enough for a neighbour to send it after the head.
+/// The same time if the successor has other critical extensions, in seconds: long enough for a neighbour to send it
+/// after the head.
 pub const BUNDLE_SWITCH_SECONDS_MAX: i64 = 5;
-/// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, or six that list the maximum
-/// number of tenants.
+/// Memory for earlier heads whose sections await successors, in bytes: thousands of ordinary heads, or six that list
+/// the maximum number of tenants.
 pub const BUNDLE_EARLIER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of a head or section in one control frame of a bridge: small enough that probes never wait for long.
 pub const BUNDLE_PART_BYTES_MAX: usize = 32 * 1024;
-/// Maximum number of section digests in one control frame of a bridge: half of a full frame. The rest follows in further frames.
+/// Maximum number of section digests in one control frame of a bridge: half of a full frame. The rest follows in
+/// further frames.
 pub const BUNDLE_DIGESTS_MAX: usize = 1_024;
 /// Longest time that a re-signer waits for a newer bundle before it signs, in seconds: bridges are up long before.
 pub const RESIGN_SETTLE_SECONDS_MAX: i64 = 60;
 /// Pause of a re-signer after its first failure, in milliseconds.
 pub const RESIGN_RETRY_MS_MIN: u64 = 1_000;
-/// Longest pause of a re-signer between two attempts, in milliseconds: half of a bundle's validity holds thousands of them.
+/// Longest pause of a re-signer between two attempts, in milliseconds: half of a bundle's validity holds thousands of
+/// them.
 pub const RESIGN_RETRY_MS_MAX: u64 = 600_000;
 /// Largest signed bundle file, in bytes.
 pub const BUNDLE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -364,7 +388,8 @@ pub const CONFIG_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const PLAN_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Number of consecutive quick messages after which a client is polled.
 pub const BUSY_POLL_QUICK_MIN: u32 = 2;
-/// Highest value to which polls in vain raise that number. At most one dialogue in 64 then costs a window of polling in vain.
+/// Highest value to which polls in vain raise that number. At most one dialogue in 64 then costs a window of polling in
+/// vain.
 pub const BUSY_POLL_QUICK_MAX: u32 = 64;
 /// DENY lines per second that the sessions of one tenant log. All are counted. The same limit holds for ALLOW lines.
 pub const DENY_LOGS_PER_SECOND: u32 = 20;
@@ -372,7 +397,8 @@ pub const DENY_LOGS_PER_SECOND: u32 = 20;
 pub const CONNECTION_LOGS_PER_SECOND: u32 = 50;
 /// Interval at which one line sums up omitted log lines, in milliseconds.
 pub const LOG_SUMMARY_MS: u64 = 10_000;
-/// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters have them all.
+/// Maximum number of log lines about withheld messages in one interval, for all tenants together. The counters have
+/// them all.
 pub const WAITING_LINES_MAX: usize = 64;
 /// Longest field written to a log line, in bytes; the rest is cut.
 pub const LOG_FIELD_BYTES_MAX: usize = 128;
@@ -380,13 +406,13 @@ pub const LOG_FIELD_BYTES_MAX: usize = 128;
 pub const SUBSCRIPTIONS_ENDED_MAX: usize = 50;
 /// Memory of a routing cache that is part of [`SESSION_RESERVED_BYTES`], in bytes: some names with a few subscribers.
 pub const CACHE_BYTES_FREE: usize = 8 * 1024;
-/// Maximum number of lists of subscribers that exist at once without memory, in each queue ([`crate::queue::claims::Claims`]). Lists of at
-/// most [`CACHE_BYTES_FREE`] do not count.
+/// Maximum number of lists of subscribers that exist at once without memory, in each queue
+/// ([`crate::queue::claims::Claims`]). Lists of at most [`CACHE_BYTES_FREE`] do not count.
 pub const UNCHARGED_LISTS_MAX: usize = 1;
 /// Delay before the next address of a list or of a name is tried in parallel, in milliseconds (RFC 8305, section 5).
 pub const DIAL_HEAD_START_MS: u64 = 250;
-/// Time-out of each step of a dial, in milliseconds: the connection, the peer's hello, and its allowed set. A link that has died
-/// in between must not delay the next attempt.
+/// Time-out of each step of a dial, in milliseconds: the connection, the peer's hello, and its allowed set. A link that
+/// has died in between must not delay the next attempt.
 pub const DIAL_MS_MAX: u64 = 3_000;
 /// Longest pause before an edge is dialled again, in milliseconds.
 pub const REDIAL_MS_MAX: u64 = 5_000;
@@ -394,61 +420,67 @@ pub const REDIAL_MS_MAX: u64 = 5_000;
 pub const DUPLICATE_NODE_MS: u64 = 30_000;
 /// Idle time of a peer after which QUIC sends a keep-alive, in milliseconds: five of them fit into [`SILENT_MS_MIN`].
 pub const KEEP_ALIVE_MS: u64 = 200;
-/// Time for which messages of reliable classes are still accepted for a broker without a route, in milliseconds: longer than a
-/// failover or a redial, and no longer than publishers may wait for its full window.
+/// Time for which messages of reliable classes are still accepted for a broker without a route, in milliseconds: longer
+/// than a failover or a redial, and no longer than publishers may wait for its full window.
 pub const MISSED_MS_MAX: u64 = 5_000;
 /// Greatest cost of one edge: the sum over any path stays far from overflow.
 pub const LINK_COST_MAX: u32 = 1_000_000;
-/// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a path for outages.
+/// Addition to the cost of each edge of a drained broker. It outweighs all penalties, and the metric of a path for
+/// outages.
 pub const DRAIN_METRIC: u32 = 100_000;
-/// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter of a loaded
-/// machine must not move routes between links of one site.
+/// Round-trip time that costs as much as one more hop, in microseconds. The processing time of brokers and the jitter
+/// of a loaded machine must not move routes between links of one site.
 pub const LINK_COST_MICROS: u64 = 5_000;
-/// Number of round-trip times that are remembered for one edge, about one per second unless it is calm. A cost needs half of them.
+/// Number of round-trip times that are remembered for one edge, about one per second unless it is calm. A cost needs
+/// half of them.
 pub const LINK_RTTS: usize = 8;
 /// Least pause before a running broker begins another incarnation because it has received a later one of its own, in
 /// milliseconds.
 pub const INCARNATION_PAUSE_MS: u64 = 30_000;
-/// Largest lead of a broker's incarnation or an edge's epoch over this broker's clock, in milliseconds. Clocks that are set by
-/// hand are wrong by minutes, or by one hour where daylight saving time was forgotten.
+/// Largest lead of a broker's incarnation or an edge's epoch over this broker's clock, in milliseconds. Clocks that are
+/// set by hand are wrong by minutes, or by one hour where daylight saving time was forgotten.
 pub const INCARNATION_AHEAD_MS_MAX: u64 = 2 * 3_600_000;
-/// Interval in which a broker checks again whether it still admits the certificates behind link keys, in milliseconds. A
-/// certificate that expires must lose its effect within 5 s.
+/// Interval in which a broker checks again whether it still admits the certificates behind link keys, in milliseconds.
+/// A certificate that expires must lose its effect within 5 s.
 pub const LINK_REVIEW_MS: u64 = 3_000;
 /// Least pause between two announcements of one edge's cost, in milliseconds: routes must not follow every jitter.
 pub const LINK_COST_HOLD_MS: u64 = 10_000;
-/// Least pause between two returns of routes to a silent bridge, in milliseconds. A tenant may have no other way, so no longer.
+/// Least pause between two returns of routes to a silent bridge, in milliseconds. A tenant may have no other way, so no
+/// longer.
 pub const LINK_RETURN_HOLD_MS: u64 = MISSED_MS_MAX;
-/// Time for which a tenant has no subscriber on a broker before other brokers are informed, in milliseconds. Agents that
-/// reconnect, or subscribe for one answer at a time, then cost them nothing.
+/// Time for which a tenant has no subscriber on a broker before other brokers are informed, in milliseconds. Agents
+/// that reconnect, or subscribe for one answer at a time, then cost them nothing.
 pub const PRESENCE_END_MS: u64 = 1_000;
 /// Interval at which neighbours compare their presence records, in milliseconds.
 pub const PRESENCE_COMPARE_MS: u64 = 10_000;
-/// Maximum number of tenants whose digests are sent in one exchange. The next exchange continues with the following tenants.
+/// Maximum number of tenants whose digests are sent in one exchange. The next exchange continues with the following
+/// tenants.
 pub const PRESENCE_SUMS_MAX: usize = 2_048;
-/// Number of ticks, of about one second each, after which a broker proposes a new epoch for an edge whose agreement has become void.
+/// Number of ticks, of about one second each, after which a broker proposes a new epoch for an edge whose agreement has
+/// become void.
 pub const LINK_PATIENCE_TICKS: u32 = 2;
 /// Longest such wait of a calm or metered bridge, in ticks. A hub that has just started can answer this late.
 pub const LINK_PATIENCE_TICKS_MAX: u32 = 16;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
-/// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one control frame.
+/// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one
+/// control frame.
 pub const LINK_INVENTORY_MAX: usize = 7_000;
-/// Time for which a new bridge does not carry the keys of brokers that lie behind its peer, in milliseconds. Those bring their own,
-/// and a metered one dials within this time.
+/// Time for which a new bridge does not carry the keys of brokers that lie behind its peer, in milliseconds. Those
+/// bring their own, and a metered one dials within this time.
 pub const LINK_KEYS_HOLD_MS: u64 = 60_000;
 /// Shortest silence after which routes avoid an edge, in milliseconds. [`SILENT_ROUND_TRIPS`] apply if they are longer.
 pub const SILENT_MS_MIN: u64 = 1_000;
 /// The same in round trips.
 pub const SILENT_ROUND_TRIPS: u64 = 4;
-/// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after a few
-/// lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
+/// Shortest silence after which a bridge is dead, in milliseconds. Radio links stall for seconds, and so does TCP after
+/// a few lost packets in a row. [`DEAD_ROUND_TRIPS`] apply if they are longer.
 pub const DEAD_MS_MIN: u64 = 5_000;
 /// The same in round trips.
 pub const DEAD_ROUND_TRIPS: u64 = 10;
 
-/// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO stays
-/// within the 32 KiB that clients accept.
+/// Maximum number of other brokers whose addresses a NATS client receives. It is more than any client tries, and INFO
+/// stays within the 32 KiB that clients accept.
 pub const OTHER_BROKERS_MAX: usize = 64;
 /// Longest validity that a plan may set, in days: two and a quarter years, the longest that was ever public practice.
 pub const VALIDITY_DAYS_MAX: u32 = 825;
@@ -460,9 +492,9 @@ pub const RATE_BYTES_MAX: u64 = 125_000_000_000;
 pub const RATE_BURST_MS_DEFAULT: u32 = 1_000;
 /// Longest burst of a rate limit, in milliseconds of its rate.
 pub const RATE_BURST_MS_MAX: u32 = 60_000;
-/// Tokens that a session takes from its tenant's bucket beyond the current message, in microseconds of the rate. One lock then
-/// serves many messages, and other sessions hardly miss the tokens until the rest is returned.
+/// Tokens that a session takes from its tenant's bucket beyond the current message, in microseconds of the rate. One
+/// lock then serves many messages, and other sessions hardly miss the tokens until the rest is returned.
 pub const RATE_LEASE_MICROS: u64 = 5_000;
-/// Largest part of a bucket that classes with waiting publishers leave to the other classes, in microseconds of the rate. So a
-/// flood of `bulk` does not exhaust the tokens for `live`.
+/// Largest part of a bucket that classes with waiting publishers leave to the other classes, in microseconds of the
+/// rate. So a flood of `bulk` does not exhaust the tokens for `live`.
 pub const RATE_FLOOR_MICROS: u64 = 100_000;

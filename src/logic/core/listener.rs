@@ -1,7 +1,7 @@
 //! Lists the ports on which a broker can listen at its `listen_address`, each with its configuration key and transport.
 //!
-//! The plan, the configuration, a reload, the controller and the commands iterate over this table. Code that differs between
-//! listeners uses a `match` without a wildcard, so that it does not compile until it covers a new row.
+//! The plan, the configuration, a reload, the controller and the commands iterate over this table. Code that differs
+//! between listeners uses a `match` without a wildcard, so that it does not compile until it covers a new row.
 //! `ops_listen` is not in the table, because it has an address of its own.
 
 use std::fmt;
@@ -112,7 +112,8 @@ impl Listener {
         }
     }
 
-    /// Returns the lowest valid port. 0 lets the system choose, which the controller cannot do: certificates name its port.
+    /// Returns the lowest valid port. 0 lets the system choose, which the controller cannot do: certificates name its
+    /// port.
     pub const fn lowest_port(self) -> u16 {
         match self.opened() {
             Opened::Always { .. } | Opened::IfSet => 0,
@@ -141,7 +142,8 @@ impl Ports {
         self.0.get(listener as usize).copied().flatten()
     }
 
-    /// Returns the port of a listener, or 0 if it is closed. In both cases, 0 means that others cannot know a port in advance.
+    /// Returns the port of a listener, or 0 if it is closed. In both cases, 0 means that others cannot know a port in
+    /// advance.
     pub fn number(self, listener: Listener) -> u16 {
         self.get(listener).unwrap_or(0)
     }

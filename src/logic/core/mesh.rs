@@ -1,5 +1,5 @@
-//! This broker's view of the network of brokers: their connections (*edges*), the graph that these form, routes, and the
-//! subscriptions at other brokers.
+//! This broker's view of the network of brokers: their connections (*edges*), the graph that these form, routes, and
+//! the subscriptions at other brokers.
 
 pub mod cost;
 pub mod edge;

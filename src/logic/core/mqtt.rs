@@ -1,8 +1,8 @@
-//! Internal subjects that MQTT sessions use besides their topics, and the encoding in which they exchange retained messages with
-//! the *home*, the broker that stores their tenant's streams.
+//! Internal subjects that MQTT sessions use besides their topics, and the encoding in which they exchange retained
+//! messages with the *home*, the broker that stores their tenant's streams.
 //!
-//! The retained message of the name `a.b` is stored as `$MQTT.retained.a.b`. A tenant's rules see such a name without the prefix, in
-//! every protocol. Otherwise a denied name could be read or forged through the stream.
+//! The retained message of the name `a.b` is stored as `$MQTT.retained.a.b`. A tenant's rules see such a name without
+//! the prefix, in every protocol. Otherwise a denied name could be read or forged through the stream.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -22,7 +22,8 @@ pub const RETAINED_STREAM: &str = "MQTT_retained";
 /// Beginning of the subjects in [`RETAINED_STREAM`].
 pub const RETAINED_PREFIX: &str = "$MQTT.retained.";
 
-/// Request that stores or deletes a retained message. Its payload is one [`Retained`], and may end with a [`message::Provenance`].
+/// Request that stores or deletes a retained message. Its payload is one [`Retained`], and may end with a
+/// [`message::Provenance`].
 pub const RETAIN_REQUEST: &str = "$JS.API.GLOCAL.MQTT.RETAIN";
 
 /// Request for a [`Page`]. Its payload is a [`PageRequest`].
@@ -46,7 +47,8 @@ pub const RETAIN_HEADER: &str = "Glocal-Mqtt-Retain";
 /// Header with the Message Expiry Interval, in seconds.
 pub const EXPIRY_HEADER: &str = "Glocal-Mqtt-Expiry";
 
-/// Beginning of the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match it.
+/// Beginning of the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match
+/// it.
 pub const ESCAPED_DOLLAR: &str = "%24";
 
 /// First token of all these names, and the token below an agent's inbox that has its sessions.
@@ -65,8 +67,8 @@ pub fn ruled_name(name: &str) -> &str {
     name.strip_prefix(RETAINED_PREFIX).unwrap_or(name)
 }
 
-/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their names, unless
-/// these begin with `$`, as no topic's name does.
+/// Returns the filter against which access rules are matched. One for retained messages becomes a filter for their
+/// names, unless these begin with `$`, as no topic's name does.
 #[must_use]
 pub fn ruled_filter(filter: &RawFilter) -> Cow<'_, RawFilter> {
     let retained = (filter.tokens().next() == Some(TOKEN)).then(|| retained_names(filter)).flatten();

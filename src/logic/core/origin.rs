@@ -1,11 +1,12 @@
 //! The header `Glocal-Origin`, which tells where and when a copied message was first stored. Only stores write it.
 //!
-//! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that copies a message writes it from the fields of
-//! the batch, so it does not cross the link from a site.
+//! Its value is `<time in ns> <sequence> <stream>@<site> <subject>`. The first source that copies a message writes it
+//! from the fields of the batch, so it does not cross the link from a site.
 //!
-//! **Its place decides if it counts.** Stores up to 0.8.0 keep this header in a client's publish. But they remove `Glocal-Path` there, and
-//! put their own headers in front. So only a line before `Glocal-Path` comes from a store. A dead letter has its own headers in front of that
-//! line. The line then describes the message in the letter, and counts again after a redrive.
+//! **Its place decides if it counts.** Stores up to 0.8.0 keep this header in a client's publish. But they remove
+//! `Glocal-Path` there, and put their own headers in front. So only a line before `Glocal-Path` comes from a store. A
+//! dead letter has its own headers in front of that line. The line then describes the message in the letter, and counts
+//! again after a redrive.
 
 use std::fmt;
 

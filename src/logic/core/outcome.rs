@@ -1,4 +1,5 @@
-//! Decides what each refusal and each drop means for the operator. The list of problems in `glocal status` follows these decisions.
+//! Decides what each refusal and each drop means for the operator. The list of problems in `glocal status` follows
+//! these decisions.
 //!
 //! No `match` here has a wildcard, so a new reason does not compile until it has its outcome.
 
@@ -18,7 +19,8 @@ use crate::name::Class;
 pub enum Outcome {
     /// Nobody misses anything.
     Harmless,
-    /// A guard has kept out a stranger, a revoked key or a forbidden name, or a message without a promise was lost. It is no problem.
+    /// A guard has kept out a stranger, a revoked key or a forbidden name, or a message without a promise was lost. It
+    /// is no problem.
     Expected,
     /// A client is above its own share, or above a limit that its owner has set to refuse. It is a warning.
     OwnLimit,
@@ -67,8 +69,8 @@ impl Outcome {
 
     /// Returns the outcome of a refused operation or handshake, as far as its reason tells.
     ///
-    /// The reason proves nothing about a client whose certificate has expired, or for whose connection there is no room. The broker
-    /// judges these where it knows the client.
+    /// The reason proves nothing about a client whose certificate has expired, or for whose connection there is no
+    /// room. The broker judges these where it knows the client.
     #[must_use]
     pub const fn of_denial(reason: Deny) -> Self {
         use Deny as D;

@@ -1,9 +1,9 @@
-//! Authorizes operations such as publish and subscribe. This module is the only source of *permits*, the values that prove an
-//! operation to be allowed.
+//! Authorizes operations such as publish and subscribe. This module is the only source of *permits*, the values that
+//! prove an operation to be allowed.
 //!
-//! [`Policy::authorize`] decides every operation from the principal, the name and the bundle. The first matching rule wins;
-//! without one, the operation is refused. Routing takes only a [`Permit`], which cannot be cloned or made elsewhere. So code that
-//! skips the check does not compile.
+//! [`Policy::authorize`] decides every operation from the principal, the name and the bundle. The first matching rule
+//! wins; without one, the operation is refused. Routing takes only a [`Permit`], which cannot be cloned or made
+//! elsewhere. So code that skips the check does not compile.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -257,8 +257,8 @@ impl Policy {
         }
     }
 
-    /// Returns the qualified form of a flat name `<tenant>` or `<tenant>.…`, if the caller could have a right on names of this other
-    /// tenant. The result does not depend on whether the tenant exists.
+    /// Returns the qualified form of a flat name `<tenant>` or `<tenant>.…`, if the caller could have a right on names
+    /// of this other tenant. The result does not depend on whether the tenant exists.
     fn of_other_tenant(&self, principal: &Principal, class: Option<Class>, text: &[u8]) -> Option<String> {
         let name = std::str::from_utf8(text).ok().filter(|_| self.naming.knows_flat_names())?;
         let tenant = name.split('.').next()?;
@@ -311,8 +311,8 @@ impl Policy {
         Ok(Permit { scope, rule, object, principal: Arc::clone(principal), epoch: self.epoch })
     }
 
-    /// Checks the reply subject of a message that `rule` allows into `tenant`. It must be a raw name. A responder will publish
-    /// there, so the sender itself must have the right to do so. Its own reply inboxes need no allow rule.
+    /// Checks the reply subject of a message that `rule` allows into `tenant`. It must be a raw name. A responder will
+    /// publish there, so the sender itself must have the right to do so. Its own reply inboxes need no allow rule.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -352,7 +352,8 @@ impl Policy {
                 section.check_rules(principal, true, |f| f.matches(name))?;
                 check_site_form(&section, principal, reply)
             }
-            // No grant covers these names, however wide its filter is. The responder's answer would be a request to its home.
+            // No grant covers these names, however wide its filter is. The responder's answer would be a request to its
+            // home.
             Rule::Grant(_) if is_only_own(reply) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
                 let granted = self.granted(principal, tenant.id().as_str(), Names::Write(class, reply));
@@ -420,8 +421,8 @@ impl Policy {
         Ok((Scope::One(Arc::clone(tenant)), rule))
     }
 
-    /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of the tenant `id`.
-    /// Without a right, the time that this takes does not depend on whether the tenant exists.
+    /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of
+    /// the tenant `id`. Without a right, the time that this takes does not depend on whether the tenant exists.
     fn granted(&self, principal: &Principal, id: &str, names: Names<'_>) -> Option<Box<str>> {
         let caller = principal.tenant();
         let write = names.is_write();
@@ -485,8 +486,9 @@ impl<'n> Names<'n> {
         }
     }
 
-    /// Returns the names as a sink may write them: with a class, without one, and flat. A text that would have another meaning is
-    /// left out: `T.beta.live.x` is a name in class `live`, and a flat name belongs to the tenant in its first token.
+    /// Returns the names as a sink may write them: with a class, without one, and flat. A text that would have another
+    /// meaning is left out: `T.beta.live.x` is a name in class `live`, and a flat name belongs to the tenant in its
+    /// first token.
     fn texts(self, tenant: &str, is_flat: bool) -> Vec<String> {
         let raw = self.raw();
         let class = match self {

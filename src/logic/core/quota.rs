@@ -1,4 +1,5 @@
-//! Resource quotas of a broker: the message rate, memory, connections and processor time that a tenant or an unauthenticated peer may use.
+//! Resource quotas of a broker: the message rate, memory, connections and processor time that a tenant or an
+//! unauthenticated peer may use.
 
 pub mod busy_poll;
 pub mod handshakes;

@@ -1,9 +1,9 @@
-//! Holds this broker's keys for a *sealed* tenant, whose payloads are encrypted between the brokers that may read them (its
-//! *members*). It selects the keys that encrypt and decrypt frames, and detects replays.
+//! Holds this broker's keys for a *sealed* tenant, whose payloads are encrypted between the brokers that may read them
+//! (its *members*). It selects the keys that encrypt and decrypt frames, and detects replays.
 //!
-//! Each member derives a key for each of its lanes from the tenant key and a random salt. The nonce is a counter that all threads
-//! share. A counter only grows, and a new one always gets a new salt, so no nonce repeats. The cryptography is behind
-//! [`TenantSecret`]. `docs/develop/sealing.md` has the rules.
+//! Each member derives a key for each of its lanes from the tenant key and a random salt. The nonce is a counter that
+//! all threads share. A counter only grows, and a new one always gets a new salt, so no nonce repeats. The cryptography
+//! is behind [`TenantSecret`]. `docs/develop/sealing.md` has the rules.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! The header `Glocal-Sender`, which names the verified publisher of a message. Only brokers write it.
 //!
-//! Clients differ in how they read a header block. They ignore case, trim names, end a line at a lone carriage return, or join a
-//! line that begins with a space to the one before it. So every line that any of them could take for this header is removed.
+//! Clients differ in how they read a header block. They ignore case, trim names, end a line at a lone carriage return,
+//! or join a line that begins with a space to the one before it. So every line that any of them could take for this
+//! header is removed.
 
 use crate::access::bundle::Region;
 use crate::access::identity::Principal;
@@ -135,7 +136,8 @@ fn begins_with_claim(text: &[u8]) -> bool {
     LETTERS.iter().all(|wanted| letters.next() == Some(*wanted)) && letters.find(|byte| *byte != b'\r') == Some(b':')
 }
 
-/// Returns true if a name in the first line ends like the header. Some clients skip a fixed number of bytes instead of that line.
+/// Returns true if a name in the first line ends like the header. Some clients skip a fixed number of bytes instead of
+/// that line.
 fn hides_claim(first: &[u8]) -> bool {
     let mut names = first.split(|byte| *byte == b':').rev().skip(1);
     names.any(|name| {

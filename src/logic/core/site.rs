@@ -1,8 +1,8 @@
-//! Parses and translates the JetStream subjects that address one particular stream store of a tenant: its main store (the *home*,
-//! by the name `home`), or a further one (a *site*).
+//! Parses and translates the JetStream subjects that address one particular stream store of a tenant: its main store
+//! (the *home*, by the name `home`), or a further one (a *site*).
 //!
-//! Each subject has a canonical form without the store's name, the *home's form*. Policy decides about that form, and the store
-//! gets it. So every rule holds at every site.
+//! Each subject has a canonical form without the store's name, the *home's form*. Policy decides about that form, and
+//! the store gets it. So every rule holds at every site.
 //!
 //! | form for the store `plant` | home's form |
 //! | --- | --- |
@@ -100,7 +100,8 @@ impl<'n> Addressed<'n> {
     }
 }
 
-/// Returns true for the subjects of key-value buckets and object stores. Without the name of a store, they mean the home.
+/// Returns true for the subjects of key-value buckets and object stores. Without the name of a store, they mean the
+/// home.
 #[inline]
 #[must_use]
 pub fn is_of_bucket(name: &str) -> bool {
@@ -113,7 +114,8 @@ pub fn home_form(name: &str) -> Cow<'_, str> {
     Addressed::parse(name).map_or(Cow::Borrowed(name), |addressed| addressed.home_form())
 }
 
-/// Returns the name that addresses `store`, for a request, acknowledgement, name of flow control or subject of a bucket.
+/// Returns the name that addresses `store`, for a request, acknowledgement, name of flow control or subject of a
+/// bucket.
 #[must_use]
 pub fn site_form(store: &str, home_form: &str) -> String {
     if let Some(rest) = home_form.strip_prefix(ACK_PREFIX) {

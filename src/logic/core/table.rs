@@ -1,8 +1,8 @@
 //! A tenant's routing table, which finds the local sessions and remote brokers that subscribe to a subject.
 //!
-//! Each tenant has its own table. A published table is immutable. The control half builds the next one with structural sharing,
-//! so a new subscription copies one path and not the whole table. Filters without wildcards are found by one map look-up; the
-//! trie holds the rest.
+//! Each tenant has its own table. A published table is immutable. The control half builds the next one with structural
+//! sharing, so a new subscription copies one path and not the whole table. Filters without wildcards are found by one
+//! map look-up; the trie holds the rest.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -55,14 +55,14 @@ pub struct Table {
     has_lost_streams: bool,
     far_streams: FarStreams,
     far_subjects: Arc<[RawFilter]>,
-    /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other lists,
-    /// which are added and removed step by step.
+    /// Number of the current list of interest of each origin, if it is not zero. Searches ignore entries of all other
+    /// lists, which are added and removed step by step.
     lists: Arc<BTreeMap<BrokerIndex, u8>>,
 }
 
 impl Table {
-    /// Returns the generation, which grows with each published table whose searches may have other results. Cached matches are valid
-    /// for one generation.
+    /// Returns the generation, which grows with each published table whose searches may have other results. Cached
+    /// matches are valid for one generation.
     pub const fn generation(&self) -> u64 {
         self.generation
     }
@@ -73,19 +73,20 @@ impl Table {
         self.in_sync
     }
 
-    /// Returns the brokers that have subscribers whose filters are not known here. They receive every message, or lose it.
+    /// Returns the brokers that have subscribers whose filters are not known here. They receive every message, or lose
+    /// it.
     pub fn unsynced(&self) -> &[BrokerIndex] {
         &self.unsynced
     }
 
-    /// Returns the unsynced brokers of which only new subscriptions are unknown. A copy that matches none of their known
-    /// filters is *speculative*.
+    /// Returns the unsynced brokers of which only new subscriptions are unknown. A copy that matches none of their
+    /// known filters is *speculative*.
     pub fn outdated(&self) -> &BTreeMap<BrokerIndex, Resync> {
         &self.outdated
     }
 
-    /// Returns true if this broker is a store of the tenant, and has not read the subjects of its streams yet. A home then gets
-    /// every message that a stream could store. At a site, their publishers wait.
+    /// Returns true if this broker is a store of the tenant, and has not read the subjects of its streams yet. A home
+    /// then gets every message that a stream could store. At a site, their publishers wait.
     pub const fn is_unopened(&self) -> bool {
         self.is_unopened
     }
@@ -110,8 +111,8 @@ impl Table {
         self.trie.len()
     }
 
-    /// Calls `visit` with the filter of each subscription here and at other brokers, until it breaks. The second argument is false
-    /// for observers, and for entries that searches ignore.
+    /// Calls `visit` with the filter of each subscription here and at other brokers, until it breaks. The second
+    /// argument is false for observers, and for entries that searches ignore.
     pub fn walk(&self, mut visit: impl FnMut(&str, bool) -> ControlFlow<()>) {
         let _ = self.trie.walk(&mut |filter, leaf| {
             for sub in leaf.locals_after(None) {
@@ -207,8 +208,8 @@ impl Table {
         self.trie.literal(filter).into_iter().flat_map(|leaf| leaf.locals_after(None))
     }
 
-    /// Returns a subscription of `session` that matches `name` and has an unqualified filter. Also returns the number of visited
-    /// nodes, at most [`OWN_SEARCH_NODES_MAX`].
+    /// Returns a subscription of `session` that matches `name` and has an unqualified filter. Also returns the number
+    /// of visited nodes, at most [`OWN_SEARCH_NODES_MAX`].
     #[must_use]
     pub fn own_subscription(&self, name: RawName<'_>, session: u64) -> (Option<&Arc<Subscription>>, u32) {
         let mut found = None;
@@ -219,8 +220,8 @@ impl Table {
         (found, nodes)
     }
 
-    /// Returns the subscriptions of `session` that match a name, at most [`HOME_COPIES_MAX`]. Also returns the number of visited
-    /// nodes, at most [`OWN_SEARCH_NODES_MAX`].
+    /// Returns the subscriptions of `session` that match a name, at most [`HOME_COPIES_MAX`]. Also returns the number
+    /// of visited nodes, at most [`OWN_SEARCH_NODES_MAX`].
     #[must_use]
     pub fn subscriptions_of(
         &self,
@@ -250,8 +251,8 @@ impl Table {
         OWN_SEARCH_NODES_MAX - search.left
     }
 
-    /// Returns all subscribers to `raw` in `class`, as sessions, queue groups and next hops. Advisories match only filters that
-    /// name their first token. So a subscriber to `>` receives only messages of clients.
+    /// Returns all subscribers to `raw` in `class`, as sessions, queue groups and next hops. Advisories match only
+    /// filters that name their first token. So a subscriber to `>` receives only messages of clients.
     #[must_use]
     pub fn find(&self, class: Class, raw: RawName<'_>, section: &Section) -> Match {
         let mut found = Found::new(&self.routes);

@@ -1,8 +1,8 @@
 //! The run-time state of this broker's tenants, such as the routing table and the counters of each.
 //!
-//! A session holds only its own tenant's handle, so ordinary code cannot match names of another tenant. [`Tenants`] is immutable
-//! and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the node ends. The number
-//! of a removed tenant is not used again.
+//! A session holds only its own tenant's handle, so ordinary code cannot match names of another tenant. [`Tenants`] is
+//! immutable and is replaced as a whole when the bundle changes. A tenant keeps its number and its handle until the
+//! node ends. The number of a removed tenant is not used again.
 //!
 //! A tenant has a second handle for granted messages ([`Tenant::granted`]). Both share the same [`TenantState`].
 
@@ -235,8 +235,9 @@ impl TenantState {
         self.lines().note_client((reason, is_within_share), client.owner_hash(), || client.short_name(), now);
     }
 
-    /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if the
-    /// session would take one of the node's last `places`, of which `open` are taken. The last places are kept for other `tenants`.
+    /// Counts one more session. Returns false and counts none if the tenant has reached the limit of its section, or if
+    /// the session would take one of the node's last `places`, of which `open` are taken. The last places are kept for
+    /// other `tenants`.
     #[must_use]
     pub fn enter(&self, places: Places, open: usize, tenants: &Tenants) -> bool {
         let max = self.section.load().sessions_max;
@@ -271,7 +272,8 @@ impl TenantState {
         &self.memory
     }
 
-    /// Returns the queue in which publishes of its sessions wait when the tenant has no memory for their lists of subscribers.
+    /// Returns the queue in which publishes of its sessions wait when the tenant has no memory for their lists of
+    /// subscribers.
     pub const fn claims(&self) -> &Arc<Claims> {
         &self.claims
     }
@@ -287,8 +289,8 @@ impl TenantState {
         self.lines.get().map(|lines| &**lines)
     }
 
-    /// Counts the withheld copies of one message, and logs a few that the tenant's rules withhold. Inboxes and replies of
-    /// other agents are not logged, because every wide filter matches them.
+    /// Counts the withheld copies of one message, and logs a few that the tenant's rules withhold. Inboxes and replies
+    /// of other agents are not logged, because every wide filter matches them.
     #[cold]
     pub fn note_withheld<'w>(&self, name: RawName<'_>, copies: impl IntoIterator<Item = &'w Withholding>, now: Time) {
         for Withholding { reason, subscriber, copies } in copies {
@@ -375,9 +377,9 @@ impl Tenants {
         Self { by_id, by_key, removed: BTreeMap::new(), bounds: RateBounds::default(), pool, sweeps }
     }
 
-    /// Returns the tenants of a newer bundle. Known tenants keep their number, table and counters, and their new section is in
-    /// force at once. New tenants get the next numbers. Missing tenants can no longer be found by id, but stay otherwise
-    /// unchanged.
+    /// Returns the tenants of a newer bundle. Known tenants keep their number, table and counters, and their new
+    /// section is in force at once. New tenants get the next numbers. Missing tenants can no longer be found by id, but
+    /// stay otherwise unchanged.
     ///
     /// # Errors
     /// [`TooManyTenants`]. Nothing has changed in that case.
@@ -430,8 +432,8 @@ impl Tenants {
         Ok(tenants.bounded(self.bounds))
     }
 
-    /// Gives the broker `own` the keys of the sealed tenants of which it is a member. `unwrap` decrypts its copy of a new key. This
-    /// must follow [`Self::new`] and [`Self::renew`].
+    /// Gives the broker `own` the keys of the sealed tenants of which it is a member. `unwrap` decrypts its copy of a
+    /// new key. This must follow [`Self::new`] and [`Self::renew`].
     pub fn unlock(
         &self,
         own: &NodeId,

@@ -1,8 +1,8 @@
 //! Usage of each tenant, for bills: what its clients have sent and got, what it stores, and what it sends over edges.
 //!
-//! A broker counts in a [`Tally`], and moves the counts into the [`Record`] of the present day. Each run and each day begins a record with
-//! a random id, and its figures only grow. So a record can be sent twice or come back from a backup, and nothing counts twice. A [`Summary`]
-//! adds the records of all brokers.
+//! A broker counts in a [`Tally`], and moves the counts into the [`Record`] of the present day. Each run and each day
+//! begins a record with a random id, and its figures only grow. So a record can be sent twice or come back from a
+//! backup, and nothing counts twice. A [`Summary`] adds the records of all brokers.
 
 mod calendar;
 mod day;
@@ -118,8 +118,8 @@ impl Tally {
     }
 }
 
-/// Returns false for the names that only a store reads: requests, acknowledgements and flow control. A write to a bucket at a site is no
-/// such request.
+/// Returns false for the names that only a store reads: requests, acknowledgements and flow control. A write to a
+/// bucket at a site is no such request.
 #[inline]
 #[must_use]
 pub fn is_counted(name: &str) -> bool {

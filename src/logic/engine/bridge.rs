@@ -1,5 +1,5 @@
-//! State machines of a *bridge*, the live connection between two brokers. They cover the handshake, the forwarding of messages, failure
-//! detection and reconnects.
+//! State machines of a *bridge*, the live connection between two brokers. They cover the handshake, the forwarding of
+//! messages, failure detection and reconnects.
 
 pub mod allowance;
 pub mod dedicated;

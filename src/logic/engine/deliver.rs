@@ -1,4 +1,5 @@
-//! Fan-out of a message: to sessions of this broker, to other brokers, and to the store of its streams. The copies collect in a [`batch`].
+//! Fan-out of a message: to sessions of this broker, to other brokers, and to the store of its streams. The copies
+//! collect in a [`batch`].
 //!
 //! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
 

@@ -1,5 +1,5 @@
-//! Runs the broker's control plane (the *control half*). It applies commands such as subscribe, publishes the resulting routing tables, and
-//! queues frames for clients and other brokers.
+//! Runs the broker's control plane (the *control half*). It applies commands such as subscribe, publishes the resulting
+//! routing tables, and queues frames for clients and other brokers.
 //!
 //! One task owns it. It applies a batch of commands, publishes the tables once, and only then puts the answers into the
 //! sessions' lanes. So a client that reads "subscribed" is subscribed. Records for other brokers go into the tenant's
@@ -41,7 +41,8 @@ pub use change::{Change, NewIncarnation, Renewal};
 /// Interval in milliseconds at which [`Driver::follow`] must be called.
 pub const FOLLOW_MS: u64 = 100;
 
-/// Interval in milliseconds at which edges drop messages of tenants above their memory limit. Sessions use the same one.
+/// Interval in milliseconds at which edges drop messages of tenants above their memory limit. Sessions use the same
+/// one.
 const SHED_MS: u64 = 1_000;
 
 /// Command for the control half.
@@ -71,7 +72,8 @@ pub enum Command {
         /// Total number of deliveries after which it ends.
         max: Option<u64>,
     },
-    /// The client of a session waits until its subscriptions are in force, so its reply inboxes are announced without delay.
+    /// The client of a session waits until its subscriptions are in force, so its reply inboxes are announced without
+    /// delay.
     AnnounceInboxes {
         /// Session.
         session: u64,
@@ -148,14 +150,16 @@ pub enum Command {
         /// True if the peer does not answer.
         is_silent: bool,
     },
-    /// A session is about to publish for a tenant for the first time. It must wait until [`Control::is_ready`] returns true.
+    /// A session is about to publish for a tenant for the first time. It must wait until [`Control::is_ready`] returns
+    /// true.
     PublishFrom {
         /// Session.
         session: u64,
         /// Tenant.
         tenant: TenantKey,
     },
-    /// A publisher is about to send its first reply to another broker. It must wait until [`Control::knows_inboxes`] returns true.
+    /// A publisher is about to send its first reply to another broker. It must wait until [`Control::knows_inboxes`]
+    /// returns true.
     ReplyFrom {
         /// Tenant.
         tenant: TenantKey,
@@ -390,7 +394,8 @@ impl Driver {
         }
     }
 
-    /// Handles a routed control message. An invalid one is the fault of its origin, not of the peer, so it is only counted.
+    /// Handles a routed control message. An invalid one is the fault of its origin, not of the peer, so it is only
+    /// counted.
     fn on_routed_control(&mut self, routed: &RoutedControl) {
         let tenant = routed.tenant.key();
         let origin = routed.origin;
@@ -447,8 +452,8 @@ impl Driver {
         self.answers.push((session, denied.into()));
     }
 
-    /// Notes that a peer has fallen silent, or answers again. Routes without an alternative stay, but the home must not deliver messages of
-    /// consumers over them.
+    /// Notes that a peer has fallen silent, or answers again. Routes without an alternative stay, but the home must not
+    /// deliver messages of consumers over them.
     fn set_silent(&mut self, edge: EdgeKey, is_silent: bool) {
         self.control.topology_mut().set_silent(edge, is_silent);
         if self.shared.link(edge).is_some_and(|link| link.set_silent(is_silent)) {

@@ -1,8 +1,8 @@
-//! Answers *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the route of a message.
-//! `docs/reference/protocol.md` describes their JSON.
+//! Answers *inquiries*: diagnostic requests to one broker about a tenant, such as for its busiest sessions or for the
+//! route of a message. `docs/reference/protocol.md` describes their JSON.
 //!
-//! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins the answers.
-//! Each broker decides for itself what the asker may see ([`Asker`]).
+//! A broker answers only from its own state, and asks no other broker. The asker goes from broker to broker, and joins
+//! the answers. Each broker decides for itself what the asker may see ([`Asker`]).
 
 pub mod reach;
 pub mod stored;
@@ -96,7 +96,8 @@ impl Asker {
         Self { principal: Arc::new(Principal::operator(tenant.id().clone())), rank: Rank::Superuser }
     }
 
-    /// Returns the asker for a sender that has `role` on this broker. Returns `None` if it may ask nothing about the tenant.
+    /// Returns the asker for a sender that has `role` on this broker. Returns `None` if it may ask nothing about the
+    /// tenant.
     #[must_use]
     pub fn of(tenant: &Tenant, sender: &Principal, role: Role) -> Option<Self> {
         if sender.tenant() != tenant.id() {

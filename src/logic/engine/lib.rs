@@ -1,5 +1,5 @@
-//! State machines of a Glocal broker, without I/O: client sessions, connections to other brokers (*bridges*), message delivery, and the
-//! control plane.
+//! State machines of a Glocal broker, without I/O: client sessions, connections to other brokers (*bridges*), message
+//! delivery, and the control plane.
 //!
 //! This crate connects the decisions of `glocal-core` to the codecs of `glocal-wire`. Its input is the bytes of a
 //! session or a bridge stream. Its output is encoded frames in the lanes (send queues) of other sessions and edges. The

@@ -3,15 +3,16 @@
 
 use glocal_core::limits::EXT_BYTES_MAX;
 
-/// Maximum number of queue groups of one target broker in one data frame. With the longest names they fill [`TARGETS_BYTES_MAX`];
-/// the other groups follow in further messages.
+/// Maximum number of queue groups of one target broker in one data frame. With the longest names they fill
+/// [`TARGETS_BYTES_MAX`]; the other groups follow in further messages.
 pub const TARGET_GROUPS_MAX: usize = 250;
-/// Maximum number of subscriptions in one delivery to a session. Further ones follow in further frames, perhaps in a later turn.
+/// Maximum number of subscriptions in one delivery to a session. Further ones follow in further frames, perhaps in a
+/// later turn.
 pub const DELIVERY_SUBS_MAX: usize = 4_096;
 /// Smallest payload that all targets share instead of copying it into each target's chunk, in bytes.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 4 * 1024;
-/// Minimum number of matching sessions at which sessions with equal subscriptions form a fan-out group. The frame of a small
-/// message is then written once for the whole group.
+/// Minimum number of matching sessions at which sessions with equal subscriptions form a fan-out group. The frame of a
+/// small message is then written once for the whole group.
 pub const FANOUT_SESSIONS_MIN: usize = 8;
 /// Maximum size of small frames that are queued as one entry, in bytes. A full lane drops them together.
 pub const RUN_BYTES_MAX: usize = 4 * 1024;
@@ -21,8 +22,8 @@ pub const CHUNK_BYTES_MAX: usize = 96 * 1024;
 pub const PRESENCE_PENDING_MAX: usize = 65_536;
 /// Maximum number of brokers that a message may pass before it is dropped: loops end even if routes are wrong.
 pub const HOPS_MAX: u8 = 16;
-/// Maximum number of `live` and `tele` requests that are kept for one tenant, so that they can be redirected to another member of a
-/// queue group. The oldest are dropped first.
+/// Maximum number of `live` and `tele` requests that are kept for one tenant, so that they can be redirected to another
+/// member of a queue group. The oldest are dropped first.
 pub const REQUESTS_KEPT_MAX: usize = 4_096;
 /// Maximum size of these requests, in bytes.
 pub const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
@@ -34,22 +35,26 @@ pub const ALLOWED_UPDATES_MAX: usize = 8;
 pub const ALLOWED_UPDATES_PER_MINUTE_MAX: u32 = 120;
 /// Time that a peer has to send a requested head or section, in milliseconds. Then the request is repeated.
 pub const BUNDLE_TRANSFER_MS_MAX: u64 = 60_000;
-/// Maximum number of names in the routing cache of a session or of a lane of a bridge: those that a busy publisher uses in turn.
+/// Maximum number of names in the routing cache of a session or of a lane of a bridge: those that a busy publisher uses
+/// in turn.
 pub const CACHE_ENTRIES_MAX: usize = 16_384;
 /// Number of names that are cached at their first use. In a fuller cache, a new name stays only if it is used twice.
 pub const CACHE_ENTRIES_AT_ONCE: usize = 128;
 /// Memory of one routing cache, in bytes: a name with many subscribers must not take its memory a thousand times.
 pub const CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Memory that the batch of one session or data stream holds before it is flushed to its targets, in bytes with the bookkeeping
-/// of frames. One read brings less, unless it is a burst to many subscriptions.
+/// Memory that the batch of one session or data stream holds before it is flushed to its targets, in bytes with the
+/// bookkeeping of frames. One read brings less, unless it is a burst to many subscriptions.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Time after a bridge's start in which a dedicated edge counts a tenant as carried without its connection, in milliseconds. Its
-/// lanes wait and keep their limits. The time is enough for two dials with a pause. Then the tenant's routes avoid the edge.
+/// Time after a bridge's start in which a dedicated edge counts a tenant as carried without its connection, in
+/// milliseconds. Its lanes wait and keep their limits. The time is enough for two dials with a pause. Then the tenant's
+/// routes avoid the edge.
 pub const TENANT_CONNECTION_MS_MAX: u64 = 2_000;
-/// Longest pause between two liveness checks that counts as silence of the peer, in milliseconds. A busy machine delays a check by
-/// some ten milliseconds; if the pause is longer, this process did not run, and received packets wait to be read.
+/// Longest pause between two liveness checks that counts as silence of the peer, in milliseconds. A busy machine delays
+/// a check by some ten milliseconds; if the pause is longer, this process did not run, and received packets wait to be
+/// read.
 pub const LIVENESS_GAP_MS_MAX: u64 = 250;
-/// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older ones.
+/// Maximum number of edge records that are sent to one bridge at once. The rest waits, and newer states replace older
+/// ones.
 pub const LINK_RECORDS_AT_ONCE: usize = 64;
 /// Longest encoded target list of one data frame, in bytes: the rest of the extension block holds the fixed fields.
 pub const TARGETS_BYTES_MAX: usize = EXT_BYTES_MAX - 272;
@@ -57,45 +62,54 @@ pub const TARGETS_BYTES_MAX: usize = EXT_BYTES_MAX - 272;
 pub const ADVISORIES_PER_SECOND: u32 = 100;
 /// Size of the advisories about one tenant's sessions that wait for its turns, in bytes. Further ones are omitted.
 pub const SESSION_ADVISORIES_BYTES_MAX: usize = 256 * 1024;
-/// Error texts per second that a session receives for rate-limited messages without a requested answer. All refusals are counted.
+/// Error texts per second that a session receives for rate-limited messages without a requested answer. All refusals
+/// are counted.
 pub const RATE_TEXTS_PER_SECOND: u32 = 4;
 
 /// Time for the answer to a call, in milliseconds.
 pub const CALL_MS: u64 = 30_000;
-/// Maximum number of one session's calls without an answer. Asynchronous publishers of NATS clients keep up to 4,000 open.
+/// Maximum number of one session's calls without an answer. Asynchronous publishers of NATS clients keep up to 4,000
+/// open.
 pub const SESSION_CALLS_MAX: usize = 8_192;
 /// Number of its tenant's expired calls that a new call frees. So a busy tenant frees them in its own turns.
 pub const CALLS_FREED_PER_CALL: usize = 4;
 
-/// Maximum size of one tenant's messages of one class that wait for its home, in bytes. Above it, their publishers wait.
+/// Maximum size of one tenant's messages of one class that wait for its home, in bytes. Above it, their publishers
+/// wait.
 pub const HOME_QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Size of these messages above which the tenant's timed work waits for them, in bytes. Only republished messages get so far.
+/// Size of these messages above which the tenant's timed work waits for them, in bytes. Only republished messages get
+/// so far.
 pub const HOME_OVERFULL_BYTES: usize = 2 * HOME_QUEUE_BYTES_MAX;
-/// Size of a tenant's waiting messages above which republished ones wait, too, in bytes. It has room for a batch and for all unsent messages.
+/// Size of a tenant's waiting messages above which republished ones wait, too, in bytes. It has room for a batch and
+/// for all unsent messages.
 pub const HOME_REPUBLISHED_BYTES_MAX: usize = 8 * HOME_QUEUE_BYTES_MAX;
-/// Work after which a home sends the rest of a tenant's answers in later turns, in units: about the answers of a full commit.
+/// Work after which a home sends the rest of a tenant's answers in later turns, in units: about the answers of a full
+/// commit.
 pub const HOME_SEND_WORK_MAX: u32 = 40_000;
 /// Bytes that a home takes from each class of a tenant's queue at once, so that publishes do not starve pulls.
 pub const HOME_TAKEN_BYTES_MAX: usize = 64 * 1024;
-/// Maximum size of one tenant's answers that wait for room in the mesh, in bytes, and at most a quarter of the tenant's memory.
-/// Further answers without room are dropped.
+/// Maximum size of one tenant's answers that wait for room in the mesh, in bytes, and at most a quarter of the tenant's
+/// memory. Further answers without room are dropped.
 pub const HOME_OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Longest time that an answer waits for room in the mesh, in milliseconds, unless the path is merely slow.
 pub const HOME_OUTBOX_MS_MAX: u64 = 30_000;
-/// Maximum size of one tenant's answers that wait until other brokers know its subjects, in bytes. Further ones are sent at once.
+/// Maximum size of one tenant's answers that wait until other brokers know its subjects, in bytes. Further ones are
+/// sent at once.
 pub const HOME_HELD_BYTES_MAX: usize = 256 * 1024;
 /// Pause before the session's broker repeats a pull that the home has given up, in milliseconds.
 pub const PULL_REPEAT_MS: u64 = 100;
 /// Maximum number of reply subjects that this search visits in one turn.
 pub const PULL_REVIEW_INBOXES_MAX: usize = 32;
 
-/// Maximum number of inquiries of one tenant that wait at one broker. Those of its administrators have a queue of their own.
+/// Maximum number of inquiries of one tenant that wait at one broker. Those of its administrators have a queue of their
+/// own.
 pub const INQUIRIES_WAITING_MAX: usize = 16;
 /// Largest question, in bytes: a subject and the names of a thousand brokers.
 pub const INQUIRY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of tenants that a broker names to a superuser, who then asks each broker about each of them.
 pub const INQUIRY_TENANTS_MAX: usize = 32;
-/// Age at which a reading is too old for current rates, in milliseconds. An agent that has stopped must not look like the flooder.
+/// Age at which a reading is too old for current rates, in milliseconds. An agent that has stopped must not look like
+/// the flooder.
 pub const USAGE_STALE_MS: u64 = 3_000;
 /// Maximum number of ended sessions of a tenant that are kept for the next reading.
 pub const USAGE_ENDED_MAX: usize = 256;
@@ -106,8 +120,8 @@ pub const TRACE_WAITED_MS: u64 = 1_000;
 /// Maximum work of the search for similar subjects, in compared characters: some milliseconds.
 pub const TRACE_SIMILAR_WORK_MAX: usize = 2_000_000;
 
-/// Least time that a probe in a data stream may be unanswered, in milliseconds: twice [`glocal_core::limits::SILENT_MS_MIN`], since a reader may wait
-/// for the control task, and QUIC itself never does.
+/// Least time that a probe in a data stream may be unanswered, in milliseconds: twice
+/// [`glocal_core::limits::SILENT_MS_MIN`], since a reader may wait for the control task, and QUIC itself never does.
 pub const PATH_DEAD_MS_MIN: u64 = 2_000;
 /// Time per tenant of a bridge that a probe may be unanswered, in microseconds. The total applies if it exceeds
 /// [`PATH_DEAD_MS_MIN`]. On a new bridge, a probe waits behind the presence records of all tenants.
@@ -122,14 +136,17 @@ pub const LANE_HANDLES_MAX: usize = 65_536;
 pub const BROKER_HANDLE_BYTES: usize = 48;
 /// Memory of one announced sender, in bytes: its names, once as announced and once as delivered.
 pub const SENDER_HANDLE_BYTES: usize = 512;
-/// Memory of the brokers and senders that a broker announces in all lanes of one edge, in bytes. Above it, the largest lanes
-/// begin afresh. It is less than half of [`BRIDGE_HELD_BYTES_MAX`], since the two ends are never in the same state.
+/// Memory of the brokers and senders that a broker announces in all lanes of one edge, in bytes. Above it, the largest
+/// lanes begin afresh. It is less than half of [`BRIDGE_HELD_BYTES_MAX`], since the two ends are never in the same
+/// state.
 pub const EDGE_HANDLES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Memory per bridge of partial frames and of announced brokers and senders, in bytes. A peer that needs more loses the bridge.
+/// Memory per bridge of partial frames and of announced brokers and senders, in bytes. A peer that needs more loses the
+/// bridge.
 pub const BRIDGE_HELD_BYTES_MAX: usize = 160 * 1024 * 1024;
 const _: () = assert!(EDGE_HANDLES_BYTES_MAX + glocal_core::limits::EDGE_UNFINISHED_BYTES_MAX < BRIDGE_HELD_BYTES_MAX);
 
-/// Maximum number of allow rules to which one filter is narrowed. Each part is compared with the others, and is a subscription.
+/// Maximum number of allow rules to which one filter is narrowed. Each part is compared with the others, and is a
+/// subscription.
 pub const MQTT_NARROWED_MAX: usize = 63;
 /// Maximum number of such parts for all filters of one packet. One turn asks policy about each.
 pub const MQTT_NARROWED_PACKET_MAX: usize = 2048;
@@ -139,15 +156,17 @@ pub const MQTT_TOPIC_ALIASES_MAX: u16 = 10;
 pub const MQTT_RECEIVE_MAX: u16 = 1024;
 /// Longest wait for the answer of a stream, in milliseconds. The publish is then refused.
 pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
-/// Longest wait of a publish for brokers without whose answer it is acknowledged all the same, in milliseconds. A cut that is not
-/// noticed yet must not stop a publisher.
+/// Longest wait of a publish for brokers without whose answer it is acknowledged all the same, in milliseconds. A cut
+/// that is not noticed yet must not stop a publisher.
 pub const MQTT_PATIENCE_MS_MAX: u64 = 1_000;
-/// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands wait longer.
+/// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands
+/// wait longer.
 pub const MQTT_QUEUED_ACK_MS_MAX: u64 = 3_000;
-/// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without that.
+/// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged without
+/// that.
 pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
-/// Time for which a broker remembers the unanswered publishes of a clean session after a refusal, in milliseconds. Paho waits up
-/// to two minutes before it reconnects.
+/// Time for which a broker remembers the unanswered publishes of a clean session after a refusal, in milliseconds. Paho
+/// waits up to two minutes before it reconnects.
 pub const MQTT_REPEAT_MS_MAX: u64 = 600_000;
 /// Memory for these publishes of one tenant, in bytes. Beyond it, a repeat is published like a new message.
 pub const MQTT_REPEATS_BYTES_MAX: usize = 1024 * 1024;
@@ -155,9 +174,11 @@ pub const MQTT_REPEATS_BYTES_MAX: usize = 1024 * 1024;
 pub const MQTT_TAKEOVER_MS_MAX: u64 = 1_000;
 /// Longest round trip that this wait allows for, in milliseconds. Clients give up on `CONNACK` after 5 to 30 s.
 pub const MQTT_TAKEOVER_ROUND_TRIP_MS_MAX: u64 = 3_000;
-/// Longest wait of a will until the edges have sent the earlier messages of its connection, in milliseconds: 250 kB at 1 Mbit/s.
+/// Longest wait of a will until the edges have sent the earlier messages of its connection, in milliseconds: 250 kB at
+/// 1 Mbit/s.
 pub const MQTT_WILL_WAIT_MS_MAX: u64 = 2_000;
-/// Longest wait of a client's next connection until other brokers have its will, in milliseconds. A cut must not keep it out.
+/// Longest wait of a client's next connection until other brokers have its will, in milliseconds. A cut must not keep
+/// it out.
 pub const MQTT_WILL_CONFIRM_MS_MAX: u64 = 1_000;
 /// Interval at which a session looks at the edges during these waits, in milliseconds. Edges wake no session.
 pub const MQTT_WILL_LOOK_MS: u64 = 10;

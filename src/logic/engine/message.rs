@@ -1,5 +1,5 @@
-//! The protocol-independent form of a message that passes through this broker. Submodules identify its sender, look up its subscribers, and
-//! encode it.
+//! The protocol-independent form of a message that passes through this broker. Submodules identify its sender, look up
+//! its subscribers, and encode it.
 
 pub(crate) mod asked;
 pub(crate) mod cache;

@@ -1,5 +1,5 @@
-//! State machines of client sessions in the native, NATS and MQTT protocols, and the internal sessions through which the broker and its
-//! stream store publish.
+//! State machines of client sessions in the native, NATS and MQTT protocols, and the internal sessions through which
+//! the broker and its stream store publish.
 //!
 //! All dialects parse their frames, and leave subscribing and publishing to [`client`].
 

@@ -1,5 +1,5 @@
-//! State that all client sessions and peer connections of one broker share: the access policy, the known brokers, the links to them, and
-//! counters.
+//! State that all client sessions and peer connections of one broker share: the access policy, the known brokers, the
+//! links to them, and counters.
 
 pub mod caller;
 pub(crate) mod calls;
@@ -143,7 +143,8 @@ impl Shared {
         self.bundle.store(Arc::new(bundle));
     }
 
-    /// Tells the MQTT sessions of some tenants that their session store has opened. Idle and parked ones would not notice it.
+    /// Tells the MQTT sessions of some tenants that their session store has opened. Idle and parked ones would not
+    /// notice it.
     pub fn wake_devices(&self, is_of_tenants: impl Fn(&TenantId) -> bool) {
         self.devices.wake(is_of_tenants);
     }

@@ -65,7 +65,8 @@ impl OwnCaIndex {
         Self { tenants }
     }
 
-    /// Returns the mistake in a chain, leaf first. Returns `None` if there is none, or if no own CA has issued the chain.
+    /// Returns the mistake in a chain, leaf first. Returns `None` if there is none, or if no own CA has issued the
+    /// chain.
     #[must_use]
     pub fn advice(&self, bundle: &Bundle, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<CaAdvice> {
         let name = leaf_name(chain.first()?);

@@ -1,7 +1,7 @@
 //! Encodes and reads the URL of the *controller*, the broker that renews a certificate, in that certificate.
 //!
-//! The URL is in the extension Authority Information Access (RFC 5280 section 4.2.2.1), with the access method `id-ad-cmc` (RFC
-//! 6402). So a certificate and its key are all that a renewal needs.
+//! The URL is in the extension Authority Information Access (RFC 5280 section 4.2.2.1), with the access method
+//! `id-ad-cmc` (RFC 6402). So a certificate and its key are all that a renewal needs.
 
 use glocal_core::name::{HostPort, Label};
 use x509_parser::certificate::X509Certificate;

@@ -1,5 +1,5 @@
-//! Verifies the signature of a bundle. A root CA signs the certificate of the bundle key, and that key signs the stored bytes of the
-//! *head*, the part for all brokers. The head is decoded after both are verified.
+//! Verifies the signature of a bundle. A root CA signs the certificate of the bundle key, and that key signs the stored
+//! bytes of the *head*, the part for all brokers. The head is decoded after both are verified.
 
 use glocal_core::access::bundle::Head;
 use glocal_core::access::identity::KeyId;

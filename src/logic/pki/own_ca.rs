@@ -1,7 +1,8 @@
 //! Verifies the certificates of clients, including those that a tenant has issued with its own CA.
 //!
-//! No root of the fabric certifies such a CA, so [`verify`] refuses all its certificates, as brokers' and as anybody else's. Only
-//! [`verify_client`] knows it. That function reads the leaf's `O=`, and uses the CAs in the section of this one tenant.
+//! No root of the fabric certifies such a CA, so [`verify`] refuses all its certificates, as brokers' and as anybody
+//! else's. Only [`verify_client`] knows it. That function reads the leaf's `O=`, and uses the CAs in the section of
+//! this one tenant.
 
 use glocal_core::access::bundle::{Bundle, OWN_CAS, Section};
 use glocal_core::access::identity::{KeyId, leaf_name};
@@ -12,8 +13,8 @@ use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity, spki_for_anchor};
 
 use crate::{Anchor, Roots, Usage, VerifiedChain, sha256, verify};
 
-/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant. If the chain
-/// lacks a valid certificate of its region's CA, that in the tenant's section counts.
+/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant. If
+/// the chain lacks a valid certificate of its region's CA, that in the tenant's section counts.
 ///
 /// # Errors
 /// Reason why no path leads to either, or why the names in the leaf are not valid.
@@ -35,7 +36,8 @@ pub fn verify_client(
     })
 }
 
-/// Returns the leaf with the CA of the region that it claims, or both CAs during a rekey. Returns `None` if the chain has them.
+/// Returns the leaf with the CA of the region that it claims, or both CAs during a rekey. Returns `None` if the chain
+/// has them.
 fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Option<Vec<CertificateDer<'c>>> {
     let leaf = chain.first()?;
     let claimed = leaf_name(leaf).ok()?;
@@ -91,7 +93,8 @@ impl VerifiedChain {
         matches!(self.anchor, Anchor::OwnCas(_))
     }
 
-    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. Returns false after any change of the own CAs that it used.
+    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. Returns false after any change of the own CAs
+    /// that it used.
     #[must_use]
     pub fn holds_for_client(&self, roots: &Roots, bundle: &Bundle, now: UnixTime) -> bool {
         if !self.is_by_own_ca() {

@@ -1,5 +1,5 @@
-//! Reads pinned server certificates in the forms that OpenSSL makes by default, and that webpki does not accept: without a
-//! subjectAltName, or of X.509 version 1. Nothing here verifies a certificate.
+//! Reads pinned server certificates in the forms that OpenSSL makes by default, and that webpki does not accept:
+//! without a subjectAltName, or of X.509 version 1. Nothing here verifies a certificate.
 
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use x509_parser::parse_x509_certificate;

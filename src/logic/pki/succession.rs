@@ -1,8 +1,9 @@
 //! Verifies the rollover of a root CA, so that whoever trusts the old root can trust the new one.
 //!
-//! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210 section 4.4 calls it
-//! `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. The path length constraint of a link allows a
-//! further CA below it. That of a region's CA does not, so the thief of such a CA cannot present it as a link.
+//! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210
+//! section 4.4 calls it `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. The
+//! path length constraint of a link allows a further CA below it. That of a region's CA does not, so the thief of such
+//! a CA cannot present it as a link.
 
 use glocal_core::limits::PEM_CERTIFICATES_MAX;
 use rustls_pki_types::CertificateDer;
@@ -11,8 +12,9 @@ use x509_parser::prelude::FromDer as _;
 
 use crate::{Roots, key_of};
 
-/// Returns those of the `offered` certificates that continue `roots`: first the links, and then the roots to which they lead. Links must be
-/// offered oldest first. Dates do not count, because a root may have expired while its holder was off.
+/// Returns those of the `offered` certificates that continue `roots`: first the links, and then the roots to which they
+/// lead. Links must be offered oldest first. Dates do not count, because a root may have expired while its holder was
+/// off.
 #[must_use]
 pub fn succession(roots: &Roots, offered: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
     let candidates = offered.iter().filter(|certificate| is_of_root(certificate)).take(PEM_CERTIFICATES_MAX);

@@ -1,8 +1,8 @@
-//! Cryptography for *sealed* tenants, whose payloads only certain brokers may read. It generates the tenant key, wraps it for each
-//! of these brokers, and encrypts frames.
+//! Cryptography for *sealed* tenants, whose payloads only certain brokers may read. It generates the tenant key, wraps
+//! it for each of these brokers, and encrypts frames.
 //!
-//! The key of a lane (one broker's queue for one message class) comes from HKDF-SHA256. Frames use AES-256-GCM, with the counter as
-//! the nonce.
+//! The key of a lane (one broker's queue for one message class) comes from HKDF-SHA256. Frames use AES-256-GCM, with
+//! the counter as the nonce.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use glocal_core::seal::{Digest, FrameCipher, Salt, Tag, TenantSecret};
 
 use crate::wrap::{Secret, UnwrappingKey, WrapError, WrappingKey, new_secret};
 
-/// Makes a random tenant key, and encrypts it for each member that has a leaf key. The key itself is erased. `members` must be
-/// in ascending order.
+/// Makes a random tenant key, and encrypts it for each member that has a leaf key. The key itself is erased. `members`
+/// must be in ascending order.
 ///
 /// # Errors
 /// The system has no random numbers.

@@ -1,8 +1,8 @@
 //! Encryption of a secret key for the owner of a leaf certificate.
 //!
-//! This is HPKE (RFC 9180) in the base mode, with DHKEM(P-256, HKDF-SHA256), HKDF-SHA256 and AES-256-GCM, and without associated data.
-//! The base mode does not authenticate the sender: anybody can wrap a key, so the caller must sign or trust the result.
-//! `info` binds a wrapped key to its purpose. It begins with a label that no other use has.
+//! This is HPKE (RFC 9180) in the base mode, with DHKEM(P-256, HKDF-SHA256), HKDF-SHA256 and AES-256-GCM, and without
+//! associated data. The base mode does not authenticate the sender: anybody can wrap a key, so the caller must sign or
+//! trust the result. `info` binds a wrapped key to its purpose. It begins with a label that no other use has.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Pairs each value of a settings file with its line and key, so that a failed conversion is reported at the right place.
+//! Pairs each value of a settings file with its line and key, so that a failed conversion is reported at the right
+//! place.
 
 use std::fmt;
 
@@ -104,7 +105,8 @@ impl<'a> At<'a, &'a RawValue> {
         self.convert_as(Some(noun), wanted, convert)
     }
 
-    /// Warns of a quantity whose point can group thousands. It is no error, because a broker must still start with its stored files.
+    /// Warns of a quantity whose point can group thousands. It is no error, because a broker must still start with its
+    /// stored files.
     pub fn warn_of_grouping(&self) {
         let Some(text) = self.value.text() else { return };
         if let Err(UnitError::Ambiguous(reason)) = crate::units::check_grouping(text) {

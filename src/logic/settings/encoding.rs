@@ -8,8 +8,8 @@ use crate::{ConfigErrors, Location, Problem, Raw, RawValue, has_pairs, join, par
 
 /// Decodes a file of settings: UTF-8, UTF-16 or Latin-1, with any line ends.
 ///
-/// Latin-1 is the encoding of Java's files. In TOML it is only a guess, which is harmless in a comment. In a value it is
-/// refused, because a wrong guess in the filter of a deny rule would open the names that the rule should close.
+/// Latin-1 is the encoding of Java's files. In TOML it is only a guess, which is harmless in a comment. In a value it
+/// is refused, because a wrong guess in the filter of a deny rule would open the names that the rule should close.
 ///
 /// # Errors
 /// An error with the line and the encoding.
@@ -19,7 +19,8 @@ pub fn decode(bytes: &[u8], file: &Path) -> Result<String, ConfigErrors> {
     if !decoded.has_latin1 || has_pairs(file) {
         return Ok(decoded.text);
     }
-    // This decoding marks each byte that is not UTF-8. Syntax errors are left to the caller, which parses the text, too.
+    // This decoding marks each byte that is not UTF-8. Syntax errors are left to the caller, which parses the text,
+    // too.
     let marked = text::decode(String::from_utf8_lossy(bytes).as_bytes());
     let entries = marked.ok().and_then(|marked| parse(&marked.text, file).ok()).map(|parsed| parsed.entries);
     let root = Raw { line: 1, value: RawValue::Table(entries.unwrap_or_default()) };

@@ -50,12 +50,14 @@ impl<'f> Findings<'f> {
         self.errors.borrow_mut().push(problem);
     }
 
-    /// Notes an invalid name. Returns true the first time, so that the name is reported once however often the file uses it.
+    /// Notes an invalid name. Returns true the first time, so that the name is reported once however often the file
+    /// uses it.
     pub fn note_invalid_name(&self, name: &str) -> bool {
         self.invalid_names.borrow_mut().insert(name.to_owned())
     }
 
-    /// Notes that a table is missing because of its invalid name. Errors in references may only follow from that, and are dropped.
+    /// Notes that a table is missing because of its invalid name. Errors in references may only follow from that, and
+    /// are dropped.
     pub fn note_lost_declaration(&self) {
         self.lacks_declaration.set(true);
     }

@@ -1,4 +1,5 @@
-//! Checks the key `format` of a settings file, which gives the version of its layout, and refuses the files of later releases.
+//! Checks the key `format` of a settings file, which gives the version of its layout, and refuses the files of later
+//! releases.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Parsers for Glocal's settings files: a broker's configuration and the *plan* (the description of all brokers and tenants) in
-//! TOML, and the `key=value` files of Cresco, Glocal's predecessor.
+//! Parsers for Glocal's settings files: a broker's configuration and the *plan* (the description of all brokers and
+//! tenants) in TOML, and the `key=value` files of Cresco, Glocal's predecessor.
 //!
 //! The parsers turn the text of a file into an owned tree with line numbers. They collect all errors, so that the
 //! caller can report them at once. An error about a duplicate key contains that key. A [`Reader`] takes validated
@@ -161,7 +161,8 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let mut problems = Vec::new();
     format::take(&mut entries, file, &mut problems)?;
     let mut only_duplicates = true;
-    // The parser's errors have no kinds. One that is known to be about a duplicate key shows what such errors say, in any version.
+    // The parser's errors have no kinds. One that is known to be about a duplicate key shows what such errors say, in
+    // any version.
     let known_duplicate = DeTable::parse("a = 0\na = 0").err();
     for error in errors {
         let span = error.span().unwrap_or(0..0);

@@ -1,10 +1,12 @@
-//! Parses the `key=value` files of Cresco, Glocal's predecessor: `.ini`, and `.properties` as `java.util.Properties` reads them.
+//! Parses the `key=value` files of Cresco, Glocal's predecessor: `.ini`, and `.properties` as `java.util.Properties`
+//! reads them.
 //!
-//! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes, and
-//! white space as a separator. Only `.ini` has comments behind values, as in Apache Commons Configuration, which Cresco uses.
+//! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes,
+//! and white space as a separator. Only `.ini` has comments behind values, as in Apache Commons Configuration, which
+//! Cresco uses.
 //!
-//! Unlike Java, this parser removes quotes around a value and white space behind it. It also refuses two ambiguous forms:
-//! a key that is given twice, and a comment behind a value in `.properties`, which Java would add to the value.
+//! Unlike Java, this parser removes quotes around a value and white space behind it. It also refuses two ambiguous
+//! forms: a key that is given twice, and a comment behind a value in `.properties`, which Java would add to the value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -229,8 +231,8 @@ fn unquoted(value: &str) -> &str {
     ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value)
 }
 
-/// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In a list of
-/// sinks, which have arrows, `;` is a separator.
+/// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In a list
+/// of sinks, which have arrows, `;` is a separator.
 fn without_comment(value: &str) -> &str {
     for (at, mark) in value.match_indices(['#', ';']) {
         let before = value.get(..at).unwrap_or_default();

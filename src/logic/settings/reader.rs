@@ -1,5 +1,5 @@
-//! Reads typed values from the tables of a parsed settings file. It reports all mistakes at once, including unknown keys, each with
-//! its place and key.
+//! Reads typed values from the tables of a parsed settings file. It reports all mistakes at once, including unknown
+//! keys, each with its place and key.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -17,8 +17,9 @@ const LISTED_KEYS_MAX: usize = 40;
 
 /// Reader of one table. Keys that the caller never requests are mistakes.
 ///
-/// Other readers may return to a table after [`Reader::finish`]. With debug assertions, they panic at a key that the first one has
-/// not requested: no valid file can have it, so its name is misspelt, and a check would be skipped in silence.
+/// Other readers may return to a table after [`Reader::finish`]. With debug assertions, they panic at a key that the
+/// first one has not requested: no valid file can have it, so its name is misspelt, and a check would be skipped in
+/// silence.
 #[derive(Debug)]
 pub struct Reader<'a> {
     /// Position of the table, also for missing keys.

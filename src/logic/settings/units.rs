@@ -37,7 +37,8 @@ impl UnitError {
     }
 }
 
-/// Refuses a number with a unit whose point can also group thousands, as in `1.000 days`. The parsers below take it for a fraction.
+/// Refuses a number with a unit whose point can also group thousands, as in `1.000 days`. The parsers below take it for
+/// a fraction.
 ///
 /// # Errors
 /// [`UnitError::Ambiguous`].
@@ -60,8 +61,8 @@ pub fn check_grouping(text: &str) -> Result<(), UnitError> {
 /// Prefixes for the powers of 1000 or 1024, from the first power on.
 const PREFIXES: &str = "kmgtp";
 
-/// Parses a number of bytes, such as `4096`, `10 GB` (powers of 1000) or `1.5 GiB` (powers of 1024). A fraction of a byte
-/// is dropped.
+/// Parses a number of bytes, such as `4096`, `10 GB` (powers of 1000) or `1.5 GiB` (powers of 1024). A fraction of a
+/// byte is dropped.
 ///
 /// # Errors
 /// [`UnitError`].

@@ -1,5 +1,5 @@
-//! Keeps a tenant's clock, which measures the age of stored messages and the delays that survive a restart. It follows the wall
-//! clock, but ignores small steps backwards.
+//! Keeps a tenant's clock, which measures the age of stored messages and the delays that survive a restart. It follows
+//! the wall clock, but ignores small steps backwards.
 
 use glocal_core::time::Time;
 use time::OffsetDateTime;
@@ -7,7 +7,8 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::limits::CLOCK_AHEAD_NS_MAX;
 
-/// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start in 1970.
+/// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start
+/// in 1970.
 const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
 
 /// Present time, from both clocks of the machine.
@@ -19,7 +20,8 @@ pub struct Now {
     pub unix_ns: u64,
 }
 
-/// Clock of one tenant. It follows the wall clock. While it is slightly ahead, it runs at normal speed instead of going back.
+/// Clock of one tenant. It follows the wall clock. While it is slightly ahead, it runs at normal speed instead of going
+/// back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
     /// Nanoseconds since 1970 at `at`.

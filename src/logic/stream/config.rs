@@ -1,6 +1,8 @@
-//! Parses and validates the JetStream configurations of streams and consumers, in the JSON form that clients write and read.
+//! Parses and validates the JetStream configurations of streams and consumers, in the JSON form that clients write and
+//! read.
 //!
-//! A configuration is checked once, and its defaults are filled in. The result is returned to clients, who may send it back.
+//! A configuration is checked once, and its defaults are filled in. The result is returned to clients, who may send it
+//! back.
 
 mod consumer;
 mod ignored;
@@ -46,7 +48,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError>
     T::deserialize(without_nulls(value)).map_err(|error| ApiError::invalid_json(&error))
 }
 
-/// Same as [`read_json`] for a frequent request whose fields are no objects. A body without nulls needs no tree of values.
+/// Same as [`read_json`] for a frequent request whose fields are no objects. A body without nulls needs no tree of
+/// values.
 pub(crate) fn read_flat_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let direct = if body.len() <= STREAM_REQUEST_BYTES_MAX { serde_json::from_slice(body).ok() } else { None };
     direct.map_or_else(|| read_json(body), Ok)

@@ -1,5 +1,5 @@
-//! Parses the cron patterns of scheduled messages, and finds their next time. As in nats-server, the fields are second, minute, hour,
-//! day of the month, month, and day of the week.
+//! Parses the cron patterns of scheduled messages, and finds their next time. As in nats-server, the fields are second,
+//! minute, hour, day of the month, month, and day of the week.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -62,7 +62,8 @@ impl Cron {
         fields.next().is_none().then_some(cron)
     }
 
-    /// Returns the first time after `ns` at which a clock in `zone` matches, if there is one, and the number of days that were looked at.
+    /// Returns the first time after `ns` at which a clock in `zone` matches, if there is one, and the number of days
+    /// that were looked at.
     ///
     /// So a time that the zone skips never matches, and one that it repeats matches twice.
     pub(crate) fn next_after(self, ns: u64, zone: &TimeZone) -> (Option<u64>, usize) {
@@ -109,7 +110,8 @@ impl Cron {
     fn has_day(self, date: Date) -> bool {
         let of_month = self.days.has(date.day().into());
         let of_week = self.weekdays.has(date.weekday().number_days_from_sunday().into());
-        // As in every cron, if both the day of the month and the day of the week are restricted, a match of either is enough.
+        // As in every cron, if both the day of the month and the day of the week are restricted, a match of either is
+        // enough.
         let is_day = if self.days.is_any || self.weekdays.is_any { of_month && of_week } else { of_month || of_week };
         is_day && self.months.has(u8::from(date.month()).into())
     }
@@ -132,7 +134,8 @@ impl Cron {
 }
 
 impl Field {
-    /// Parses a list of `*`, `a` and `a-b`, each with an optional `/step`. `names` stand for the values from the lowest one on.
+    /// Parses a list of `*`, `a` and `a-b`, each with an optional `/step`. `names` stand for the values from the lowest
+    /// one on.
     fn parse(text: &str, all: &RangeInclusive<u32>, names: &[&str]) -> Option<Self> {
         let value = |text: &str| {
             let named = all.clone().zip(names).find(|(_, name)| name.eq_ignore_ascii_case(text));

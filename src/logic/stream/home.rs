@@ -1,17 +1,20 @@
-//! Schedules the stream operations of all tenants at their *home*, the broker that stores their streams, and groups their changes
-//! into commits. Each tenant has a *keeper*, the state machine that decides its operations.
+//! Schedules the stream operations of all tenants at their *home*, the broker that stores their streams, and groups
+//! their changes into commits. Each tenant has a *keeper*, the state machine that decides its operations.
 //!
-//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on two [`Track`]s.
-//! It does no I/O: the caller carries out its [`Action`]s and reports the results. A *step* is one unit of a keeper's work, and a
-//! *cycle* is all steps for one commit.
+//! [`Home`] passes operations to the keepers of their tenants, reads missing rows, and collects changes for commits on
+//! two [`Track`]s. It does no I/O: the caller carries out its [`Action`]s and reports the results. A *step* is one unit
+//! of a keeper's work, and a *cycle* is all steps for one commit.
 //!
 //! - An answer leaves only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
 //! - A consumer's setting can exempt its changes from that rule, for at most [`UNSYNCED_MS_MAX`].
-//! - The confirmation of a source or mirror is exempt, too, and gets no commit of its own for a long time: it is *deferred*.
-//! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of [`Turns`].
+//! - The confirmation of a source or mirror is exempt, too, and gets no commit of its own for a long time: it is
+//!   *deferred*.
+//! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of
+//!   [`Turns`].
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
 //! - While the store's checkpoints lag behind its commits, only the tenants that fill it wait.
-//! - A tenant whose republished messages, advisories or answers pile up waits until they have left. None of them is dropped.
+//! - A tenant whose republished messages, advisories or answers pile up waits until they have left. None of them is
+//!   dropped.
 //! - After a failed commit, its tenants begin again with their stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +57,8 @@ use member::{Access, Audited, Member};
 pub use survey::Survey;
 use throttle::Throttle;
 
-/// Time for which the backlog track keeps its cycles and turns short after both tracks were in use at once, in milliseconds.
+/// Time for which the backlog track keeps its cycles and turns short after both tracks were in use at once, in
+/// milliseconds.
 const SHARING_MS: u64 = 1000;
 
 /// Work for the caller of [`Home::poll`].
@@ -66,7 +70,8 @@ pub enum Action {
     Read(TenantKey, Vec<KeyRange>),
     /// Store all changes in one transaction, and call [`Home::stored`].
     Commit(Track, Vec<Changes>),
-    /// Subscribe to exactly these subjects, besides the requests of the API, and send writes for mirrored buckets to their origins.
+    /// Subscribe to exactly these subjects, besides the requests of the API, and send writes for mirrored buckets to
+    /// their origins.
     Subscribe(TenantKey, Vec<RawFilter>, glocal_core::site::BucketOrigins),
     /// Tell all brokers that these subjects are deliver subjects of push consumers (true), or are none (false).
     Announce(TenantKey, Vec<(Arc<str>, bool)>),
@@ -171,31 +176,33 @@ impl Home {
         self.woken.insert(tenant);
     }
 
-    /// Sets the rates for the work that a tenant causes without a publish, such as redeliveries. By default there are none.
+    /// Sets the rates for the work that a tenant causes without a publish, such as redeliveries. By default there are
+    /// none.
     pub fn set_rates(&mut self, tenant: TenantKey, limits: RateLimits) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rates(limits);
         }
     }
 
-    /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it works. Without
-    /// them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new schedules and dead letters when they
-    /// are due.
+    /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it
+    /// works. Without them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new
+    /// schedules and dead letters when they are due.
     pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Rights>) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rights(store);
         }
     }
 
-    /// Says which store of a tenant this is, and which sites the tenant has. By default it is the home, and there are none.
+    /// Says which store of a tenant this is, and which sites the tenant has. By default it is the home, and there are
+    /// none.
     pub fn set_sites(&mut self, tenant: TenantKey, sites: Sites) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_sites(sites);
         }
     }
 
-    /// Says on which terms a tenant's store keeps its MQTT sessions. By default it keeps none. Returns true if the caller must
-    /// [reopen](Self::reopen) the tenant.
+    /// Says on which terms a tenant's store keeps its MQTT sessions. By default it keeps none. Returns true if the
+    /// caller must [reopen](Self::reopen) the tenant.
     pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
         self.member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
     }
@@ -205,24 +212,25 @@ impl Home {
         self.member(tenant).into_iter().for_each(|member| member.keeper.set_retained(terms));
     }
 
-    /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with `true` makes
-    /// the copies from that store ask at once.
+    /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with
+    /// `true` makes the copies from that store ask at once.
     pub fn set_reachable(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_reachable: bool) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_reachable(site, is_reachable);
         }
     }
 
-    /// Sets the pace of the first edge on the route to a site of a tenant, or with `None` to its home. It has effect when the copies
-    /// ask anew.
+    /// Sets the pace of the first edge on the route to a site of a tenant, or with `None` to its home. It has effect
+    /// when the copies ask anew.
     pub fn set_pace(&mut self, tenant: TenantKey, site: Option<&SiteName>, pace: Pace) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_pace(site, pace);
         }
     }
 
-    /// Takes an answer to a request for a [`crate::keeper::Target::Store`], with the key of that request. The caller must have
-    /// checked that the store `from` has sent it. It needs no room: the keeper drops what it cannot hold, and asks again.
+    /// Takes an answer to a request for a [`crate::keeper::Target::Store`], with the key of that request. The caller
+    /// must have checked that the store `from` has sent it. It needs no room: the keeper drops what it cannot hold, and
+    /// asks again.
     pub fn copied(&mut self, tenant: TenantKey, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
         if let Some(member) = self.member(tenant) {
             member.keeper.copied(from, key, headers, payload);
@@ -259,8 +267,8 @@ impl Home {
         self.disk = disk;
     }
 
-    /// Says if this broker is about to stop, or to hand its store over. Then all answers wait for their commits, so that the successor
-    /// forgets none. Returns true if deferred changes now get a commit.
+    /// Says if this broker is about to stop, or to hand its store over. Then all answers wait for their commits, so
+    /// that the successor forgets none. Returns true if deferred changes now get a commit.
     pub fn set_leaving(&mut self, is_leaving: bool) -> bool {
         let has_begun = is_leaving && !self.is_leaving;
         self.is_leaving = is_leaving;
@@ -274,7 +282,8 @@ impl Home {
         }
     }
 
-    /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others continue.
+    /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others
+    /// continue.
     pub fn set_behind(&mut self, is_behind: bool) {
         if is_behind {
             self.throttle.apply();
@@ -298,7 +307,8 @@ impl Home {
         }
     }
 
-    /// Notes the arrival of a tenant's oldest request or acknowledgement that is not offered yet. No lease ends after this time.
+    /// Notes the arrival of a tenant's oldest request or acknowledgement that is not offered yet. No lease ends after
+    /// this time.
     pub fn set_backlog(&mut self, tenant: TenantKey, since: Option<Time>) {
         if let Some(member) = self.member(tenant) {
             member.backlog_since = since;
@@ -312,8 +322,8 @@ impl Home {
         }
     }
 
-    /// Notes the size of the messages of [`Action::Send`] that wait for a tenant's turns on the processor. The tenant makes no step
-    /// while there are too many.
+    /// Notes the size of the messages of [`Action::Send`] that wait for a tenant's turns on the processor. The tenant
+    /// makes no step while there are too many.
     pub fn set_unsent(&mut self, tenant: TenantKey, bytes: usize) {
         if self.members.get_mut(&tenant).is_some_and(|member| member.unsent.set_outside(bytes as u64)) {
             self.woken.insert(tenant);
@@ -326,8 +336,8 @@ impl Home {
         self.members.get(&tenant).is_some_and(|member| member.has_room())
     }
 
-    /// Ends the pulls of a requester that has not received an answer. If the answer was a message, `reply` is its reply subject:
-    /// its lease is cancelled, and the delivery does not count.
+    /// Ends the pulls of a requester that has not received an answer. If the answer was a message, `reply` is its reply
+    /// subject: its lease is cancelled, and the delivery does not count.
     pub fn undelivered(&mut self, tenant: TenantKey, to: &Address, reply: &str) {
         if let Some(member) = self.member(tenant) {
             member.keeper.undelivered(to, reply);
@@ -368,7 +378,8 @@ impl Home {
         }
     }
 
-    /// Audits a tenant's keeper with each commit of the term that begins, and panics if a count is wrong. This is for tests.
+    /// Audits a tenant's keeper with each commit of the term that begins, and panics if a count is wrong. This is for
+    /// tests.
     ///
     /// The call precedes [`Self::owned`]. `rows` are all rows of the tenant, and the home keeps them in memory.
     pub fn audit_from(&mut self, tenant: TenantKey, rows: BTreeMap<Key, Bytes>) {
@@ -455,8 +466,8 @@ impl Home {
         std::mem::take(&mut self.actions)
     }
 
-    /// Returns the actions that have arisen since the last [`Self::poll`]. Their answers are refusals, or a commit has confirmed
-    /// them. So they are true even if another broker may have taken over the store since.
+    /// Returns the actions that have arisen since the last [`Self::poll`]. Their answers are refusals, or a commit has
+    /// confirmed them. So they are true even if another broker may have taken over the store since.
     pub fn take_settled(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
@@ -688,7 +699,8 @@ impl Home {
         self.timers.set(tenant, next);
     }
 
-    /// Returns the time at which the next commit of a track is ready. Returns `None` if nothing has changed, or while a running commit or the throttle stops it.
+    /// Returns the time at which the next commit of a track is ready. Returns `None` if nothing has changed, or while a
+    /// running commit or the throttle stops it.
     fn ready_at(&self, track: Track) -> Option<Time> {
         let next = &self.tracks.of(track).next;
         let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;

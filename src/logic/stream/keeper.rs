@@ -1,21 +1,24 @@
 //! State machine that makes all decisions about the streams of one tenant.
 //!
-//! The keeper does no I/O. Operations, stored rows and the time go in. Changed rows, answers and the time of the next call come
-//! out. The caller must send an answer only after all changes up to its step are stored.
+//! The keeper does no I/O. Operations, stored rows and the time go in. Changed rows, answers and the time of the next
+//! call come out. The caller must send an answer only after all changes up to its step are stored.
 //!
-//! The keeper works in short steps, and a commit may follow any step. A step first reads all rows that it needs, and changes
-//! rows only after that. If a row is not in memory, the step stops and is repeated later. So nothing is ever undone.
+//! The keeper works in short steps, and a commit may follow any step. A step first reads all rows that it needs, and
+//! changes rows only after that. If a row is not in memory, the step stops and is repeated later. So nothing is ever
+//! undone.
 //!
-//! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its position in a
-//! `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant continue, see `aside`.
+//! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its
+//! position in a `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant
+//! continue, see `aside`.
 //!
 //! # Map of the folder
 //!
-//! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow one message, read
-//! `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and `acknowledge` in `consuming`.
+//! The methods of `Keeper` are in the folders of `keeper/`, by topic. This file has its state and its steps. To follow
+//! one message, read `operation`, `publishing::publish`, `gate`, `publishing::messages`, and then `pull`, `deliver` and
+//! `acknowledge` in `consuming`.
 //!
-//! `consuming`, `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the keeper. In `consuming` and `copies`,
-//! `host` also lists all fields and methods of the keeper that the type can reach.
+//! `consuming`, `copies` and `sessions` have types of their own, which the file `host` in each folder connects to the
+//! keeper. In `consuming` and `copies`, `host` also lists all fields and methods of the keeper that the type can reach.
 //!
 //! | topic | modules |
 //! | --- | --- |
@@ -162,7 +165,8 @@ pub struct Quota {
     pub payload_bytes: u32,
     /// True in a cell. Its database makes the replicas, so a stream may ask for any number of them.
     pub is_replicated: bool,
-    /// True if a stream may ask for replicas although the store has one copy. Each answer then names the setting as ignored.
+    /// True if a stream may ask for replicas although the store has one copy. Each answer then names the setting as
+    /// ignored.
     pub ignores_replicas: bool,
     /// True if batches to and from other stores may be compressed.
     pub compresses: bool,
@@ -188,13 +192,16 @@ struct Requests {
 pub(crate) struct Keeper {
     pub(crate) quota: Quota,
     pub(crate) sites: Sites,
-    /// Limit for [`Self::memory_bytes`]. Cached rows and finished deliveries may each take a part of this size in addition.
+    /// Limit for [`Self::memory_bytes`]. Cached rows and finished deliveries may each take a part of this size in
+    /// addition.
     pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
     pub(crate) is_full: bool,
-    /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement may wait too.
+    /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement
+    /// may wait too.
     pub(crate) undecided_since: Option<Time>,
-    /// True if waiting operations go before timed work, which could otherwise republish messages faster than streams store them.
+    /// True if waiting operations go before timed work, which could otherwise republish messages faster than streams
+    /// store them.
     pub(crate) prefers_operations: bool,
     /// Losses since the start.
     pub(crate) lost: Lost,
@@ -202,7 +209,8 @@ pub(crate) struct Keeper {
     catalog: Catalog,
     sources: Sources,
     definitions: Definitions,
-    /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a call.
+    /// Store of MQTT sessions. It is `None` if the tenant's sessions are not stored, and while it is taken out for a
+    /// call.
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
     backlogs: Backlogs,
@@ -313,7 +321,8 @@ impl Keeper {
         if self.prefers_operations {
             self.agenda.give_way();
         }
-        // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps aside.
+        // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps
+        // aside.
         let due = if self.has_begun() { None } else { self.agenda.next(now.time, operation.is_some()) };
         let cost_before = self.cache.cost;
         let result = match (due, operation) {
@@ -438,7 +447,8 @@ impl Keeper {
         if operation.is_request() {
             self.requests.refused += 1;
         }
-        // A publisher without a reply subject, or that of a retained will, never learns of the refusal. So log and metrics count it.
+        // A publisher without a reply subject, or that of a retained will, never learns of the refusal. So log and
+        // metrics count it.
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.count_refused(operation);
         }
@@ -495,7 +505,8 @@ impl Keeper {
         (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
-    /// Forgets cached rows, old acknowledgements, idle windows and batches, and silent listeners. Returns the time for the next call.
+    /// Forgets cached rows, old acknowledgements, idle windows and batches, and silent listeners. Returns the time for
+    /// the next call.
     fn free_memory(&mut self) -> Progress<Option<Time>> {
         if self.cache.has_garbage() {
             self.cache.free_garbage();

@@ -1,4 +1,5 @@
-//! Defines and encodes the keys of *rows*, the key-value pairs in which a tenant's streams, consumers and MQTT sessions are stored.
+//! Defines and encodes the keys of *rows*, the key-value pairs in which a tenant's streams, consumers and MQTT sessions
+//! are stored.
 
 use bytes::BufMut as _;
 
@@ -11,7 +12,8 @@ const SCATTERED_ROW_WEIGHT: u64 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// Reserved for the store's own metadata in its log, such as a tenant's encrypted data keys. No keeper uses this kind.
+    /// Reserved for the store's own metadata in its log, such as a tenant's encrypted data keys. No keeper uses this
+    /// kind.
     Keys = 0,
     /// Usage, counters and next numbers of the tenant.
     Tenant = 1,
@@ -43,7 +45,8 @@ pub enum Kind {
     Source = 14,
     /// State of MQTT sessions. In place of a stream, the key has the number of a table.
     Session = 15,
-    /// Entry in the queue of an MQTT session: `a` is its sequence. In place of a stream, the key has the number of the session.
+    /// Entry in the queue of an MQTT session: `a` is its sequence. In place of a stream, the key has the number of the
+    /// session.
     Queued = 16,
 }
 
@@ -102,13 +105,15 @@ impl Kind {
         matches!(self, Self::Message | Self::Queued)
     }
 
-    /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without one.
+    /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without
+    /// one.
     pub const fn is_catalog(self) -> bool {
         (self as u8) < Self::Index as u8 || matches!(self, Self::Pending | Self::Source)
     }
 }
 
-/// Key of a row among those of its tenant. Keys contain only numbers: names, subjects and payloads are in encrypted values.
+/// Key of a row among those of its tenant. Keys contain only numbers: names, subjects and payloads are in encrypted
+/// values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// Kind of the row.

@@ -1,5 +1,5 @@
-//! Estimates the work that changed rows cause in a checkpoint of the store. The write throttle and the store's memtable must agree on
-//! this estimate.
+//! Estimates the work that changed rows cause in a checkpoint of the store. The write throttle and the store's memtable
+//! must agree on this estimate.
 
 use std::ops::{AddAssign, SubAssign};
 

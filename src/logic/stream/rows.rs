@@ -1,7 +1,8 @@
-//! Encodes and decodes the values of *rows*, the key-value pairs in which streams, consumers and messages are stored. Every type has
-//! an encoding of its own, and a damaged value decodes to `None`.
+//! Encodes and decodes the values of *rows*, the key-value pairs in which streams, consumers and messages are stored.
+//! Every type has an encoding of its own, and a damaged value decodes to `None`.
 //!
-//! The rows of an import can contradict each other. So the keeper lowers stored counts with `Cache::lowered`, which stops at 0.
+//! The rows of an import can contradict each other. So the keeper lowers stored counts with `Cache::lowered`, which
+//! stops at 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,8 +99,9 @@ pub(crate) struct StreamRow {
     /// Lives that have ended before the first of these.
     #[serde(default, skip_serializing_if = "Lives::is_empty")]
     pub(crate) earlier_lives: Lives,
-    /// Epochs (*lives*) of each origin that do not fit into the position of its source or mirror, by the number of that copy. An entry
-    /// also shows that the copy's lag counts only messages of the lives in its position. Release 0.6.0 has not ensured that.
+    /// Epochs (*lives*) of each origin that do not fit into the position of its source or mirror, by the number of that
+    /// copy. An entry also shows that the copy's lag counts only messages of the lives in its position. Release 0.6.0
+    /// has not ensured that.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origin_lives: BTreeMap<u32, Lives>,
     /// Number of messages that each copy may have missed besides those that its row counts, by the number of the copy.
@@ -108,8 +110,8 @@ pub(crate) struct StreamRow {
     /// Latest expiry time among the messages that this mirror has expired without contact to its origin, or 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) expired_ns: u64,
-    /// For the stream of MQTT's retained messages: true if the store of MQTT sessions follows its changes. Otherwise that store must
-    /// compare the values when it starts.
+    /// For the stream of MQTT's retained messages: true if the store of MQTT sessions follows its changes. Otherwise
+    /// that store must compare the values when it starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_followed: bool,
     /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
@@ -149,7 +151,8 @@ pub(crate) struct Defined {
     pub(crate) author: String,
     /// Sites that had these settings at their last answer.
     pub(crate) confirmed: BTreeSet<String>,
-    /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have changed since then.
+    /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have
+    /// changed since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steady_subjects: Option<Vec<String>>,
 }
@@ -303,7 +306,8 @@ pub(crate) struct Deletions {
     pub(crate) report: u64,
     /// Number of the last report that the mirror has confirmed.
     pub(crate) confirmed: u64,
-    /// Latest counts of deletions, oldest first. A position with any other count has seen deletions that a restore has undone.
+    /// Latest counts of deletions, oldest first. A position with any other count has seen deletions that a restore has
+    /// undone.
     pub(crate) erased: Vec<Erased>,
     /// True if a position may name the last count.
     pub(crate) is_served: bool,
@@ -344,8 +348,8 @@ numbers! {
         looked: u64,
         /// Number of messages after `looked` that match. A row of pending messages overrides the stored value.
         pending: u64,
-        /// Number of the last delivery. Without acknowledgements, deliveries are counted from 1. For a copy, it is the number of
-        /// matching messages that were confirmed or deleted.
+        /// Number of the last delivery. Without acknowledgements, deliveries are counted from 1. For a copy, it is the
+        /// number of matching messages that were confirmed or deleted.
         delivery: u64,
         /// Highest sequence that was delivered.
         delivered: u64,
@@ -384,7 +388,8 @@ pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
 pub(crate) struct Open {
     /// Number of deliveries so far.
     pub(crate) deliveries: u32,
-    /// Number of the latest delivery. An earlier one can at most finish the message, and only if the consumer is not fenced.
+    /// Number of the latest delivery. An earlier one can at most finish the message, and only if the consumer is not
+    /// fenced.
     pub(crate) delivery: u64,
     /// Hash of the subject, if the consumer delivers each subject in order. Otherwise 0.
     pub(crate) order: u32,
@@ -493,7 +498,8 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
     out
 }
 
-/// Decodes the block with this key. A walk through the index would never end with a sequence that is repeated or in another block.
+/// Decodes the block with this key. A walk through the index would never end with a sequence that is repeated or in
+/// another block.
 pub(crate) fn decode_block_at(key: Key, value: &[u8]) -> Option<Vec<Entry>> {
     let entries = decode_block(value)?;
     let is_in_place = entries.iter().all(|entry| entry.seq / INDEX_BLOCK == key.a);
@@ -574,7 +580,8 @@ impl Stored {
 
     /// Encodes a message. If it has the header `Glocal-Sender`, a store must have written that.
     ///
-    /// Such headers get a padded length. Earlier releases read it and never write it, so no publisher could choose this mark.
+    /// Such headers get a padded length. Earlier releases read it and never write it, so no publisher could choose this
+    /// mark.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = self.subject.len() + self.headers.len() + self.payload.len();
         let mut out = Vec::with_capacity(bytes + 20);

@@ -9,22 +9,23 @@ use glocal_core::name::TenantId;
 
 use crate::key::{Key, Kind};
 
-/// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the reserve.
+/// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the
+/// reserve.
 const RANGE_WEIGHT: u64 = 4;
 /// Assumed number of rows in a deleted range whose keys do not tell it.
 const UNCOUNTED_RANGE_ROWS: u64 = 64;
 
 /// Database for rows. It has one writer for each tenant: the broker that called [`Store::own`] last.
 pub trait Store: Send + Sync + 'static {
-    /// Makes this broker the only writer of a tenant, under a new term. Commits of earlier terms fail from then on, those of this
-    /// broker included.
+    /// Makes this broker the only writer of a tenant, under a new term. Commits of earlier terms fail from then on,
+    /// those of this broker included.
     ///
     /// # Errors
     /// [`OwnError`].
     fn own(&self, tenant: &TenantId) -> impl Future<Output = Result<Term, OwnError>> + Send;
 
-    /// Reads the rows of several ranges, one range after the other, until their stored values have `bytes_max` bytes. At least one
-    /// row is read if there is one, unless the read ends before a damaged page.
+    /// Reads the rows of several ranges, one range after the other, until their stored values have `bytes_max` bytes.
+    /// At least one row is read if there is one, unless the read ends before a damaged page.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -123,7 +124,8 @@ pub struct Row {
 pub struct Rows {
     /// Rows in the order of the requested ranges.
     pub rows: Vec<Row>,
-    /// Ranges that were not read because of the requested size or a damaged page: the rest of one range, and those after it.
+    /// Ranges that were not read because of the requested size or a damaged page: the rest of one range, and those
+    /// after it.
     pub rest: Vec<KeyRange>,
 }
 
@@ -194,8 +196,8 @@ pub enum CommitError {
     /// Certainly nothing was stored: the disk is full.
     #[error("the disk is full")]
     Full,
-    /// Certainly nothing was stored: this broker is not the writer of these tenants any more, or has called `own` again. It is also the
-    /// error if their keys or rows are unusable. The next `own` then tells the reason.
+    /// Certainly nothing was stored: this broker is not the writer of these tenants any more, or has called `own`
+    /// again. It is also the error if their keys or rows are unusable. The next `own` then tells the reason.
     #[error("another term has begun for {} tenants", .0.len())]
     Deposed(Vec<TenantId>),
     /// Certainly nothing was stored, for another reason.

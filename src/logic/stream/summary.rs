@@ -1,13 +1,13 @@
-//! Builds and reads *summaries*: stored rows that tell a search how many messages in a fixed range of sequences (a *span*) match a
-//! subject filter, without a look at the index.
+//! Builds and reads *summaries*: stored rows that tell a search how many messages in a fixed range of sequences (a
+//! *span*) match a subject filter, without a look at the index.
 //!
-//! A summary sorts the messages of [`SPAN`] sequences into a few *groups*, and counts each group. With few subjects, each subject
-//! is a group. With many, the positions that have the most different tokens are left *blank*, until few patterns remain:
-//! `orders.17.paid` and `orders.52.paid` then form the group `orders..paid`.
+//! A summary sorts the messages of [`SPAN`] sequences into a few *groups*, and counts each group. With few subjects,
+//! each subject is a group. With many, the positions that have the most different tokens are left *blank*, until few
+//! patterns remain: `orders.17.paid` and `orders.52.paid` then form the group `orders..paid`.
 //!
-//! A group has a *table* for each blank position, with the count of each token. Tokens that do not fit into tables go into a Bloom
-//! filter, and so do whole subjects. So the count for a filter is known if it names no blank position, one with a table, or a
-//! token that is absent. Otherwise the search must scan the span.
+//! A group has a *table* for each blank position, with the count of each token. Tokens that do not fit into tables go
+//! into a Bloom filter, and so do whole subjects. So the count for a filter is known if it names no blank position, one
+//! with a table, or a token that is absent. Otherwise the search must scan the span.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -83,7 +83,8 @@ impl<'e> SpanSubjects<'e> {
         let mut tables = vec![Vec::new(); groups.len()];
         let mut room_bytes = SUMMARY_TABLES_BYTES_MAX;
         let mut hashed = Vec::new();
-        // The positions with the fewest tokens come first: filters for them match in most spans, so only counts can save scans.
+        // The positions with the fewest tokens come first: filters for them match in most spans, so only counts can
+        // save scans.
         for &position in blanks.iter().rev() {
             let column: Vec<_> = groups.values().map(|group| table(group.iter().copied(), position)).collect();
             match room_bytes.checked_sub(column.iter().map(Vec::len).sum()) {
@@ -176,7 +177,8 @@ fn tokens_at<'c>(subjects: impl IntoIterator<Item = &'c Subject<'c>>, position: 
     sum_by_token(subjects.into_iter().filter_map(|subject| Some((*subject.tokens.get(position)?, subject.messages))))
 }
 
-/// Encodes the tokens at a position with front coding: each leaves out the beginning that it shares with the one before.
+/// Encodes the tokens at a position with front coding: each leaves out the beginning that it shares with the one
+/// before.
 fn table<'c>(subjects: impl Iterator<Item = &'c Subject<'c>>, position: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut before: &[u8] = &[];
@@ -252,8 +254,8 @@ impl<'v> Summary<'v> {
         Some(summary)
     }
 
-    /// Returns the number of messages that match, or `None` if only the index can tell. Without filters, all messages match.
-    /// A message counts once for each filter that matches it.
+    /// Returns the number of messages that match, or `None` if only the index can tell. Without filters, all messages
+    /// match. A message counts once for each filter that matches it.
     pub(crate) fn count(&self, filters: &[RawFilter], hasher: SipHasher13) -> Option<u64> {
         if filters.is_empty() {
             return Some(self.messages);

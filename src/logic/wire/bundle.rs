@@ -1,5 +1,5 @@
-//! Encodes and decodes the bundle: its *head* for all brokers, its *section* for each tenant, the bundle file, and requests to change a
-//! section.
+//! Encodes and decodes the bundle: its *head* for all brokers, its *section* for each tenant, the bundle file, and
+//! requests to change a section.
 //!
 //! Decoding returns checked names or an error. It consumes every byte, and its memory is limited in advance. Signatures
 //! and digests cover the stored bytes, so nothing is encoded again for a comparison. This module verifies no signature
@@ -45,8 +45,8 @@ pub struct Envelope {
     pub signature: Vec<u8>,
     /// Encoded sections, see [`decode_section`]. The head contains the SHA-256 of each.
     pub sections: Vec<Vec<u8>>,
-    /// Broker for which the file was made, if any. The file then has exactly the sections of this broker. The name is not signed
-    /// and grants nothing: a broker may also start from the file of another one.
+    /// Broker for which the file was made, if any. The file then has exactly the sections of this broker. The name is
+    /// not signed and grants nothing: a broker may also start from the file of another one.
     pub node: Option<String>,
     /// Sections of earlier heads that a broker keeps until it receives the new versions.
     pub earlier: Vec<EarlierSections>,

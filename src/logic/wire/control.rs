@@ -1,4 +1,5 @@
-//! Encodes and decodes the control frames of Glocal's native protocol, such as handshakes, subscriptions and acknowledgements.
+//! Encodes and decodes the control frames of Glocal's native protocol, such as handshakes, subscriptions and
+//! acknowledgements.
 //!
 //! A frame is `len u32 (bytes after it) · kind u8 · 0[3]`, then a bincode body under a size limit.
 //!
@@ -45,12 +46,15 @@ use crate::{EncodeError, FrameError};
 /// Protocol version of this crate, as offered in a `Hello`.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// Bit of [`Hello::features`] and [`Welcome::features`]: the client learns of publishes that miss a broker, see [`Unreached`].
+/// Bit of [`Hello::features`] and [`Welcome::features`]: the client learns of publishes that miss a broker, see
+/// [`Unreached`].
 pub const FEATURE_UNREACHED: u64 = 1;
 
-/// Bit of [`Hello::features`] and [`Welcome::features`]: the broker reports delays with [`PONG_IN_TRANSIT`] and [`PONG_SENDING`].
+/// Bit of [`Hello::features`] and [`Welcome::features`]: the broker reports delays with [`PONG_IN_TRANSIT`] and
+/// [`PONG_SENDING`].
 pub const FEATURE_TRANSIT: u64 = 2;
-/// Token of an unsolicited [`Pong`]: the client's input, or the traffic with a store that it uses, is delayed but not lost.
+/// Token of an unsolicited [`Pong`]: the client's input, or the traffic with a store that it uses, is delayed but not
+/// lost.
 pub const PONG_IN_TRANSIT: u64 = u64::MAX;
 /// Token of an unsolicited [`Pong`]: publishes of the client's tenant are delayed on their path to a reachable broker.
 pub const PONG_SENDING: u64 = u64::MAX - 1;
@@ -76,7 +80,8 @@ pub const FEATURE_CALM: u64 = 64;
 pub const FEATURE_WAKE: u64 = 128;
 /// Bit in [`BridgeHello::features`]: each of the sender's data streams has a receive window of 16 MiB.
 pub const FEATURE_WIDE_STREAMS: u64 = 256;
-/// Bit in [`BridgeHello::features`]: the sender reads [`LineRequest`] and [`LineGrant`], and observes the rates of lines.
+/// Bit in [`BridgeHello::features`]: the sender reads [`LineRequest`] and [`LineGrant`], and observes the rates of
+/// lines.
 pub const FEATURE_LINES: u64 = 512;
 /// Bit in [`BridgeHello::features`]: the sender reads a [`Pong`] on the control stream as a report of the peer's load.
 pub const FEATURE_LOAD: u64 = 1024;

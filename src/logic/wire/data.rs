@@ -1,5 +1,6 @@
-//! Encodes and decodes data frames, which carry the messages in Glocal's native protocol. A frame has a fixed little-endian prefix
-//! of 16 bytes, then optional numbers, extensions, name (the subject), reply subject, headers and payload.
+//! Encodes and decodes data frames, which carry the messages in Glocal's native protocol. A frame has a fixed
+//! little-endian prefix of 16 bytes, then optional numbers, extensions, name (the subject), reply subject, headers and
+//! payload.
 //!
 //! ```text
 //! len u32 (bytes after it) · kind u8 · flags u8 · class u8 · hops u8 · name_len u16 · reply_len u16 · headers_len u16
@@ -105,9 +106,9 @@ impl Prefix {
         self.flags & FLAG_SEQ != 0
     }
 
-    /// Returns the lengths of the fields before the payload, in order. Numbers that seldom change count as one field. Counters,
-    /// which are `seq` and the mark of a live copy, count as several. The list ends at an extension that is not whole in `head`,
-    /// the frame's beginning.
+    /// Returns the lengths of the fields before the payload, in order. Numbers that seldom change count as one field.
+    /// Counters, which are `seq` and the mark of a live copy, count as several. The list ends at an extension that is
+    /// not whole in `head`, the frame's beginning.
     pub(crate) fn field_lengths(&self, head: &[u8]) -> Vec<usize> {
         // The fields are `len`, `kind` to `hops`, `name_len`, and the other lengths.
         let mut lengths = vec![LEN_BYTES, 4, 2, 6];

@@ -1,5 +1,5 @@
-//! Decodes the extensions of data frames: optional fields, such as a message's sender and target brokers. They are a list of
-//! `type u8 · len u16 · value`, little-endian.
+//! Decodes the extensions of data frames: optional fields, such as a message's sender and target brokers. They are a
+//! list of `type u8 · len u16 · value`, little-endian.
 //!
 //! [`ExtBlock`] is validated once, when its frame is decoded. The same pass fills the typed [`ExtFields`]. Each
 //! extension appears at most once, and only in its kinds of frames. A client therefore cannot set an origin, a target
@@ -48,11 +48,11 @@ pub const SKIPPABLE_MIN: u8 = 64;
 /// For each target (u64 each, in the order of the targets): the incarnation for which the message is meant, 0 if the
 /// origin does not know it. A broker that has restarted thus never accepts copies for its earlier start. RELAY only.
 pub const INCARNATIONS: u8 = 65;
-/// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In RELAY it
-/// marks every answer of a home, and is empty if the answer has no subject of its own.
+/// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In
+/// RELAY it marks every answer of a home, and is empty if the answer has no subject of its own.
 pub const SHOWN: u8 = 66;
-/// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, so that earlier
-/// releases can open the message. Read only in RELAY.
+/// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, so that
+/// earlier releases can open the message. Read only in RELAY.
 pub const REQUESTER: u8 = 67;
 
 /// Length of the type and the length before each value.
@@ -328,8 +328,8 @@ fn take_group(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 pub struct Target<'a> {
     /// Handle of the broker in this lane.
     pub handle: u32,
-    /// Queue groups in which the broker delivers to one member. Plain subscribers receive the message, too, unless the frame has
-    /// `GROUPS_ONLY`.
+    /// Queue groups in which the broker delivers to one member. Plain subscribers receive the message, too, unless the
+    /// frame has `GROUPS_ONLY`.
     pub groups: Groups<'a>,
 }
 

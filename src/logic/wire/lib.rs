@@ -1,9 +1,9 @@
-//! Encodes and decodes Glocal's wire formats: the native protocol of clients and brokers, NATS, MQTT, and the file of signed rules
-//! (the *bundle*).
+//! Encodes and decodes Glocal's wire formats: the native protocol of clients and brokers, NATS, MQTT, and the file of
+//! signed rules (the *bundle*).
 //!
-//! The native protocol has two kinds of frames: control frames with a bincode body under a size limit, and data frames with a fixed
-//! prefix. Relays decode data frames without allocation and rewrite them with one copy. The data streams between two brokers
-//! consist of slices, which multiplex the frames of many tenants.
+//! The native protocol has two kinds of frames: control frames with a bincode body under a size limit, and data frames
+//! with a fixed prefix. Relays decode data frames without allocation and rewrite them with one copy. The data streams
+//! between two brokers consist of slices, which multiplex the frames of many tenants.
 //!
 //! Sizes are checked first. No input from a peer can cause a panic, or an allocation beyond a named limit. Every frame
 //! that this crate encodes can be decoded again. The crate does no I/O, and uses no clock or randomness. The caller

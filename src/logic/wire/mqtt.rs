@@ -1,10 +1,11 @@
 //! MQTT 3.1.1 and 5 (OASIS), as a server reads and writes them. MQTT 3.1 counts as 3.1.1 with a few exceptions.
 //!
-//! [`next_packet`] decodes the next packet in a receive buffer, and [`encode`] has the server's packets. [`names`] maps topics to
-//! names, and [`headers`] maps properties to headers.
+//! [`next_packet`] decodes the next packet in a receive buffer, and [`encode`] has the server's packets. [`names`] maps
+//! topics to names, and [`headers`] maps properties to headers.
 //!
-//! Kind and size of a packet are checked before its body is requested. Packets borrow from the buffer, and decoding allocates
-//! nothing. The result does not depend on the fragmentation of the input. Callers check the order of packets, topics and rights.
+//! Kind and size of a packet are checked before its body is requested. Packets borrow from the buffer, and decoding
+//! allocates nothing. The result does not depend on the fragmentation of the input. Callers check the order of packets,
+//! topics and rights.
 
 use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_CONTROL_BYTES_MAX, RAW_BYTES_MAX};
 

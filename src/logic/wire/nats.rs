@@ -1,9 +1,9 @@
 //! The NATS text protocol between clients and servers.
 //!
-//! This module is the codec of the broker's NATS port. It follows the public documentation of the NATS client protocol. In cases
-//! that the documentation does not cover, it accepts the same input as common servers. [`next_op`] decodes the next operation in a
-//! receive buffer. [`ConnectOptions`] decodes the JSON of CONNECT. [`ServerInfo`], [`Refusal`] and the `encode_…` functions encode
-//! answers to the client. [`client`] is the client's side, for tests and load programs.
+//! This module is the codec of the broker's NATS port. It follows the public documentation of the NATS client protocol.
+//! In cases that the documentation does not cover, it accepts the same input as common servers. [`next_op`] decodes the
+//! next operation in a receive buffer. [`ConnectOptions`] decodes the JSON of CONNECT. [`ServerInfo`], [`Refusal`] and
+//! the `encode_…` functions encode answers to the client. [`client`] is the client's side, for tests and load programs.
 //!
 //! Names and sizes are checked before more bytes are requested. Operations borrow from the buffer, and no memory is
 //! allocated for bytes that have not arrived. The result does not depend on the fragmentation of the input. No argument

@@ -1,10 +1,10 @@
-//! Encodes and decodes *slices*, the chunks that multiplex many *lanes* on one QUIC stream between brokers. A lane carries the
-//! frames of one tenant and message class.
+//! Encodes and decodes *slices*, the chunks that multiplex many *lanes* on one QUIC stream between brokers. A lane
+//! carries the frames of one tenant and message class.
 //!
-//! A slice is `lane u32 · len u32 · flags u8 (1 open, 2 reset) · 0[3]`, little-endian, then `len` bytes. An open slice begins with
-//! `class u8 · tenant_len u8 · tenant`, which `len` includes; a reset slice is empty. A lane for granted messages is opened with
-//! flags 1 and 8. A probe (flag 4, lane 0) has 8 bytes, its number. A [delta slice](DeltaWriter) (flag 16) has data of its lane in a
-//! shorter form.
+//! A slice is `lane u32 · len u32 · flags u8 (1 open, 2 reset) · 0[3]`, little-endian, then `len` bytes. An open slice
+//! begins with `class u8 · tenant_len u8 · tenant`, which `len` includes; a reset slice is empty. A lane for granted
+//! messages is opened with flags 1 and 8. A probe (flag 4, lane 0) has 8 bytes, its number. A
+//! [delta slice](DeltaWriter) (flag 16) has data of its lane in a shorter form.
 //!
 //! [`SliceReader`] decodes one stream without delaying or copying payload. [`LaneBuffer`] reassembles the frames of one
 //! lane and copies only frames that span several chunks. Both allocate memory only for received bytes. The bridge
@@ -239,7 +239,8 @@ pub struct SliceReader {
     /// Part of an incomplete header, or the last reported open header.
     scratch: [u8; SCRATCH_BYTES],
     filled: usize,
-    /// Last head of each lane that has had a delta slice. Only open lanes have one, because data of any other lane ends the bridge.
+    /// Last head of each lane that has had a delta slice. Only open lanes have one, because data of any other lane ends
+    /// the bridge.
     heads: BTreeMap<u32, Bytes>,
 }
 
@@ -265,8 +266,8 @@ impl SliceReader {
         Self { state: State::Header, scratch: [0; SCRATCH_BYTES], filled: 0, heads: BTreeMap::new() }
     }
 
-    /// Removes the next event from the front of `chunk`. Returns `None` if the chunk ends before an event is complete. The reader must
-    /// not be used after an error.
+    /// Removes the next event from the front of `chunk`. Returns `None` if the chunk ends before an event is complete.
+    /// The reader must not be used after an error.
     ///
     /// # Errors
     /// Errors of [`SliceHeader::decode`] and [`OpenHeader::decode`], and [`FrameError::BadDelta`].
@@ -398,9 +399,9 @@ impl LaneBuffer {
         Self { limits, partial: BytesMut::new() }
     }
 
-    /// Removes the next complete frame from the lane's bytes, for [`crate::frame::next_frame`]. Returns `None` if `chunk` ends before a
-    /// frame is complete. A frame within one chunk shares its memory; other frames are copied once. The lane must not be used after an
-    /// error.
+    /// Removes the next complete frame from the lane's bytes, for [`crate::frame::next_frame`]. Returns `None` if
+    /// `chunk` ends before a frame is complete. A frame within one chunk shares its memory; other frames are copied
+    /// once. The lane must not be used after an error.
     ///
     /// # Errors
     /// [`FrameError`], as soon as the header of a frame is known to be invalid.

@@ -1,12 +1,13 @@
-//! Checks that all simulated brokers end with the newest bundle once changes have stopped, and that each connection carries exactly the
-//! allowed tenants.
+//! Checks that all simulated brokers end with the newest bundle once changes have stopped, and that each connection
+//! carries exactly the allowed tenants.
 
 use super::{World, key};
 use crate::oracle::{Violation, ensure};
 
 impl World {
-    /// Checks that all brokers have the newest head, that both ends of an edge have the same sections, and that they carry
-    /// exactly the tenants they allow. With `whole`, every broker was given its own file and must not lack a section.
+    /// Checks that all brokers have the newest head, that both ends of an edge have the same sections, and that they
+    /// carry exactly the tenants they allow. With `whole`, every broker was given its own file and must not lack a
+    /// section.
     pub(super) fn check(&self, whole: bool) -> Result<(), Violation> {
         for (node, holding) in self.holdings.iter().enumerate() {
             let version = holding.signed().head.version;

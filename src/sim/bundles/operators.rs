@@ -8,8 +8,8 @@ use glocal_core::name::Label;
 use super::{Edge, World};
 
 impl World {
-    /// Installs the newest bundle on broker `node`, from the file for broker `of`. The file has the sections of that broker's
-    /// edges.
+    /// Installs the newest bundle on broker `node`, from the file for broker `of`. The file has the sections of that
+    /// broker's edges.
     pub(super) fn hand(&mut self, node: usize, of: usize) {
         let mine: BTreeSet<Label> =
             self.edges.iter().filter(|edge| edge.ends.contains(&of)).map(|edge| edge.name.clone()).collect();

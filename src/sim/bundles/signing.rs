@@ -32,7 +32,8 @@ impl World {
         self.newest.head.sections.iter().filter_map(|entry| self.pieces.get(&entry.digest).cloned()).collect()
     }
 
-    /// Signs the next version, in which some tenants have other edges. With `twin`, signs a second head with the last version.
+    /// Signs the next version, in which some tenants have other edges. With `twin`, signs a second head with the last
+    /// version.
     pub(super) fn sign(&mut self, twin: bool) {
         let ends: Vec<[usize; 2]> = self.edges.iter().map(|edge| edge.ends).collect();
         let last = self.newest.clone();

@@ -1,9 +1,9 @@
-//! Checks that no simulated broker drops a tenant while its bundle is being replaced. A bundle has a *head* for all brokers, and a
-//! *section* for each tenant.
+//! Checks that no simulated broker drops a tenant while its bundle is being replaced. A bundle has a *head* for all
+//! brokers, and a *section* for each tenant.
 //!
-//! A tenant that is in both the older and the newer head stays in force at every broker that had it, in whichever order heads and
-//! sections arrive. There are two exceptions: the broker was given its own file, which no longer has the tenant's section, or the
-//! newer section has not arrived for a day.
+//! A tenant that is in both the older and the newer head stays in force at every broker that had it, in whichever order
+//! heads and sections arrive. There are two exceptions: the broker was given its own file, which no longer has the
+//! tenant's section, or the newer section has not arrived for a day.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Measures many subscription filters in a mesh of simulated brokers: the traffic between them, their memory, and the time until a
-//! publisher's broker knows all filters.
+//! Measures many subscription filters in a mesh of simulated brokers: the traffic between them, their memory, and the
+//! time until a publisher's broker knows all filters.
 //!
-//! Every tenant has subscribers at some of the brokers. Two brokers have none: one of them gets publishers, the other must hold only
-//! *presence*: which brokers have subscribers of a tenant, without their filters.
+//! Every tenant has subscribers at some of the brokers. Two brokers have none: one of them gets publishers, the other
+//! must hold only *presence*: which brokers have subscribers of a tenant, without their filters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -281,8 +281,8 @@ fn millis(from: Time, to: Time) -> u64 {
     to.micros_since(from) / 1_000
 }
 
-/// Creates about `filters` filters of `tenants` tenants in a mesh of `brokers` brokers, and connects publishers of `publishing`
-/// tenants to a broker without subscribers.
+/// Creates about `filters` filters of `tenants` tenants in a mesh of `brokers` brokers, and connects publishers of
+/// `publishing` tenants to a broker without subscribers.
 ///
 /// # Errors
 /// Fails if a broker does not hold exactly the filters that it must.

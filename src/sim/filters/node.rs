@@ -1,4 +1,5 @@
-//! Measures one simulated broker with a million subscription filters: its memory, its matching time, and the effect of other tenants.
+//! Measures one simulated broker with a million subscription filters: its memory, its matching time, and the effect of
+//! other tenants.
 
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ pub struct Load {
     pub per_second: u64,
     /// Memory of one filter, in bytes.
     pub bytes_each: u64,
-    /// Median and 99th percentile of a match in nanoseconds, by [`Hits::ALL`]. Results are not cached, and successive names
-    /// belong to different tenants, so that the processor's caches do not help.
+    /// Median and 99th percentile of a match in nanoseconds, by [`Hits::ALL`]. Results are not cached, and successive
+    /// names belong to different tenants, so that the processor's caches do not help.
     pub matches: [[u64; 2]; 3],
     /// The same for names of one tenant only, as a publisher has them.
     pub own_matches: [[u64; 2]; 3],
@@ -175,8 +176,8 @@ fn per_second(count: u64, nanos: u64) -> u64 {
 /// Cost for one tenant alone, beside many tenants, and beside a large tenant.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Beside {
-    /// Median time of a match in nanoseconds: alone, beside many tenants, beside a large one. Each is the median of several
-    /// rounds.
+    /// Median time of a match in nanoseconds: alone, beside many tenants, beside a large one. Each is the median of
+    /// several rounds.
     pub matches: [u64; 3],
     /// Memory of one filter in bytes, in the same order.
     pub bytes_each: [u64; 3],
@@ -190,7 +191,8 @@ impl Beside {
     }
 }
 
-/// Measures tenants with `own` filters alone, beside `tenants` tenants of the same size, and beside one with `large` filters.
+/// Measures tenants with `own` filters alone, beside `tenants` tenants of the same size, and beside one with `large`
+/// filters.
 ///
 /// # Errors
 /// Fails if a broker does not hold the filters that it must, or matches a wrong number of them.

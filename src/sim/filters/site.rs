@@ -21,7 +21,8 @@ use crate::fabric;
 use crate::graph::Ends;
 use crate::oracle::{Violation, ensure};
 
-/// Number of commands between two commits. A node's control task processes as many subscriptions with deep filters in one round.
+/// Number of commands between two commits. A node's control task processes as many subscriptions with deep filters in
+/// one round.
 pub(crate) const COMMANDS: usize = 128;
 
 /// Returns `nodes` brokers joined by `edges`, which carry all tenants.

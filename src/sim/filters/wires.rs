@@ -1,5 +1,5 @@
-//! Connects the simulated brokers of the scale test. These connections never break. They carry bytes with a delay in both directions,
-//! and count them.
+//! Connects the simulated brokers of the scale test. These connections never break. They carry bytes with a delay in
+//! both directions, and count them.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

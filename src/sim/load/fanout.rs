@@ -1,4 +1,5 @@
-//! Publishes one message to subscribers at many simulated brokers, and counts its copies on each connection between brokers.
+//! Publishes one message to subscribers at many simulated brokers, and counts its copies on each connection between
+//! brokers.
 
 use super::net::Net;
 use super::peer::{Peer, Protocol};
@@ -15,7 +16,8 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    /// Connects `subscribers` subscribers to each of `brokers` brokers joined by `edges`, and a publisher to broker `at`.
+    /// Connects `subscribers` subscribers to each of `brokers` brokers joined by `edges`, and a publisher to broker
+    /// `at`.
     pub(super) fn new(brokers: usize, edges: Vec<Ends>, at: usize, subscribers: usize) -> Self {
         let net = Net::new(brokers, edges, 1).unwrap();
         let mut fan = Self { net, publisher: None, at, subscribers: Vec::new() };
@@ -42,8 +44,8 @@ impl FanOut {
         self.net.run_until_idle().unwrap();
     }
 
-    /// Publishes one message. Returns the number of sessions that received it, and the number of copies on each edge. The payload
-    /// must be larger than all control traffic at the same time, because copies are counted by size.
+    /// Publishes one message. Returns the number of sessions that received it, and the number of copies on each edge.
+    /// The payload must be larger than all control traffic at the same time, because copies are counted by size.
     pub(super) fn publish(&mut self, payload_bytes: usize) -> (usize, Vec<u64>) {
         let before = self.net.wires.wrote();
         let message = Protocol::Native.publishes(&[NAME.to_owned()], payload_bytes).unwrap();

@@ -1,5 +1,5 @@
-//! Drives one client session of a deterministic load, in the native or the NATS protocol. It builds the bytes that the client writes,
-//! and counts the messages that it reads.
+//! Drives one client session of a deterministic load, in the native or the NATS protocol. It builds the bytes that the
+//! client writes, and counts the messages that it reads.
 
 use std::sync::Arc;
 

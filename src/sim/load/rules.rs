@@ -1,4 +1,5 @@
-//! Builds the access rules for a deterministic load. They confine each pair of a publisher and a subscriber to its own subjects.
+//! Builds the access rules for a deterministic load. They confine each pair of a publisher and a subscriber to its own
+//! subjects.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Measures the cost of each *turn*, the work that a broker does without a pause, for arbitrary input of clients. It runs an
-//! [`Input`] on two connected brokers, turn by turn.
+//! Measures the cost of each *turn*, the work that a broker does without a pause, for arbitrary input of clients. It
+//! runs an [`Input`] on two connected brokers, turn by turn.
 //!
-//! A [`Meter`] receives every turn and runs it, so it can read a clock or count instructions. Equal inputs have equal turns, in
-//! the same order.
+//! A [`Meter`] receives every turn and runs it, so it can read a clock or count instructions. Equal inputs have equal
+//! turns, in the same order.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,8 @@ use crate::meter::{Kind, Meter};
 pub use input::{Input, Who};
 use input::{Step, Verb};
 
-/// Number of bytes that a session gets at once, unless one operation is larger. Also the maximum size of one write to its client.
+/// Number of bytes that a session gets at once, unless one operation is larger. Also the maximum size of one write to
+/// its client.
 const SESSION_BYTES: usize = 64 * 1024;
 /// Number of session turns after which an input ends.
 const TURNS: usize = 3_000;

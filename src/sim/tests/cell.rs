@@ -1,4 +1,5 @@
-//! Takeovers in a cell, in random meshes. The active broker dies, stands still or hands over while requests are on their way.
+//! Takeovers in a cell, in random meshes. The active broker dies, stands still or hands over while requests are on
+//! their way.
 //!
 //! The database is a model: one broker holds it, and only this one stores. All others refuse what they get.
 

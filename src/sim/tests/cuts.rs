@@ -1,7 +1,8 @@
-//! Cuts of five minutes in random meshes. Every copy is delivered or counted, and no acknowledgement hides a missed stream.
+//! Cuts of five minutes in random meshes. Every copy is delivered or counted, and no acknowledgement hides a missed
+//! stream.
 //!
-//! Each broker has a subscriber to `a.>`, and one broker stores `a.job.>`. Some brokers have no publisher before the cut, so they
-//! know the subscribers of others only by their presence.
+//! Each broker has a subscriber to `a.>`, and one broker stores `a.job.>`. Some brokers have no publisher before the
+//! cut, so they know the subscribers of others only by their presence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -145,7 +146,8 @@ impl Books {
         tenants.map(|tenant| Class::ALL.map(|class| of_class(&tenant, class)).iter().sum::<u64>()).sum()
     }
 
-    /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its stream.
+    /// Returns the number of other brokers whose subscriber has not got a message, and true if it has missed its
+    /// stream.
     fn missing(&self, sent: &Sent) -> (usize, bool) {
         let got = &self.world.oracle.messages[&sent.id].got;
         let others = self.clients.values().filter(|client| **client != sent.client);

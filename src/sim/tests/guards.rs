@@ -1,4 +1,5 @@
-//! Checks that the oracle notices a guard that is switched off. An oracle that passes in both cases would prove nothing.
+//! Checks that the oracle notices a guard that is switched off. An oracle that passes in both cases would prove
+//! nothing.
 //!
 //! Only the guarded build (`GLOCAL_GUARDS_BUILD=1`) has guards that can be switched off.
 #![cfg(glocal_guards)]
@@ -6,7 +7,8 @@
 
 use std::process::Command;
 
-/// Number of seeds in which the oracle must notice a missing guard. A seed ends at its first violation, so this is quick.
+/// Number of seeds in which the oracle must notice a missing guard. A seed ends at its first violation, so this is
+/// quick.
 const SEEDS_TO_FAIL: &str = "30";
 
 /// Returns the number of seeds that must run to their end. `run/long.sh models` asks for more of them.

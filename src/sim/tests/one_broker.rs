@@ -58,7 +58,8 @@ fn the_manual_lists_exactly_the_exceptions_of_the_scripts() {
     assert_eq!(rows, EXCUSES.into_iter().chain(AVOIDED).collect());
 }
 
-/// Returns the bytes on a site's edge, after this many clients of the other two brokers have called a service at the hub.
+/// Returns the bytes on a site's edge, after this many clients of the other two brokers have called a service at the
+/// hub.
 fn bytes_of_site(confines_sites: bool, callers: usize) -> u64 {
     let mut apps = Apps::in_mesh(&Layout::star_with_site(confines_sites), 1).unwrap();
     // The site has a publisher and the hub a subscriber, so the site follows the hub's list.

@@ -1,5 +1,5 @@
-//! Simulates requests from one tenant to another under a *grant*, the other tenant's permission, and checks their responses. Each
-//! tenant, the *owner*, lets the next one send requests to its subjects `b.>`.
+//! Simulates requests from one tenant to another under a *grant*, the other tenant's permission, and checks their
+//! responses. Each tenant, the *owner*, lets the next one send requests to its subjects `b.>`.
 //!
 //! Every subscriber of the owner answers, each with a reply subject of its own. These invariants always hold:
 //!

@@ -1,5 +1,6 @@
-//! Injects faults into the simulation: connections between brokers that fall silent in one or both directions, partitions, and frozen
-//! brokers. No end is notified. As in a real broker, an end detects a fault by the silence of its peer.
+//! Injects faults into the simulation: connections between brokers that fall silent in one or both directions,
+//! partitions, and frozen brokers. No end is notified. As in a real broker, an end detects a fault by the silence of
+//! its peer.
 
 use std::collections::VecDeque;
 
@@ -153,7 +154,8 @@ impl World {
         self.log_event(|| format!("bridge {number} of edge {edge} is given up by its end {side}"));
     }
 
-    /// Closes the bridge if the peer was silent for too long. Sends a keep-alive, which is an empty frame, if one is due.
+    /// Closes the bridge if the peer was silent for too long. Sends a keep-alive, which is an empty frame, if one is
+    /// due.
     pub(crate) fn watch(&mut self, edge: usize, side: usize) {
         let now = self.now;
         let delay = self.delay(edge);

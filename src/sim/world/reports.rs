@@ -1,6 +1,7 @@
 //! Reports the round trip and the loss of each bridge to its brokers, as QUIC does for a real one.
 //!
-//! The simulated links have no packets. A backlog in either direction stands for a full send window, which delays every round trip.
+//! The simulated links have no packets. A backlog in either direction stands for a full send window, which delays every
+//! round trip.
 
 use glocal_core::limits::KEEP_ALIVE_MS;
 use glocal_core::mesh::cost::PathReport;

@@ -1,4 +1,5 @@
-//! Exports the streams of one store, each with its description. That gets its `count` last, which marks the stream as complete.
+//! Exports the streams of one store, each with its description. That gets its `count` last, which marks the stream as
+//! complete.
 
 mod consumers;
 mod messages;
@@ -68,7 +69,8 @@ impl<'s> Exporter<'s> {
         Ok(Exported { count, left_behind: description.left_behind })
     }
 
-    /// Writes the description of an unfinished export. Consumers have their places from before the first message, so none skips one.
+    /// Writes the description of an unfinished export. Consumers have their places from before the first message, so
+    /// none skips one.
     async fn describe(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
         let name = &info.config.name;
         let answer =

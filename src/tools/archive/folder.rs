@@ -1,5 +1,5 @@
-//! A directory whose contents are not trusted. It opens its entries relative to its own descriptor, follows no link, and reads and
-//! writes only plain files. So nothing in it leads outside, and no pipe or device blocks a command.
+//! A directory whose contents are not trusted. It opens its entries relative to its own descriptor, follows no link,
+//! and reads and writes only plain files. So nothing in it leads outside, and no pipe or device blocks a command.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -65,7 +65,8 @@ impl<'s> Importer<'s> {
         }
     }
 
-    /// Returns true if the store is a site, and the stream is one that a home gives to all its sites. The home's export has its messages.
+    /// Returns true if the store is a site, and the stream is one that a home gives to all its sites. The home's export
+    /// has its messages.
     #[must_use]
     pub fn comes_from_home(&self, stream: &str) -> bool {
         self.is_at_site() && self.layout.finished(stream).is_ok_and(|(_, description)| is_at_sites(&description.config))
@@ -122,7 +123,8 @@ impl<'s> Importer<'s> {
 }
 
 impl Job<'_> {
-    /// Returns the settings of a stream that has its messages, and copies none. With its origins, it would get each a second time.
+    /// Returns the settings of a stream that has its messages, and copies none. With its origins, it would get each a
+    /// second time.
     fn settled_config(&self) -> Value {
         let mut settled = self.description.config.clone();
         settled.get_mut("metadata").and_then(Value::as_object_mut).map(|metadata| metadata.remove(AT_SITES_KEY));

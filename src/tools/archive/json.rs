@@ -1,4 +1,5 @@
-//! Reads and writes the JSON of an export. Parsed JSON can take eighty times its size, so its memory is estimated first.
+//! Reads and writes the JSON of an export. Parsed JSON can take eighty times its size, so its memory is estimated
+//! first.
 
 use std::io::Write as _;
 use std::time::SystemTime;

@@ -1,4 +1,5 @@
-//! The names of the files of an export. Each name of a stream, key or object has its own, on the disk that they are written to.
+//! The names of the files of an export. Each name of a stream, key or object has its own, on the disk that they are
+//! written to.
 
 use std::fmt::Write as _;
 
@@ -44,7 +45,8 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Returns the name of a file that stays in its directory, and is not hidden. Other bytes than letters, digits and `-_=.` become `%XX`.
+    /// Returns the name of a file that stays in its directory, and is not hidden. Other bytes than letters, digits and
+    /// `-_=.` become `%XX`.
     pub(crate) fn of(self, name: &str) -> String {
         let mut text = String::new();
         for (index, byte) in name.bytes().enumerate() {

@@ -98,8 +98,8 @@ pub(crate) fn is_at_sites(config: &Value) -> bool {
     config.get("metadata").and_then(|metadata| metadata.get(AT_SITES_KEY)).is_some()
 }
 
-/// Returns true for the settings of a consumer through which a source or a mirror reads. It belongs to its fabric, and would keep messages
-/// for nobody in another. Release 0.8.0 has exported such consumers.
+/// Returns true for the settings of a consumer through which a source or a mirror reads. It belongs to its fabric, and
+/// would keep messages for nobody in another. Release 0.8.0 has exported such consumers.
 pub(crate) fn is_of_copy(config: &Value) -> bool {
     config.pointer("/metadata/glocal.copy").is_some()
 }

@@ -1,5 +1,5 @@
-//! Frames the parts of a backup that passes a pipe as one byte stream. Their sizes are not known in advance, so they are sent in
-//! chunks.
+//! Frames the parts of a backup that passes a pipe as one byte stream. Their sizes are not known in advance, so they
+//! are sent in chunks.
 //!
 //! ```text
 //! part    length u8 · name · (length u32 · bytes) … · END or ABANDONED

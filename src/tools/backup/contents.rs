@@ -1,5 +1,5 @@
-//! Encodes and decodes `broker.files`, the encrypted part of a backup with a broker's configuration and files, and what else a
-//! restore must know.
+//! Encodes and decodes `broker.files`, the encrypted part of a backup with a broker's configuration and files, and what
+//! else a restore must know.
 //!
 //! ```text
 //! part     "glocal-broker--1" · random id 16 · encrypted value; its associated data is the first 32 bytes

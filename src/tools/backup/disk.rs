@@ -1,4 +1,5 @@
-//! Refuses a backup whose disk is not mounted. It would go to the disk below the mount point, which is usually the broker's own.
+//! Refuses a backup whose disk is not mounted. It would go to the disk below the mount point, which is usually the
+//! broker's own.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use crate::error::{BackupError, Result};
 /// File in `state_dir` with the mount point that the last backup went to.
 const LAST_DISK: &str = "last-backup-disk";
 
-/// Fails if `directory` is below a mount point without its disk. Such a point is known from `/etc/fstab`, or from the last backup.
+/// Fails if `directory` is below a mount point without its disk. Such a point is known from `/etc/fstab`, or from the
+/// last backup.
 ///
 /// # Errors
 /// [`BackupError::NotMounted`].

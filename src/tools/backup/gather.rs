@@ -1,5 +1,6 @@
-//! Collects the files of a broker for a backup: those that its configuration names, those in `state_dir`, and all below a
-//! controller's directory. It knows only the files to leave out, so a backup also has those that a later release adds.
+//! Collects the files of a broker for a backup: those that its configuration names, those in `state_dir`, and all below
+//! a controller's directory. It knows only the files to leave out, so a backup also has those that a later release
+//! adds.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -141,8 +142,8 @@ impl<'h> Found<'h> {
         })
     }
 
-    /// Returns the location of a file in the backup. If both `state_dir` and the controller's directory contain it, the inner one decides.
-    /// After `fabric adopt`, either can contain the other.
+    /// Returns the location of a file in the backup. If both `state_dir` and the controller's directory contain it, the
+    /// inner one decides. After `fabric adopt`, either can contain the other.
     fn place(&self, path: &Path) -> Location {
         let below = |directory: &Path| path.strip_prefix(directory).ok();
         let of_state = below(&self.state);

@@ -1,4 +1,5 @@
-//! The needs of a backup and a restore from the program that runs them. The crate itself prints nothing, and starts no program.
+//! The needs of a backup and a restore from the program that runs them. The crate itself prints nothing, and starts no
+//! program.
 
 use std::io::Write;
 

@@ -1,7 +1,8 @@
 //! Chooses where a restore puts a backup's files on the new machine, and adapts the paths in the configuration.
 //!
-//! A restore writes only into the broker's directory and beside the configuration. So a backup of the package's service also starts
-//! in a container, and the reverse. Only the paths that would lead elsewhere are changed in the configuration.
+//! A restore writes only into the broker's directory and beside the configuration. So a backup of the package's service
+//! also starts in a container, and the reverse. Only the paths that would lead elsewhere are changed in the
+//! configuration.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -78,7 +79,8 @@ fn unique_name(path: &Path) -> String {
     format!("{}-{}", hex(hash.get(..4).unwrap_or_default()), path.file_name().unwrap_or_default().display())
 }
 
-/// For a configuration key `NAME_file`, returns the key `NAME`, if that exists. A configuration may have only one of the two.
+/// For a configuration key `NAME_file`, returns the key `NAME`, if that exists. A configuration may have only one of
+/// the two.
 fn other_name(key: &str) -> Option<&'static str> {
     KEYS.iter().map(|known| known.name).find(|name| key.strip_suffix("_file") == Some(name))
 }
@@ -103,8 +105,8 @@ fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
     Some(document.to_string())
 }
 
-/// Sets a key in a `key=value` file. It goes first, because keys before the first section belong to the broker. Returns `None` for a value
-/// with a line end, a backslash or a quote, which cannot be written safely.
+/// Sets a key in a `key=value` file. It goes first, because keys before the first section belong to the broker. Returns
+/// `None` for a value with a line end, a backslash or a quote, which cannot be written safely.
 fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
     let is_of_key = |line: &str| {
         let name = line.trim_start().split(['=', ':', ' ', '\t']).next();
@@ -119,7 +121,8 @@ mod tests {
     use super::*;
     use crate::contents::tests::with_files;
 
-    /// Returns the new configuration of a broker with these paths, after it has checked that each one leads to its file.
+    /// Returns the new configuration of a broker with these paths, after it has checked that each one leads to its
+    /// file.
     fn restored(config: &str, paths: &[(&str, Location)], state: &str, file: &str) -> String {
         let places: Vec<_> = paths.iter().map(|(_, place)| place.clone()).collect();
         let paths = paths.iter().map(|(key, place)| ((*key).to_owned(), place.clone())).collect();

@@ -3,7 +3,8 @@
 
 use glocal_core::limits::STORE_DISK_PERCENT_MAX;
 
-/// Maximum size of a broker's files in a backup, in bytes. They pass through memory. A controller has about 4 KiB for each client.
+/// Maximum size of a broker's files in a backup, in bytes. They pass through memory. A controller has about 4 KiB for
+/// each client.
 pub const BACKUP_FILES_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum size of a file in a backup that no key of the configuration names, in bytes. A larger one is not Glocal's.
 pub const BACKUP_FOUND_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -1,8 +1,8 @@
-//! The *list* of a backup: the index that names all its parts. It has a line with the version, a line of JSON, and a line that
-//! authenticates both.
+//! The *list* of a backup: the index that names all its parts. It has a line with the version, a line of JSON, and a
+//! line that authenticates both.
 //!
-//! A part begins with its version and a random id, and these authenticate all its further bytes. So the list needs no hash of a part:
-//! its first bytes and its size tell it from the part of any other backup.
+//! A part begins with its version and a random id, and these authenticate all its further bytes. So the list needs no
+//! hash of a part: its first bytes and its size tell it from the part of any other backup.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -37,8 +37,8 @@ pub struct List {
     pub fabric: String,
     /// Begin of the backup, in seconds since 1970.
     pub created: i64,
-    /// Place among the broker's backups, which no wrong clock changes: its time, or one more than the order of its predecessor if that
-    /// is higher. Backups of 0.7.0 have none.
+    /// Place among the broker's backups, which no wrong clock changes: its time, or one more than the order of its
+    /// predecessor if that is higher. Backups of 0.7.0 have none.
     #[serde(default)]
     pub(crate) order: Option<i64>,
     pub(crate) parts: Vec<Part>,

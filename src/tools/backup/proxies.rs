@@ -1,4 +1,5 @@
-//! Saves the files of the proxies that keep their records in a broker's directory, and tells how to start them after a restore.
+//! Saves the files of the proxies that keep their records in a broker's directory, and tells how to start them after a
+//! restore.
 //!
 //! The files can be anywhere. A restore puts them beside the record, so the saved record names those places.
 

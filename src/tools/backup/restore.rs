@@ -1,6 +1,7 @@
 //! Verifies a backup, and rebuilds a broker from it. The broker must not be running.
 //!
-//! A backup that can be read twice is verified before the first write. One from a pipe is undone if it turns out to be faulty.
+//! A backup that can be read twice is verified before the first write. One from a pipe is undone if it turns out to be
+//! faulty.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -37,8 +38,8 @@ pub struct Restored {
 }
 
 impl<'a> Backup<'a> {
-    /// Finds the backup that a path means: of a directory with several ones, the last one that was made. With `takes_partial`, it may
-    /// lack the streams of some tenants.
+    /// Finds the backup that a path means: of a directory with several ones, the last one that was made. With
+    /// `takes_partial`, it may lack the streams of some tenants.
     ///
     /// # Errors
     /// The directory has no backup, or has those of several brokers.
@@ -70,7 +71,8 @@ impl<'a> Backup<'a> {
         self.open(if self.can_read_twice() { "verifying" } else { "restoring" })
     }
 
-    /// Fills the broker's directory `dir`, or continues an interrupted restore there. `create` makes the directory for the broker's user.
+    /// Fills the broker's directory `dir`, or continues an interrupted restore there. `create` makes the directory for
+    /// the broker's user.
     ///
     /// # Errors
     /// The backup is faulty, the restore would replace a file, or a write has failed.

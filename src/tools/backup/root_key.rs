@@ -1,4 +1,5 @@
-//! Recognises the private key of a fabric's root by its contents, so that no backup has it. No rekey can repair its theft.
+//! Recognises the private key of a fabric's root by its contents, so that no backup has it. No rekey can repair its
+//! theft.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ const DER_KEY_BYTES: usize = 512;
 
 /// Returns true if a file has the key of one of these roots, in PEM or DER, also among other contents.
 ///
-/// A key that cannot be compared counts, too, if it is encrypted or has the name of the root's. A broker reads no such key.
+/// A key that cannot be compared counts, too, if it is encrypted or has the name of the root's. A broker reads no such
+/// key.
 pub(crate) fn is_in(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> bool {
     if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key")) {
         return true;

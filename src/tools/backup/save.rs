@@ -54,7 +54,8 @@ pub struct Piped {
 }
 
 impl Job<'_> {
-    /// Writes the backup into a directory with backups, and reads it again if `verifies`. Returns its list and its path.
+    /// Writes the backup into a directory with backups, and reads it again if `verifies`. Returns its list and its
+    /// path.
     ///
     /// # Errors
     /// The backup has failed, and the directory has no part of it under a valid name.

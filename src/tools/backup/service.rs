@@ -1,7 +1,8 @@
-//! Saves and restores what the Debian package runs beside a broker: the nightly backup, and the forwards and proxies with their files.
+//! Saves and restores what the Debian package runs beside a broker: the nightly backup, and the forwards and proxies
+//! with their files.
 //!
-//! A restore runs as root, and an intruder at the broker may have made the backup. So it takes no path and no unit from it: only
-//! plain names, and files that it writes as the user of their service.
+//! A restore runs as root, and an intruder at the broker may have made the backup. So it takes no path and no unit from
+//! it: only plain names, and files that it writes as the user of their service.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -171,7 +172,8 @@ impl Template {
         as_owner(directory, || texts_below(directory, BACKUP_DEPTH_MAX))
     }
 
-    /// Writes the missing files, and starts the instances that were enabled. Returns a line for the user, if there are any.
+    /// Writes the missing files, and starts the instances that were enabled. Returns a line for the user, if there are
+    /// any.
     fn restore(self, instances: &Instances, files: &Texts, host: &dyn Host) -> Result<Option<String>> {
         self.restore_files(files, host).map_err(|error| BackupError::UnitFiles(self.directory, error.into()))?;
         let mut started = Vec::new();
@@ -220,7 +222,8 @@ fn is_enabled(target: &str, unit: &str) -> bool {
     Path::new(UNITS).join(target).join(unit).is_symlink()
 }
 
-/// Names the files of the package's proxies that are elsewhere. A proxy talks to strangers, so its word makes no backup read a file.
+/// Names the files of the package's proxies that are elsewhere. A proxy talks to strangers, so its word makes no backup
+/// read a file.
 fn warn_of_outside_files(host: &dyn Host) {
     let directory = Path::new(SERVICE_PROXY_DIRECTORY);
     for record in proxies::below(directory).into_iter().filter_map(|found| found.record) {

@@ -1,5 +1,5 @@
-//! Manages a directory with several backups, and deletes old ones. Each backup is a directory `<region>-<broker>-<time>` in it, and
-//! gets this name only when it is finished.
+//! Manages a directory with several backups, and deletes old ones. Each backup is a directory
+//! `<region>-<broker>-<time>` in it, and gets this name only when it is finished.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -172,7 +172,8 @@ impl Kept {
     }
 }
 
-/// Returns the backups in a directory as pairs of `<region>-<broker>` and path. They are grouped by broker, the newest of each first.
+/// Returns the backups in a directory as pairs of `<region>-<broker>` and path. They are grouped by broker, the newest
+/// of each first.
 pub(crate) fn backups_in(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
     let mut backups = Vec::new();
     for entry in directory.read_dir().at(BackupError::Read, directory)? {

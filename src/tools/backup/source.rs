@@ -74,7 +74,8 @@ pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf
 }
 
 impl<'k> Source<'k> {
-    /// Opens a directory, a file with a stream, or standard input. `verb` names the work in the display of its progress.
+    /// Opens a directory, a file with a stream, or standard input. `verb` names the work in the display of its
+    /// progress.
     pub(crate) fn open(path: &Path, key: &'k Keys, verb: &'static str, host: &dyn Host) -> Result<Self> {
         let (medium, total_bytes) = if path == Path::new(PIPE) {
             (open_stream(Box::new(io::stdin()))?, None)
@@ -97,7 +98,8 @@ impl<'k> Source<'k> {
         Ok(Self { contents, reader })
     }
 
-    /// Gives each export to `visit`, and returns the list. Only this result tells that the exports belong to the backup.
+    /// Gives each export to `visit`, and returns the list. Only this result tells that the exports belong to the
+    /// backup.
     pub(crate) fn read_exports(
         &mut self,
         mut visit: impl FnMut(&StoredTenant, Input<'_>) -> Result<()>,

@@ -1,8 +1,8 @@
 //! Checks and fills the directory into which a backup is restored, so that an interrupted restore can be continued.
 //!
-//! The file `restoring` has the backup's id from the first write until the last one. No broker starts meanwhile, so no import can delete a
-//! message that was acknowledged to a client. The streams come first: only after them is a piped backup known to be sound, and until then
-//! the store is all that must be undone.
+//! The file `restoring` has the backup's id from the first write until the last one. No broker starts meanwhile, so no
+//! import can delete a message that was acknowledged to a client. The streams come first: only after them is a piped
+//! backup known to be sound, and until then the store is all that must be undone.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, Permissions};
@@ -168,7 +168,8 @@ impl<'a> Target<'a> {
             }
             let order = list.order.unwrap_or(now().0.min(list.created));
             glocal_files::replace(&dir.join(LAST_ORDER), format!("{order}\n").as_bytes(), SECRET)?;
-            // Open tokens end at the earlier of now and the backup's time, so they have ended even if either clock is wrong.
+            // Open tokens end at the earlier of now and the backup's time, so they have ended even if either clock is
+            // wrong.
             let end = now().min(UnixTime(contents.created));
             let directory = controller_in(dir);
             if directory.exists() { tokens::end_open(&directory, end).map_err(BackupError::other) } else { Ok(0) }

@@ -1,8 +1,8 @@
-//! Finds or creates the durable consumer that keeps the position of `glocal forward`. It never takes over a consumer with another
-//! purpose without `--update`.
+//! Finds or creates the durable consumer that keeps the position of `glocal forward`. It never takes over a consumer
+//! with another purpose without `--update`.
 //!
-//! A forward to a table also takes a consumer that is *declared*, as by the tenant's file, and leaves it as it is. So its client needs no
-//! right to make or change consumers.
+//! A forward to a table also takes a consumer that is *declared*, as by the tenant's file, and leaves it as it is. So
+//! its client needs no right to make or change consumers.
 
 use std::time::SystemTime;
 
@@ -21,12 +21,13 @@ use crate::losses::Survey;
 use crate::queue::{ANSWER_WAIT, LEASE};
 use crate::route::{FabricTenant, Prefix};
 
-/// Description of a consumer whose forward has never opened its table. The URL may be wrong, so any forward may take it.
+/// Description of a consumer whose forward has never opened its table. The URL may be wrong, so any forward may take
+/// it.
 const RESERVED: &str = "reserved for a forward that has not reached its database yet";
 /// Key in the metadata of a consumer for the schema of its table, as an identifier of SQL.
 const SCHEMA_KEY: &str = "forward_schema";
-/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages. The number of the last
-/// delivery at that time follows it.
+/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages. The
+/// number of the last delivery at that time follows it.
 const COUNTED_KEY: &str = "forward_counted";
 
 /// The tenant that receives the messages, or `None` for a table.
@@ -42,7 +43,8 @@ pub(crate) struct Wanted {
     pub(crate) prefix: Option<Prefix>,
     /// Empty for the whole stream.
     pub(crate) filters: Vec<String>,
-    /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a part.
+    /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a
+    /// part.
     pub(crate) purpose: String,
     pub(crate) may_update: bool,
     /// Creation time of the stream in which the command has last used the consumer.
@@ -126,7 +128,8 @@ impl Consumer {
         seq.parse().ok().zip(delivery.parse().ok())
     }
 
-    /// Notes how far the losses are counted, so that the next run does not count them again. It does so if the note fails.
+    /// Notes how far the losses are counted, so that the next run does not count them again. It does so if the note
+    /// fails.
     pub(crate) async fn note_counted(&self, streams: &Streams, seq: u64) {
         let note = (seq, self.info.delivered.consumer_seq);
         if self.noted() != Some(note) && !is_declared(&self.info.config) {
@@ -170,8 +173,8 @@ impl Wanted {
         Ok(History { is_used: had_table || info.delivered.consumer_seq > 0, schema })
     }
 
-    /// Creates the consumer while the database cannot be opened, so that the store can report its backlog and its losses.
-    /// An existing one stays unchanged. Returns true if the consumer suits this forward.
+    /// Creates the consumer while the database cannot be opened, so that the store can report its backlog and its
+    /// losses. An existing one stays unchanged. Returns true if the consumer suits this forward.
     pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, Trouble> {
         let stream = streams.stream_info(&self.stream).await?;
         match streams.consumer_info(&self.stream, &self.name).await {
@@ -217,8 +220,8 @@ impl Wanted {
             let cause = format!("the consumer {} of {} could lose messages", self.name, self.title());
             return Err(Trouble::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
         }
-        // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer back and forth for
-        // ever.
+        // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer
+        // back and forth for ever.
         self.may_update = false;
         self.used_in = Some(stream.created);
         Ok(Consumer { info, stream })
@@ -298,8 +301,8 @@ impl Wanted {
     /// Returns the settings of a forward, on top of `base`.
     fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
-        // Without a dead-letter subject, giving a message up would count as its acknowledgement. If no stream stores this subject, the dead
-        // letter stays in its own stream.
+        // Without a dead-letter subject, giving a message up would count as its acknowledgement. If no stream stores
+        // this subject, the dead letter stays in its own stream.
         let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
         let base = if needs_letters(stream, to) { base.dead_letter(letters) } else { base };
         let root = to.and_then(|to| to.all_roots().last());
@@ -355,7 +358,8 @@ impl Wanted {
         }
     }
 
-    /// Returns the consumer's schema if this forward writes into another one. Each table would get a part of the messages.
+    /// Returns the consumer's schema if this forward writes into another one. Each table would get a part of the
+    /// messages.
     fn other_schema<'c>(&self, old: &'c ConsumerConfig) -> Option<&'c String> {
         let own = self.schema.as_ref()?;
         old.metadata.get(SCHEMA_KEY).filter(|schema| *schema != own)
@@ -395,8 +399,8 @@ fn is_declared(config: &ConsumerConfig) -> bool {
     config.description.is_empty() && !config.metadata.contains_key(ROOT_KEY)
 }
 
-/// Returns false if a message that is given up can be sent again without a dead letter: a log keeps it, and a table drops the repeats of
-/// its neighbours after a seek.
+/// Returns false if a message that is given up can be sent again without a dead letter: a log keeps it, and a table
+/// drops the repeats of its neighbours after a seek.
 fn needs_letters(stream: &StreamInfo, to: To<'_>) -> bool {
     to.is_some() || stream.config.retention != Retention::Limits
 }

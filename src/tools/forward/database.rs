@@ -1,8 +1,9 @@
-//! The writing side of a forward to PostgreSQL: inserts the queued messages in batches, and acknowledges each batch after its commit.
+//! The writing side of a forward to PostgreSQL: inserts the queued messages in batches, and acknowledges each batch
+//! after its commit.
 //!
-//! One batch is in flight at a time, on another thread. Meanwhile this one acknowledges the previous batch, and the source pulls the next.
-//! So the batches grow with the load. If the table refuses a row, they are halved until that row is alone.
-//! [`crate::undecided`] then decides between the row and the database.
+//! One batch is in flight at a time, on another thread. Meanwhile this one acknowledges the previous batch, and the
+//! source pulls the next. So the batches grow with the load. If the table refuses a row, they are halved until that row
+//! is alone. [`crate::undecided`] then decides between the row and the database.
 
 mod failure;
 mod rows;
@@ -52,7 +53,8 @@ pub(crate) struct Writer<'f> {
     history: RefCell<History>,
     /// Signal that `history` is known.
     begun: Notify,
-    /// Schema of the table, once that was ready. If it is missing later, a restore may be running, so it is not made again.
+    /// Schema of the table, once that was ready. If it is missing later, a restore may be running, so it is not made
+    /// again.
     schema: RefCell<Option<String>>,
     first_outcome: Notify,
     /// Latest time of a row that the table has accepted, in nanoseconds.
@@ -90,7 +92,8 @@ impl<'f> Writer<'f> {
         })
     }
 
-    /// Returns the receiver in words for the user. They are also part of the consumer's description, and so must not change.
+    /// Returns the receiver in words for the user. They are also part of the consumer's description, and so must not
+    /// change.
     pub(crate) fn title(&self) -> String {
         format!("the database {}", self.place)
     }
@@ -165,7 +168,8 @@ impl<'f> Writer<'f> {
         self.queue.set_window(BATCH_ROWS_MAX);
         let mut rows_max = BATCH_ROWS_MAX;
         let mut next = None;
-        // Estimated duration of a retry. It grows gradually, so that one slow statement does not delay its row for minutes.
+        // Estimated duration of a retry. It grows gradually, so that one slow statement does not delay its row for
+        // minutes.
         let mut cost = RETRY_COST_MIN;
         loop {
             let began = Instant::now();

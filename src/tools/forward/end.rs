@@ -1,7 +1,8 @@
-//! One of the two connections of `glocal forward`, to the source or to the receiver, with its saved settings (*context*).
+//! One of the two connections of `glocal forward`, to the source or to the receiver, with its saved settings
+//! (*context*).
 //!
-//! The client does not reconnect by itself, because later messages would then overtake those that were lost with the connection. Each new
-//! connection reads the context, its certificate and its roots again.
+//! The client does not reconnect by itself, because later messages would then overtake those that were lost with the
+//! connection. Each new connection reads the context, its certificate and its roots again.
 
 use std::cell::{Ref, RefCell};
 use std::time::Duration;
@@ -146,8 +147,8 @@ impl Pauses {
     }
 }
 
-/// Closes a connection once its certificate is replaced, so that the next one uses the new one. Otherwise the broker would warn of the
-/// old certificate for weeks.
+/// Closes a connection once its certificate is replaced, so that the next one uses the new one. Otherwise the broker
+/// would warn of the old certificate for weeks.
 async fn close_after_renewal(client: Client, options: ConnectOptions, used: Option<Vec<u8>>) {
     while tokio::time::timeout(RENEWAL_CHECK, client.closed()).await.is_err() {
         let present = certificate_of(&options);

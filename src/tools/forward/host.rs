@@ -31,7 +31,8 @@ pub trait Host {
     /// Returns the next step after the refusal of a publish under a grant.
     fn advice_on_grant(&self, subject: &str, denied: &Denied) -> Option<String>;
 
-    /// Shows an event, either as its `line` of this `kind`, such as `warning`, or as JSON. Both can have text of the receiver.
+    /// Shows an event, either as its `line` of this `kind`, such as `warning`, or as JSON. Both can have text of the
+    /// receiver.
     fn tell(&self, kind: &str, line: &str, event: &Value);
 }
 

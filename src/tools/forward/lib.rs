@@ -1,5 +1,5 @@
-//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric, or into PostgreSQL. `docs/operate/partners.md` and
-//! `docs/start/sql.md` are the guides.
+//! `glocal forward`: moves the messages of a stream to another tenant, in any fabric, or into PostgreSQL.
+//! `docs/operate/partners.md` and `docs/start/sql.md` are the guides.
 //!
 //! The source side pulls from a durable consumer, and the receiver's side stores the messages. Both sides run
 //! concurrently, with a bounded queue between them. A message is acknowledged only after the receiver has confirmed it.
@@ -97,8 +97,8 @@ pub enum Receiver {
 }
 
 impl Forward {
-    /// Forwards until `stop` is ready, or with `until_empty` until no message is left. Returns false if that run was stopped, or if a
-    /// message may not have arrived in it.
+    /// Forwards until `stop` is ready, or with `until_empty` until no message is left. Returns false if that run was
+    /// stopped, or if a message may not have arrived in it.
     ///
     /// # Errors
     /// A context, a file of the database or the consumer cannot be used. After all other faults, the forward waits.

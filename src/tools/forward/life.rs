@@ -1,5 +1,5 @@
-//! Carries the limits of a message's life to the receiver of `glocal forward`: MQTT's expiry, and the time to live in a stream. It does no
-//! I/O.
+//! Carries the limits of a message's life to the receiver of `glocal forward`: MQTT's expiry, and the time to live in a
+//! stream. It does no I/O.
 
 use glocal_client::Headers;
 use glocal_core::jetstream::duration_ns;

@@ -21,7 +21,8 @@ const PROGRESS: Duration = Duration::from_secs(10);
 /// Rate limit for the causes that one notice prints: the average interval, and below it the burst, as a time.
 const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
 const CAUSE_BURST: Duration = Duration::from_secs(100);
-/// Upper bound of the headers that the first forward adds to a message, and of those of the receiver's broker, in bytes.
+/// Upper bound of the headers that the first forward adds to a message, and of those of the receiver's broker, in
+/// bytes.
 const ADDED_BYTES: u64 = 256;
 /// Length at which a cause is cut, in characters.
 const CAUSE_CHARS: usize = 500;
@@ -113,7 +114,8 @@ impl<'h> Log<'h> {
         self.note_changed.notified().await;
     }
 
-    /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published. Returns the first.
+    /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published.
+    /// Returns the first.
     pub(crate) fn warn_of_topics(&self, filters: &[RawFilter]) -> Option<String> {
         let is_topic = |text: &&str| (text.contains('/') && !text.contains('.')) || topic_warning(text).is_some();
         let topics: Vec<_> = filters.iter().map(RawFilter::as_str).filter(is_topic).collect();
@@ -124,7 +126,8 @@ impl<'h> Log<'h> {
         topics.first().map(|filter| (*filter).to_owned())
     }
 
-    /// Notes the size of the largest message of the source, or that which the receiver takes. Warns if the first would not cross.
+    /// Notes the size of the largest message of the source, or that which the receiver takes. Warns if the first would
+    /// not cross.
     pub(crate) fn note_size_limit(&self, side: Side, bytes: u64) {
         if side == Side::Source { &self.largest_bytes } else { &self.receiver_bytes }.set(Some(bytes));
         let (Some(largest), Some(max_payload)) = (self.largest_bytes.get(), self.receiver_bytes.get()) else { return };
@@ -230,7 +233,8 @@ impl<'h> Log<'h> {
         }
     }
 
-    /// Tells the counters at the end. `unconfirmed` and `undecided` messages were delivered, and wait for the next start.
+    /// Tells the counters at the end. `unconfirmed` and `undecided` messages were delivered, and wait for the next
+    /// start.
     pub(crate) fn stopped(&self, unconfirmed: usize, undecided: usize) {
         self.undecided.set(undecided as u64);
         self.backlog.set(self.backlog.get() + (unconfirmed + undecided) as u64);
@@ -271,8 +275,8 @@ impl<'h> Log<'h> {
 }
 
 impl Notice<'_> {
-    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause that the rate limit suppresses is
-    /// printed later.
+    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause that the rate
+    /// limit suppresses is printed later.
     pub(crate) fn waits(&self, about: &str, problem: &Problem) {
         let cause = shortened(&format!("{about}: {problem}"));
         let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": problem.hint });

@@ -1,7 +1,8 @@
 //! Counts the messages that their stream has deleted before `glocal forward` could send them. It does no I/O.
 //!
-//! Without filters, each sequence that the consumer passes over was a message for the receiver: it is *missed*. With filters, nobody can
-//! tell whether a deleted message has matched. Such sequences before the stream's first one are *maybe missed*.
+//! Without filters, each sequence that the consumer passes over was a message for the receiver: it is *missed*. With
+//! filters, nobody can tell whether a deleted message has matched. Such sequences before the stream's first one are
+//! *maybe missed*.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

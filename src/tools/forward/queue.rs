@@ -1,8 +1,8 @@
-//! The bounded queue of `glocal forward`: messages that were pulled (*leased*) from the source stream, and that the receiver has
-//! not confirmed. The source adds them, and the target removes them.
+//! The bounded queue of `glocal forward`: messages that were pulled (*leased*) from the source stream, and that the
+//! receiver has not confirmed. The source adds them, and the target removes them.
 //!
-//! The source pulls only while there is room, so memory does not grow with the backlog. It also stops while the oldest message is near
-//! the end of its lease. So a slow receiver causes no second delivery, and no lease must be prolonged.
+//! The source pulls only while there is room, so memory does not grow with the backlog. It also stops while the oldest
+//! message is near the end of its lease. So a slow receiver causes no second delivery, and no lease must be prolonged.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -26,8 +26,8 @@ pub(crate) const PULL_WAIT: Duration = Duration::from_secs(2);
 const PULL_AGE: Duration = Duration::from_secs(2);
 /// Longest wait for an answer of the source's store.
 pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner may have
-/// deleted them, or another running forward may have sent them.
+/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner
+/// may have deleted them, or another running forward may have sent them.
 pub(crate) const HOLD: Duration = Duration::from_secs(30);
 /// Time without any message after which a forward no longer waits for its receiver. Leased messages return sooner.
 pub(crate) const IDLE: Duration = Duration::from_secs(15);
@@ -60,9 +60,11 @@ pub(crate) struct Queue {
     bytes: Cell<usize>,
     /// Number of messages that the target may have in flight. It is 0 while the target waits.
     window: Cell<usize>,
-    /// True if queued messages were dropped unsent (a *gap*). The store delivers them again, and later ones must not overtake them.
+    /// True if queued messages were dropped unsent (a *gap*). The store delivers them again, and later ones must not
+    /// overtake them.
     has_gap: Cell<bool>,
-    /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not cross again.
+    /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not
+    /// cross again.
     confirmed: RefCell<BTreeSet<(u64, u64)>>,
     /// Sequences of the messages that were dropped unsent, until the source takes them.
     abandoned: RefCell<Vec<u64>>,
@@ -262,8 +264,8 @@ impl Queue {
         self.freed.notify_one();
     }
 
-    /// Drops all queued messages if the first one has waited longer than `patience`, or if one has expired. Their stream delivers
-    /// them again. None may be in flight.
+    /// Drops all queued messages if the first one has waited longer than `patience`, or if one has expired. Their
+    /// stream delivers them again. None may be in flight.
     pub(crate) fn abandon_after(&self, patience: Duration) {
         let has_expired = self.entries.borrow().iter().any(|entry| entry.lease.life.is_over(entry.age_ms()));
         if has_expired || self.age().is_some_and(|age| age > patience) {
@@ -271,7 +273,8 @@ impl Queue {
         }
     }
 
-    /// Drops all queued messages. The source then begins again with the oldest unacknowledged one. None may be in flight.
+    /// Drops all queued messages. The source then begins again with the oldest unacknowledged one. None may be in
+    /// flight.
     pub(crate) fn abandon(&self) {
         self.abandoned.borrow_mut().extend(self.entries.take().into_iter().map(|entry| entry.lease.pulled.seq));
         self.bytes.set(0);

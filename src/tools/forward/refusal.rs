@@ -1,5 +1,6 @@
-//! Classifies the errors with which the receiver of `glocal forward` refuses a message. A fault of the message itself makes a
-//! dead letter at once. A refusal that may concern only its subject leaves it undecided. Every other error counts as temporary.
+//! Classifies the errors with which the receiver of `glocal forward` refuses a message. A fault of the message itself
+//! makes a dead letter at once. A refusal that may concern only its subject leaves it undecided. Every other error
+//! counts as temporary.
 
 use glocal_client::{Client, Denied, ErrorKind, PublishError, RequestError, StreamError};
 use glocal_core::deny::Deny;

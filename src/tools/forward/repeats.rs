@@ -1,12 +1,12 @@
-//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must cross before new
-//! messages.
+//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must cross
+//! before new messages.
 //!
-//! A kill, a lost connection or a crash of the store can leave messages that are *leased*, delivered and unacknowledged, but that no
-//! process holds. The store would give newer ones first. So the source waits until all leases are over: the store then repeats these
-//! messages, oldest first.
+//! A kill, a lost connection or a crash of the store can leave messages that are *leased*, delivered and
+//! unacknowledged, but that no process holds. The store would give newer ones first. So the source waits until all
+//! leases are over: the store then repeats these messages, oldest first.
 //!
-//! If the tenant's rate is used up, new messages still overtake the repeats. The source leaves those leased, and takes them in a
-//! further round. It pulls few at a time, so each round is shorter than the one before.
+//! If the tenant's rate is used up, new messages still overtake the repeats. The source leaves those leased, and takes
+//! them in a further round. It pulls few at a time, so each round is shorter than the one before.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ pub(crate) enum Step {
 }
 
 impl Repeats {
-    /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins them again.
+    /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins
+    /// them again.
     pub(crate) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
         let lease = first.config.ack_wait.unwrap_or(LEASE) + GLANCE;
         let mut leases_end = Instant::now() + lease;

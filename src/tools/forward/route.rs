@@ -1,9 +1,9 @@
-//! Decides which messages `glocal forward` copies from a stream to another organisation, and with which subject, headers and id.
-//! It does no I/O.
+//! Decides which messages `glocal forward` copies from a stream to another organisation, and with which subject,
+//! headers and id. It does no I/O.
 //!
-//! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the subject that
-//! the message leaves. A message never goes to a place and subject whose mark it has. The subject counts, too, so a reply that
-//! copies the headers of its request may go back.
+//! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the
+//! subject that the message leaves. A message never goes to a place and subject whose mark it has. The subject counts,
+//! too, so a reply that copies the headers of its request may go back.
 
 use std::fmt;
 
@@ -98,8 +98,8 @@ impl Route {
         let renamed = self.rename(subject)?;
         let marks = marks(headers.value(MARKS_HEADER), (from, subject), (to, &renamed))?;
 
-        // The time makes the id differ if the stream is deleted and created again. The hash hides how many messages the stream has for
-        // others.
+        // The time makes the id differ if the stream is deleted and created again. The hash hides how many messages the
+        // stream has for others.
         let id = digest::<16>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
         let own = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
         let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };

@@ -54,8 +54,8 @@ pub(crate) struct Source<'f> {
     pauses: Pauses,
     /// Creation time of the consumer that the user was last told of.
     announced: Option<SystemTime>,
-    /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on one consumer could
-    /// otherwise wait for each other's repeats without end.
+    /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on
+    /// one consumer could otherwise wait for each other's repeats without end.
     skips_repeats: bool,
     losses: Losses,
     /// True if losses were counted since the consumer's last note.
@@ -326,7 +326,8 @@ impl<'f> Source<'f> {
         Ok(Some(count))
     }
 
-    /// Queues a message, or answers one that does not cross. Returns false if the consumer should not have delivered it.
+    /// Queues a message, or answers one that does not cross. Returns false if the consumer should not have delivered
+    /// it.
     async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
         let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
         self.log.set_backlog(pulled.pending().unwrap_or(0));
@@ -364,8 +365,8 @@ impl<'f> Source<'f> {
         true
     }
 
-    /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped. Returns false for a
-    /// first delivery, which means that somebody has changed the consumer.
+    /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped.
+    /// Returns false for a first delivery, which means that somebody has changed the consumer.
     async fn pass_unwanted(&self, run: &Run, lease: &Lease) -> bool {
         let is_earlier = lease.pulled.deliveries > 1;
         if is_earlier {

@@ -1,8 +1,9 @@
-//! The writing side of a forward to a tenant: publishes the queued messages at the receiver, many at a time, and acknowledges each
-//! confirmed one at the source.
+//! The writing side of a forward to a tenant: publishes the queued messages at the receiver, many at a time, and
+//! acknowledges each confirmed one at the source.
 //!
-//! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each confirmation, as in
-//! the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow link gets little at first.
+//! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each
+//! confirmation, as in the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow
+//! link gets little at first.
 
 mod bypass;
 
@@ -23,10 +24,11 @@ use crate::refusal;
 
 /// Longest time without any answer, besides that for the size of the first message.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// Slowest link on which a large message gets its confirmation in time if the broker reports no progress, in bytes per second.
+/// Slowest link on which a large message gets its confirmation in time if the broker reports no progress, in bytes per
+/// second.
 const SLOW_LINK: usize = 16 * 1024;
-/// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some messages
-/// must not get later ones after its restart.
+/// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some
+/// messages must not get later ones after its restart.
 const LATE: Duration = Duration::from_millis(200);
 
 /// The side of a forward that publishes.
@@ -56,9 +58,11 @@ struct Sent {
     storing: Result<Storing, StreamError>,
     bytes: usize,
     at: Instant,
-    /// True for the first message with a time to live. Nothing follows it before its answer, so a refusal changes no order.
+    /// True for the first message with a time to live. Nothing follows it before its answer, so a refusal changes no
+    /// order.
     is_probe: bool,
-    /// True if its subject has undecided messages. It is alone in flight, because its response decides about the next one.
+    /// True if its subject has undecided messages. It is alone in flight, because its response decides about the next
+    /// one.
     is_alone: bool,
 }
 
@@ -103,7 +107,8 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in flight.
+    /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in
+    /// flight.
     async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
         loop {
             if flight.sent.is_empty() {
@@ -147,7 +152,8 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Reports the failure of the first message. Returns true if it has left the queue, so that later ones can be tried.
+    /// Reports the failure of the first message. Returns true if it has left the queue, so that later ones can be
+    /// tried.
     async fn pass_first(&mut self, client: &Client, error: &StreamError) -> bool {
         if error.kind() == Some(ErrorKind::NoTtl) {
             self.takes_ttl = Some(false);
@@ -180,7 +186,8 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Takes the answers to the messages behind a failed one. Those that are stored must not be sent again after the duplicate window.
+    /// Takes the answers to the messages behind a failed one. Those that are stored must not be sent again after the
+    /// duplicate window.
     async fn collect(&mut self, flight: Flight) {
         let deadline = Instant::now() + flight.patience();
         let mut index = 1;

@@ -1,8 +1,8 @@
 //! Decides whether a refusal is the fault of a message or of its receiver. It does no I/O.
 //!
-//! An error code cannot tell: PostgreSQL reports 54000 both for one oversized row and for a database that accepts no row
-//! at all. So a refused message is *undecided*. It goes back to its stream, and later messages are tried. It is blamed
-//! only if it is refused again, with the same code, after the receiver has stored another message.
+//! An error code cannot tell: PostgreSQL reports 54000 both for one oversized row and for a database that accepts no
+//! row at all. So a refused message is *undecided*. It goes back to its stream, and later messages are tried. It is
+//! blamed only if it is refused again, with the same code, after the receiver has stored another message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

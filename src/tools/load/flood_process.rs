@@ -1,7 +1,7 @@
 //! Runs a benchmark's *flood*, a publisher at full speed, in a child process.
 //!
-//! The parent controls it over standard input and output. The child prints `ready` once its messages arrive. It floods after `go`,
-//! answers `read` with a line of totals, and ends when its input ends.
+//! The parent controls it over standard input and output. The child prints `ready` once its messages arrive. It floods
+//! after `go`, answers `read` with a line of totals, and ends when its input ends.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -102,7 +102,8 @@ pub struct Totals {
     pub delivered: AtomicU64,
 }
 
-/// Runs the child's side once its messages arrive. Calls `begin` when it should flood. Returns when the parent has ended.
+/// Runs the child's side once its messages arrive. Calls `begin` when it should flood. Returns when the parent has
+/// ended.
 pub fn serve(totals: &Totals, begin: impl FnOnce()) -> Result<()> {
     say("ready")?;
     let mut begin = Some(begin);

@@ -1,7 +1,8 @@
-//! Encodes the header that a benchmark puts into each payload, and uses it to count arrivals, losses and latencies at the subscriber.
+//! Encodes the header that a benchmark puts into each payload, and uses it to count arrivals, losses and latencies at
+//! the subscriber.
 //!
-//! A payload begins with [`HEAD_BYTES`] bytes, little-endian: `mark u16 · flow u16 · number u32 · due u64`. A flow is one
-//! publisher in one phase; numbers begin at 0 and have no gaps; `due` is the moment at which the message should
+//! A payload begins with [`HEAD_BYTES`] bytes, little-endian: `mark u16 · flow u16 · number u32 · due u64`. A flow is
+//! one publisher in one phase; numbers begin at 0 and have no gaps; `due` is the moment at which the message should
 //! have been published, in nanoseconds since 1970, even if it was published later.
 
 use std::collections::HashMap;
@@ -102,8 +103,8 @@ impl FlowCount {
         published.saturating_sub(self.arrived)
     }
 
-    /// Returns the count of missing numbers between the least and the greatest. These are the losses that a subscriber can
-    /// detect.
+    /// Returns the count of missing numbers between the least and the greatest. These are the losses that a subscriber
+    /// can detect.
     pub fn gaps(&self) -> u64 {
         let between = self.least.zip(self.greatest).map_or(0, |(least, greatest)| u64::from(greatest - least) + 1);
         self.lost(between)

@@ -49,7 +49,8 @@ impl Latency {
         self.0.as_ref().map_or(0, Histogram::len)
     }
 
-    /// Returns the duration that the given share of all values does not exceed, in nanoseconds. Returns zero if there are none.
+    /// Returns the duration that the given share of all values does not exceed, in nanoseconds. Returns zero if there
+    /// are none.
     pub fn quantile_ns(&self, share: f64) -> u64 {
         // The histogram returns the end of a bucket, which may exceed all values.
         self.0.as_ref().map_or(0, |histogram| histogram.value_at_quantile(share).min(histogram.max()))

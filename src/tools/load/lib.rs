@@ -1,4 +1,5 @@
-//! Load generators and measurements for message brokers: the shared part of `glocal bench` and of the programs in `tests/bench`.
+//! Load generators and measurements for message brokers: the shared part of `glocal bench` and of the programs in
+//! `tests/bench`.
 //!
 //! The load is open loop: latency is measured from the moment that a message was due, even if it was sent later. Every
 //! published message is counted as arrived, lost, duplicated or out of order. Messages that the load generator itself

@@ -1,4 +1,5 @@
-//! Connects benchmarks to Glocal brokers, in the native protocol or in that of NATS. The submodules have the measurements.
+//! Connects benchmarks to Glocal brokers, in the native protocol or in that of NATS. The submodules have the
+//! measurements.
 
 mod ends;
 pub mod flood;

@@ -1,5 +1,5 @@
-//! Paces a benchmark's messages at a fixed rate (open loop). The schedule follows the clock and not the responses, so one late
-//! message does not hide the delay of those after it (coordinated omission).
+//! Paces a benchmark's messages at a fixed rate (open loop). The schedule follows the clock and not the responses, so
+//! one late message does not hide the delay of those after it (coordinated omission).
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -7,12 +7,12 @@ use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 
 /// Usual delay of the system's timer when it wakes a thread.
 const SLACK: Duration = Duration::from_micros(60);
-/// Highest rate, in messages per second, at which a thread yields until the exact moment. This takes at most a sixteenth of a
-/// core.
+/// Highest rate, in messages per second, at which a thread yields until the exact moment. This takes at most a
+/// sixteenth of a core.
 const YIELDING_RATE: f64 = 1_000.0;
 
-/// Nanoseconds since 1970 that never run back. The wall clock is read once, then only a monotonic clock. Two processes on one
-/// machine agree unless the wall clock was set between their starts.
+/// Nanoseconds since 1970 that never run back. The wall clock is read once, then only a monotonic clock. Two processes
+/// on one machine agree unless the wall clock was set between their starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
@@ -60,8 +60,8 @@ impl Schedule {
         self.start.checked_add(after).unwrap_or(self.start)
     }
 
-    /// Sleeps on this thread until message `number` is due, and returns how late it woke. Returns `None` if the message was
-    /// already due: it was not this sleep that delayed it.
+    /// Sleeps on this thread until message `number` is due, and returns how late it woke. Returns `None` if the message
+    /// was already due: it was not this sleep that delayed it.
     pub fn wait(&self, number: u64) -> Option<Duration> {
         let due = self.due(number);
         let mut waited = false;

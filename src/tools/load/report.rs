@@ -1,5 +1,5 @@
-//! Measures the duration and CPU time of a benchmark, and prints its results as one line of JSON. The programs that benchmark other
-//! brokers use it.
+//! Measures the duration and CPU time of a benchmark, and prints its results as one line of JSON. The programs that
+//! benchmark other brokers use it.
 
 use std::io::Write as _;
 use std::time::Instant;

@@ -1,9 +1,9 @@
-//! Measures how well tenants are isolated: the latency of one tenant's messages at a low, steady rate, alone and while other
-//! tenants flood the brokers. Every protocol uses the same measurement.
+//! Measures how well tenants are isolated: the latency of one tenant's messages at a low, steady rate, alone and while
+//! other tenants flood the brokers. Every protocol uses the same measurement.
 //!
-//! Latencies count from the moment a message was due. The publisher follows the clock on its own thread. Its subscriber and the
-//! floods run on other threads or in another process, so their work does not delay the publisher. The remaining delay by the load
-//! program is measured and reported.
+//! Latencies count from the moment a message was due. The publisher follows the clock on its own thread. Its subscriber
+//! and the floods run on other threads or in another process, so their work does not delay the publisher. The remaining
+//! delay by the load program is measured and reported.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -97,7 +97,8 @@ impl<'a> Victim<'a> {
         Ok(Self { trickle, arrivals, publish, watch: Watch::start(), flow: WARM_UP })
     }
 
-    /// Publishes until something arrives, since interest must first cross the mesh. Returns false if nothing arrives in time.
+    /// Publishes until something arrives, since interest must first cross the mesh. Returns false if nothing arrives in
+    /// time.
     pub fn reaches(&mut self, patience: Duration) -> Result<bool> {
         let deadline = Instant::now() + patience;
         while self.arrivals.flows().messages == 0 {
@@ -205,8 +206,8 @@ impl Phase {
     }
 }
 
-/// Measures one tenant alone and then during the flood of another process. `flood` starts this process once the first message has
-/// arrived.
+/// Measures one tenant alone and then during the flood of another process. `flood` starts this process once the first
+/// message has arrived.
 pub fn measure(
     trickle: Trickle,
     flood_size: usize,

@@ -1,5 +1,5 @@
-//! Detects when the load generator itself is short of CPU time. A thread sleeps for a millisecond at a time and records how late it
-//! wakes. Latencies that are no longer than this delay say nothing about the brokers.
+//! Detects when the load generator itself is short of CPU time. A thread sleeps for a millisecond at a time and records
+//! how late it wakes. Latencies that are no longer than this delay say nothing about the brokers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -54,8 +54,8 @@ impl Drop for Watch {
     }
 }
 
-/// Returns true if `late`, the delay of the program itself, exceeds both `USUAL_NS` and a quarter of the `measured` latency. Compares the
-/// 99th percentiles.
+/// Returns true if `late`, the delay of the program itself, exceeds both `USUAL_NS` and a quarter of the `measured`
+/// latency. Compares the 99th percentiles.
 pub fn starved(late: &Latency, measured: &Latency) -> bool {
     let late = late.quantile_ns(0.99);
     late > USUAL_NS && late > measured.quantile_ns(0.99) / 4

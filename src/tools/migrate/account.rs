@@ -20,7 +20,8 @@ const MIGRATION_LIST_ITEMS_MAX: usize = 100_000;
 const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of the information about all consumers of a stream, in bytes: a usual one has 640.
 const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Smallest size that `glocal migrate` asks for at once, in bytes, after the server has ended connections for larger ones.
+/// Smallest size that `glocal migrate` asks for at once, in bytes, after the server has ended connections for larger
+/// ones.
 const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 
 #[derive(Deserialize)]
@@ -63,8 +64,8 @@ impl Account {
         self.read_bytes
     }
 
-    /// Asks for less at once from now on. A server ends a connection for which more than its `max_pending` waits, and tells nobody
-    /// that limit.
+    /// Asks for less at once from now on. A server ends a connection for which more than its `max_pending` waits, and
+    /// tells nobody that limit.
     pub(crate) fn read_less(&mut self) {
         self.read_bytes = (self.read_bytes / 4).max(MIGRATION_READ_BYTES_MIN);
     }
@@ -139,7 +140,8 @@ impl Account {
     pub(crate) async fn all_consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
         let mut consumers: Vec<Consumer> = match stream.link_bytes_max {
             None => self.list(&format!("CONSUMER.LIST.{}", stream.name()), MIGRATION_CONSUMERS_BYTES_MAX).await?,
-            // A page of `CONSUMER.LIST` has up to 256 consumers, whatever their size, so it may be too large for the link.
+            // A page of `CONSUMER.LIST` has up to 256 consumers, whatever their size, so it may be too large for the
+            // link.
             Some(_) => self.consumers_one_by_one(stream.name()).await?,
         };
         consumers.sort_by(|one, other| one.name.cmp(&other.name));

@@ -1,4 +1,5 @@
-//! Fills a stream from another source than a server, with the same sequences and times: `glocal import` reads them from files.
+//! Fills a stream from another source than a server, with the same sequences and times: `glocal import` reads them from
+//! files.
 
 use std::time::Duration;
 
@@ -38,8 +39,8 @@ struct Marks {
 impl Import {
     /// Creates the closed stream, or continues an earlier attempt. Returns `None` if an earlier attempt has opened it.
     ///
-    /// `info` has its `config`, `created` and `state`, as JetStream reports them. Up to `foreign_seq`, its messages have come from a
-    /// nats-server.
+    /// `info` has its `config`, `created` and `state`, as JetStream reports them. Up to `foreign_seq`, its messages
+    /// have come from a nats-server.
     ///
     /// # Errors
     /// [`MigrateError`].

@@ -1,4 +1,5 @@
-//! Parses the NATS server's descriptions of its JetStream streams and consumers, and derives the facts that a migration needs.
+//! Parses the NATS server's descriptions of its JetStream streams and consumers, and derives the facts that a migration
+//! needs.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -25,8 +26,8 @@ pub(crate) struct Stream {
     #[serde(default)]
     domain: String,
     cluster: Option<Cluster>,
-    /// Largest answer that can reach the command, in bytes, if answers may cross the link of a leaf. The dialled server ends that
-    /// link when a larger one arrives.
+    /// Largest answer that can reach the command, in bytes, if answers may cross the link of a leaf. The dialled server
+    /// ends that link when a larger one arrives.
     #[serde(skip)]
     pub(crate) link_bytes_max: Option<u64>,
 }
@@ -66,8 +67,8 @@ impl Stream {
         texts(&self.config, "subjects")
     }
 
-    /// Notes where the stream is, as seen from the dialled server. A client cannot tell a gateway from the link of a leaf, so only
-    /// that server and its cluster count as near.
+    /// Notes where the stream is, as seen from the dialled server. A client cannot tell a gateway from the link of a
+    /// leaf, so only that server and its cluster count as near.
     pub(crate) fn seen_from(self, dialled: &Greeting) -> Self {
         let is_in_cluster = |cluster: &Cluster| {
             cluster.leader == dialled.server_name || (!cluster.name.is_empty() && cluster.name == dialled.cluster)
@@ -89,7 +90,8 @@ pub(crate) struct StreamState {
 }
 
 impl StreamState {
-    /// Returns the sequences from the first message to the last one. Without messages, it is the empty range after the last one.
+    /// Returns the sequences from the first message to the last one. Without messages, it is the empty range after the
+    /// last one.
     pub(crate) const fn sequences(&self) -> RangeInclusive<u64> {
         let first = if self.messages == 0 { self.last_seq.saturating_add(1) } else { self.first_seq };
         first..=self.last_seq

@@ -1,7 +1,8 @@
 //! Limits that several modules of this crate share, each with its unit and its reason. Those of several crates are in
 //! [`glocal_core::limits`].
 
-/// Maximum number of gets without an answer. Each may bring a large message, so they are fewer than the messages of a pull.
+/// Maximum number of gets without an answer. Each may bring a large message, so they are fewer than the messages of a
+/// pull.
 pub const MIGRATION_GETS_MAX: u64 = 64;
 /// Largest message from the other server, in bytes: its largest payload of 64 MiB as base64 in JSON.
 pub const MIGRATION_ANSWER_BYTES_MAX: usize = 96 * 1024 * 1024;

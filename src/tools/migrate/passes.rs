@@ -1,9 +1,9 @@
-//! Copies the streams of a NATS account into Glocal in repeated passes. The copies stay *closed* to clients until the last pass has
-//! compared them with the server's streams.
+//! Copies the streams of a NATS account into Glocal in repeated passes. The copies stay *closed* to clients until the
+//! last pass has compared them with the server's streams.
 //!
-//! Messages never change, and a pass reads them in order. So a closed stream has each message that the server still has up to
-//! the last copied one, and perhaps some that the server has deleted since. Both sides are equal exactly if their numbers of
-//! messages are. Only a stream with too many is read again, to find the deleted ones.
+//! Messages never change, and a pass reads them in order. So a closed stream has each message that the server still has
+//! up to the last copied one, and perhaps some that the server has deleted since. Both sides are equal exactly if their
+//! numbers of messages are. Only a stream with too many is read again, to find the deleted ones.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -262,8 +262,8 @@ impl Migration {
         Ok(Some(Equal { stream, consumers, cancelled_schedules: cancelled.len() as u64, quiet_after }))
     }
 
-    /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream at that
-    /// moment without these, or `None` if it keeps changing.
+    /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream
+    /// at that moment without these, or `None` if it keeps changing.
     async fn equalize(&mut self, name: &str, cancelled: &[u64]) -> Result<Option<Stream>, MigrateError> {
         let mut before: Option<StreamState> = None;
         for pass in 1..=LAST_PASSES {
@@ -276,15 +276,16 @@ impl Migration {
             let there = &stream.state;
             let surplus = cancelled.iter().filter(|seq| **seq >= there.first_seq).count() as u64;
             let wanted = there.messages.saturating_sub(surplus);
-            // Equal counts prove equal contents only if the server has deleted no new message between reporting its state and the copy.
-            // It is not enough to wait for a pass that copies nothing, because a server that writes by itself always has new messages.
+            // Equal counts prove equal contents only if the server has deleted no new message between reporting its
+            // state and the copy. It is not enough to wait for a pass that copies nothing, because a server that writes
+            // by itself always has new messages.
             let has_read_all = copied == 0 || copied == length(&there.unread_after(last_before));
             let begins_alike = wanted == 0 || here.first_seq == there.first_seq || cancelled.contains(&there.first_seq);
             if has_read_all && here.messages == wanted && begins_alike {
                 return Ok(Some(with_contents(stream, &here)));
             }
-            // Messages with a time to live keep expiring anywhere in the stream. The store expires the surplus itself when it opens the
-            // stream.
+            // Messages with a time to live keep expiring anywhere in the stream. The store expires the surplus itself
+            // when it opens the stream.
             let only_expires = before.is_some() && stream.has("allow_msg_ttl") && here.messages > wanted;
             let has_changed = before.as_ref() != Some(there);
             if copied == 0 && only_expires && has_changed {
@@ -293,9 +294,9 @@ impl Migration {
             if !has_changed && copied == 0 {
                 return Err(differs(&stream, &here));
             }
-            // Each request of this command adds an event to a stream that stores events, and a tight limit then deletes one that is not
-            // copied yet. So the last pass accepts the copy. With schedules it must not: one that runs after the last copied message
-            // would be deleted without its result.
+            // Each request of this command adds an event to a stream that stores events, and a tight limit then deletes
+            // one that is not copied yet. So the last pass accepts the copy. With schedules it must not: one that runs
+            // after the last copied message would be deleted without its result.
             if pass == LAST_PASSES && stores_events(&stream) && !stream.has("allow_msg_schedules") {
                 self.delete_surplus(&stream, here, 0).await?;
                 let here = self.target.begin(&stream).await?.state;
@@ -309,7 +310,8 @@ impl Migration {
         Ok(None)
     }
 
-    /// Deletes cancelled schedules, and returns the new state of the closed stream. Only a deletion cancels a schedule in the tenant.
+    /// Deletes cancelled schedules, and returns the new state of the closed stream. Only a deletion cancels a schedule
+    /// in the tenant.
     async fn delete_cancelled(
         &self,
         stream: &Stream,
@@ -326,8 +328,8 @@ impl Migration {
         Ok(self.target.begin(stream).await?.state)
     }
 
-    /// Deletes the messages before the server's first one, and copies the new ones. Returns the state of the closed stream, or
-    /// `None` if it is open.
+    /// Deletes the messages before the server's first one, and copies the new ones. Returns the state of the closed
+    /// stream, or `None` if it is open.
     async fn copy(&mut self, stream: &Stream) -> Result<Option<StreamState>, MigrateError> {
         let copied = self.target.begin(stream).await?;
         let (here, there) = (copied.state, &stream.state);

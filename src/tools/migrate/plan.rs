@@ -1,4 +1,5 @@
-//! Makes a dry run of a migration, which lists the settings that would be refused or changed, and the quota that is needed.
+//! Makes a dry run of a migration, which lists the settings that would be refused or changed, and the quota that is
+//! needed.
 
 use glocal_core::jetstream::is_name;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,9 @@
-//! Finds the scheduled messages of a stream that have ended on the NATS server, or will, because they would run on in Glocal.
+//! Finds the scheduled messages of a stream that have ended on the NATS server, or will, because they would run on in
+//! Glocal.
 //!
-//! nats-server has no request for that. It cancels a schedule when another message gets its subject, and keeps the schedule's own
-//! message (`storeRawMsg` in its `filestore.go`). It also lets limits and times to live delete a schedule. The tenant does neither:
-//! each stored schedule runs until it is deleted.
+//! nats-server has no request for that. It cancels a schedule when another message gets its subject, and keeps the
+//! schedule's own message (`storeRawMsg` in its `filestore.go`). It also lets limits and times to live delete a
+//! schedule. The tenant does neither: each stored schedule runs until it is deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use glocal_stream::protocol::Message;
 use crate::MigrateError;
 use crate::info::{Stream, time_ns};
 
-/// Maximum number of schedules in a stream. Their subjects are in memory while `glocal migrate` looks for cancelled ones.
+/// Maximum number of schedules in a stream. Their subjects are in memory while `glocal migrate` looks for cancelled
+/// ones.
 const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
 
 /// Time by which a server that works may be late, or its clock differ from ours, in nanoseconds.

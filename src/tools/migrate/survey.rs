@@ -1,4 +1,5 @@
-//! Lists and counts the state of streams, messages and consumers that a migration from a NATS server does not carry over unchanged.
+//! Lists and counts the state of streams, messages and consumers that a migration from a NATS server does not carry
+//! over unchanged.
 
 mod consumer_counts;
 
@@ -28,7 +29,8 @@ pub struct Note {
 pub enum NoteKind {
     /// Messages that are delivered and unfinished. Their delays, leases and counts of deliveries end.
     Open,
-    /// Messages that the consumer gets again, although it has finished or skipped them. The server tells only their number.
+    /// Messages that the consumer gets again, although it has finished or skipped them. The server tells only their
+    /// number.
     Repeated,
     /// Workers that lose their pin.
     Pinned,
@@ -99,7 +101,8 @@ fn stream_notes(stream: &Stream, consumers: &[Consumer], schedules: Option<&Sche
     counts.into_iter().map(|(kind, count)| Note { kind, consumer: None, count }).collect()
 }
 
-/// Returns the longest time for which the server may still know the id of a deleted message. Only ids of stored messages move.
+/// Returns the longest time for which the server may still know the id of a deleted message. Only ids of stored
+/// messages move.
 fn forgotten_seconds(stream: &Stream, now_ns: u64) -> Option<u64> {
     let state = &stream.state;
     let end_ns = time_ns(&state.last_ts)?.saturating_add(stream.limit("duplicate_window")?);

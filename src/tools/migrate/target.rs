@@ -53,7 +53,8 @@ struct Placed {
 #[derive(Debug)]
 pub(crate) struct Target {
     streams: Streams,
-    /// Like `streams`, but bound to no site. So it adds no header to a publish, and a payload may have the largest size.
+    /// Like `streams`, but bound to no site. So it adds no header to a publish, and a payload may have the largest
+    /// size.
     anywhere: Streams,
     /// Largest message of the fabric, in bytes.
     payload_bytes_max: usize,

@@ -1,5 +1,6 @@
-//! Distinguishes the messages of clients from those that the NATS server writes by itself: results of schedules, markers, and events.
-//! These continue in Glocal, so a migration does not wait for their end. The command's own requests cause events, too.
+//! Distinguishes the messages of clients from those that the NATS server writes by itself: results of schedules,
+//! markers, and events. These continue in Glocal, so a migration does not wait for their end. The command's own
+//! requests cause events, too.
 
 use glocal_client::Headers;
 use glocal_core::home::EVENT_PREFIX;
@@ -23,8 +24,8 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
         result => result?,
     };
     let (mut of_server, mut of_clients) = (0, 0);
-    // Unless the server itself writes to this stream, reading ends once a client's message is found. Those before it may be events that
-    // some stream republishes.
+    // Unless the server itself writes to this stream, reading ends once a client's message is found. Those before it
+    // may be events that some stream republishes.
     while writes_itself || of_clients == 0 {
         let messages = reader.next(account).await?;
         if messages.is_empty() {
@@ -35,7 +36,8 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
         of_clients += (messages.len() - own) as u64;
     }
     reader.close(account).await?;
-    // Messages that were not read, such as deleted ones, count as the server's if it writes to this stream, and otherwise as the clients'.
+    // Messages that were not read, such as deleted ones, count as the server's if it writes to this stream, and
+    // otherwise as the clients'.
     Ok(if writes_itself { of_clients } else { all.saturating_sub(of_server) })
 }
 

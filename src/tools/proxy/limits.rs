@@ -3,7 +3,8 @@
 
 /// Maximum number of devices that have not shown their password yet. Each may hold a `CONNECT` of 128 KiB.
 pub const PROXY_DEVICE_GREETINGS_MAX: usize = 512;
-/// Maximum number of unfinished handshakes with the broker. It hides the round trips of a long link, and stays far below the broker's limit.
+/// Maximum number of unfinished handshakes with the broker. It hides the round trips of a long link, and stays far
+/// below the broker's limit.
 pub const PROXY_DIALS_MAX: usize = 64;
 /// The same for one login, so that it cannot keep the others waiting.
 pub const PROXY_LOGIN_DIALS_MAX: usize = 4;

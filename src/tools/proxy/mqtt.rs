@@ -1,8 +1,8 @@
 //! MQTT ports for devices that have a password in place of a certificate.
 //!
-//! The proxy checks the password, removes it from `CONNECT`, and connects to a broker with the certificate of that login. From then on, it
-//! only relays bytes, and both connections end together. It never redials, pings or sends `DISCONNECT`. So wills, takeover, keep-alive and
-//! stored sessions are those of the broker.
+//! The proxy checks the password, removes it from `CONNECT`, and connects to a broker with the certificate of that
+//! login. From then on, it only relays bytes, and both connections end together. It never redials, pings or sends
+//! `DISCONNECT`. So wills, takeover, keep-alive and stored sessions are those of the broker.
 
 mod devices;
 mod gate;
@@ -125,8 +125,8 @@ impl Proxy {
         self.parts.certificate.iter().for_each(|certificate| certificate.watch.force());
     }
 
-    /// Keeps a record in a directory for as long as the runtime lasts, see [`glocal_node::os::proxies`]. `options` are the arguments
-    /// besides those for files.
+    /// Keeps a record in a directory for as long as the runtime lasts, see [`glocal_node::os::proxies`]. `options` are
+    /// the arguments besides those for files.
     ///
     /// # Errors
     /// [`ProxyError::File`].

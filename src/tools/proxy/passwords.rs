@@ -1,5 +1,6 @@
-//! The file of logins. It has the format of Mosquitto's password file: `NAME:$7$ITERATIONS$SALT$HASH` with PBKDF2 and SHA-512, or
-//! `NAME:$6$SALT$HASH` with SHA-512 alone, as releases before 2.0 wrote it. A line that cannot be used costs only its own login.
+//! The file of logins. It has the format of Mosquitto's password file: `NAME:$7$ITERATIONS$SALT$HASH` with PBKDF2 and
+//! SHA-512, or `NAME:$6$SALT$HASH` with SHA-512 alone, as releases before 2.0 wrote it. A line that cannot be used
+//! costs only its own login.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +21,8 @@ const PROXY_LOGINS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of iterations of a password's hash. Each stranger can make the proxy compute them, which takes 0.1 s.
 const PROXY_HASH_ITERATIONS_MAX: u32 = 250_000;
 
-/// Iterations of a new hash, as Mosquitto 2.0 has them. New passwords are random and long, so more would only slow the proxy.
+/// Iterations of a new hash, as Mosquitto 2.0 has them. New passwords are random and long, so more would only slow the
+/// proxy.
 const ITERATIONS: NonZeroU32 = NonZeroU32::MIN.saturating_add(100);
 const SALT_BYTES: usize = 12;
 const HASH_BYTES: usize = 64;

@@ -24,7 +24,8 @@ impl Bucket {
         Self { shape, full_ns: 0 }
     }
 
-    /// Accepts `bytes` and returns the time at which they have passed. Returns `None` if there is no room for them to wait.
+    /// Accepts `bytes` and returns the time at which they have passed. Returns `None` if there is no room for them to
+    /// wait.
     pub(crate) fn offer(&mut self, now_ns: u64, bytes: u64) -> Option<u64> {
         if self.room_ns(bytes) > now_ns {
             return None;
@@ -33,8 +34,8 @@ impl Bucket {
         Some(now_ns.max(self.full_ns.saturating_sub(self.lasts_ns(self.shape.burst_bytes))))
     }
 
-    /// Returns the time from which there is room for `bytes`. Bytes that pass at once need no room. More bytes than the buffer
-    /// holds are accepted when nothing waits.
+    /// Returns the time from which there is room for `bytes`. Bytes that pass at once need no room. More bytes than the
+    /// buffer holds are accepted when nothing waits.
     pub(crate) fn room_ns(&self, bytes: u64) -> u64 {
         let others = self.shape.burst_bytes + self.shape.buffer_bytes.saturating_sub(bytes);
         self.full_ns.saturating_sub(self.lasts_ns(others))

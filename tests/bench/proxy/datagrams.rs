@@ -1,4 +1,5 @@
-//! Datagrams, such as those of QUIC. Each sender has its own socket towards the other side, so that answers find their way back.
+//! Datagrams, such as those of QUIC. Each sender has its own socket towards the other side, so that answers find their
+//! way back.
 
 use std::collections::HashMap;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,9 +1,10 @@
-//! Simulated link with a known rate, for machines without the kernel's own (`tc tbf`). It accepts datagrams and streams at one
-//! port, and forwards them to another at the rate of a token bucket, in both directions.
+//! Simulated link with a known rate, for machines without the kernel's own (`tc tbf`). It accepts datagrams and streams
+//! at one port, and forwards them to another at the rate of a token bucket, in both directions.
 //!
-//! Datagrams wait in a queue of limited size, as in a router. Those that do not fit are dropped. Streams are never dropped: the
-//! proxy stops reading when their buffer is full. The rate counts bytes on the wire, including packet headers. The program ends
-//! at SIGTERM or SIGINT. It then prints one line of JSON with its counters for each direction.
+//! Datagrams wait in a queue of limited size, as in a router. Those that do not fit are dropped. Streams are never
+//! dropped: the proxy stops reading when their buffer is full. The rate counts bytes on the wire, including packet
+//! headers. The program ends at SIGTERM or SIGINT. It then prints one line of JSON with its counters for each
+//! direction.
 
 #![allow(clippy::cast_precision_loss, clippy::print_stdout, clippy::print_stderr, reason = "a tool of benches")]
 
@@ -44,11 +45,12 @@ struct Options {
     /// Bytes that may pass at once after a pause.
     #[arg(long, default_value_t = 16 * 1024)]
     burst: u64,
-    /// Bytes of datagrams that may wait in each direction; more are dropped. The default is the bytes of a third of a second.
+    /// Bytes of datagrams that may wait in each direction; more are dropped. The default is the bytes of a third of a
+    /// second.
     #[arg(long)]
     buffer: Option<u64>,
-    /// Bytes of streams that may wait in each direction, besides those in the system's sockets. When they are full, reading
-    /// stops.
+    /// Bytes of streams that may wait in each direction, besides those in the system's sockets. When they are full,
+    /// reading stops.
     #[arg(long, default_value_t = 64 * 1024)]
     stream_buffer: u64,
     /// Largest packet of the link, without the Ethernet header; larger datagrams are dropped.

@@ -88,7 +88,8 @@ fn a_stream_that_is_not_read_holds_its_sender_back() {
     let mut near = TcpStream::connect(proxy.at).unwrap();
     let (_far, _) = listener.accept().unwrap();
     near.set_nonblocking(true).unwrap();
-    // A mebibyte takes eight seconds. In the first second the link accepts the bytes of one second, its buffer and a burst.
+    // A mebibyte takes eight seconds. In the first second the link accepts the bytes of one second, its buffer and a
+    // burst.
     let began = Instant::now();
     let mut offered = 0;
     while began.elapsed() < Duration::from_secs(1) {
@@ -105,8 +106,8 @@ fn a_stream_that_is_not_read_holds_its_sender_back() {
     }
 }
 
-/// Sends twice the rate of the link: one half arrives evenly, the other half is dropped and counted. The delay matches the
-/// buffer.
+/// Sends twice the rate of the link: one half arrives evenly, the other half is dropped and counted. The delay matches
+/// the buffer.
 #[test]
 fn datagrams_beyond_the_rate_wait_as_long_as_the_buffer_says_and_are_dropped_beyond_it() {
     const BYTES: usize = 1_000;

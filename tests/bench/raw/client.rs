@@ -153,7 +153,8 @@ impl Client {
         found
     }
 
-    /// Reads all data that has arrived, without waiting, and answers pings. Fails if the broker has closed the connection.
+    /// Reads all data that has arrived, without waiting, and answers pings. Fails if the broker has closed the
+    /// connection.
     pub(crate) fn take_arrived(&mut self) -> Result<()> {
         self.stream.sock.tcp.set_nonblocking(true)?;
         while self.message()?.is_some() {}

@@ -1,5 +1,5 @@
-//! One publisher, many subscribers. One thread writes a burst and then reads all subscribers in turns, so the load program costs
-//! the same for every broker.
+//! One publisher, many subscribers. One thread writes a burst and then reads all subscribers in turns, so the load
+//! program costs the same for every broker.
 
 use std::time::{Duration, Instant};
 

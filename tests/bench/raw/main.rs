@@ -1,10 +1,11 @@
-//! Raw load for one broker, or for two with a link between them. It uses blocking sockets under mutual TLS and writes the
-//! protocol's bytes itself, so that it costs less than the broker. `run/bench/peers.sh` compares brokers with it. The modes
-//! of `run/bench/streams.sh` are in `queue`; they serve many connections from one thread.
+//! Raw load for one broker, or for two with a link between them. It uses blocking sockets under mutual TLS and writes
+//! the protocol's bytes itself, so that it costs less than the broker. `run/bench/peers.sh` compares brokers with it.
+//! The modes of `run/bench/streams.sh` are in `queue`; they serve many connections from one thread.
 //!
-//! Every mode prints one line of JSON: the results, the CPU time of each broker named with `--broker` and of the load program,
-//! and how busy the load program kept its core. Message rates are meaningful only while that is below 0.9; otherwise compare the
-//! CPU time per message. No mode makes a broker drop messages, since a window limits those in flight.
+//! Every mode prints one line of JSON: the results, the CPU time of each broker named with `--broker` and of the load
+//! program, and how busy the load program kept its core. Message rates are meaningful only while that is below 0.9;
+//! otherwise compare the CPU time per message. No mode makes a broker drop messages, since a window limits those in
+//! flight.
 
 #![allow(
     clippy::indexing_slicing,

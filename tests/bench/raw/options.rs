@@ -32,7 +32,8 @@ pub(crate) enum Mode {
     Idle(Idle),
     /// One publisher, many subscribers.
     Fanout(Fanout),
-    /// No broker: accepts a subscriber and then a publisher over mutual TLS, and copies the publisher's bytes to the subscriber.
+    /// No broker: accepts a subscriber and then a publisher over mutual TLS, and copies the publisher's bytes to the
+    /// subscriber.
     Relay(Relay),
     /// Latency of one tenant at a steady rate, alone and while another tenant floods.
     FloodAndVictim(FloodAndVictim),
@@ -94,7 +95,8 @@ pub(crate) struct Pair {
     /// Number of subjects, used in turn. With as many as messages, none repeats.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) subjects: u64,
-    /// Publishes in the class `bulk`. It needs the NATS protocol, where the class is a header that nats-server passes on.
+    /// Publishes in the class `bulk`. It needs the NATS protocol, where the class is a header that nats-server passes
+    /// on.
     #[arg(long)]
     pub(crate) bulk: bool,
 }

@@ -63,7 +63,8 @@ struct Progress {
     failed: AtomicBool,
 }
 
-/// Publishes until a message arrives, and waits for the remaining ones. Returns the length of a message at the subscriber.
+/// Publishes until a message arrives, and waits for the remaining ones. Returns the length of a message at the
+/// subscriber.
 pub(crate) fn await_path(publisher: &mut Client, subscriber: &mut Client, message: &[u8]) -> Result<usize> {
     let began = Instant::now();
     let mut found = None;

@@ -1,7 +1,8 @@
 //! Durable work queues: one publisher and several workers for each tenant, all on one thread.
 //!
-//! A message carries its number. Its latencies count from the moment at which it was due, so a slow server cannot hide a delay.
-//! The run fails if a publish is refused, if a message is lost or delivered twice, or if the queue is not empty at the end.
+//! A message carries its number. Its latencies count from the moment at which it was due, so a slow server cannot hide
+//! a delay. The run fails if a publish is refused, if a message is lost or delivered twice, or if the queue is not
+//! empty at the end.
 
 mod background;
 mod http;
@@ -74,7 +75,8 @@ pub(crate) struct Queue {
     /// Gives each message an id for the detection of duplicates.
     #[arg(long)]
     ids: bool,
-    /// Workers of each tenant, each with its own connection. With 0, a message is finished when it is stored, and it stays.
+    /// Workers of each tenant, each with its own connection. With 0, a message is finished when it is stored, and it
+    /// stays.
     #[arg(long, default_value_t = 36)]
     workers: usize,
     /// Messages in one pull.

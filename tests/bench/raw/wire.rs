@@ -92,8 +92,8 @@ impl Protocol {
         }
     }
 
-    /// Returns a subscription. The broker answers with [`Seen::Confirmed`]. With `answers`, it is for replies at this broker
-    /// only.
+    /// Returns a subscription. The broker answers with [`Seen::Confirmed`]. With `answers`, it is for replies at this
+    /// broker only.
     pub(crate) fn subscribe(self, name: &str, sid: u32, answers: bool) -> Result<Vec<u8>> {
         match self {
             Self::Native => {

@@ -1,4 +1,5 @@
-//! Invariants of the decoders of bundles for arbitrary input. Signatures and digests are not verified: the fuzzer cannot forge them.
+//! Invariants of the decoders of bundles for arbitrary input. Signatures and digests are not verified: the fuzzer
+//! cannot forge them.
 
 use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_wire::bundle::{

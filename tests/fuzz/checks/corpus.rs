@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-/// Checks each file of a target's corpus. `check` returns the number of things that it has decoded, and some files must have any.
+/// Checks each file of a target's corpus. `check` returns the number of things that it has decoded, and some files must
+/// have any.
 pub(crate) fn replay(repository: &Path, target: &str, check: fn(&[u8]) -> usize) {
     let mut decoded = 0;
     for entry in std::fs::read_dir(repository.join("tests/fuzz/corpus").join(target)).unwrap() {

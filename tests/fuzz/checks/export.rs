@@ -1,4 +1,5 @@
-//! Invariants of an import for arbitrary input. An export may come from another organisation, with a key that it has chosen.
+//! Invariants of an import for arbitrary input. An export may come from another organisation, with a key that it has
+//! chosen.
 //!
 //! The fuzzer cannot encrypt. So each part of an input is also taken as the plain text of one record.
 
@@ -11,7 +12,8 @@ use crate::archive::{Archive, ImportTarget};
 use crate::edit::{Edit, Kinds};
 use crate::{Keys, StoreError};
 
-/// Checks one input as a file and as a list of records. Returns the number of messages that a home delivers from its rows.
+/// Checks one input as a file and as a list of records. Returns the number of messages that a home delivers from its
+/// rows.
 pub fn check(data: &[u8]) -> usize {
     let key = Keys::parse(&"07".repeat(32)).unwrap();
     assert!(read(data, &key).is_err(), "the file is not encrypted");

@@ -1,4 +1,5 @@
-//! A home on rows in memory. It may refuse damaged rows, but it serves other tenants, too: it must neither panic nor work for ever.
+//! A home on rows in memory. It may refuse damaged rows, but it serves other tenants, too: it must neither panic nor
+//! work for ever.
 
 use std::sync::Arc;
 

@@ -14,7 +14,8 @@ enum Step<'a> {
     Refused(NatsError),
 }
 
-/// Checks one input before CONNECT and after it, with and without headers. Returns the number of operations and refusals.
+/// Checks one input before CONNECT and after it, with and without headers. Returns the number of operations and
+/// refusals.
 pub(crate) fn check(data: &[u8]) -> usize {
     let limits = [NatsLimits::BEFORE_CONNECT, NatsLimits::open(PAYLOAD, true), NatsLimits::open(PAYLOAD, false)]
         .map(|limits| NatsLimits { control_line_bytes_max: LINE, ..limits });
@@ -117,8 +118,8 @@ fn check_error(error: &NatsError) {
     }
 }
 
-/// Checks that the same input in pieces gives the same steps. The size of the pieces depends on the input. A property test covers
-/// all places for a cut.
+/// Checks that the same input in pieces gives the same steps. The size of the pieces depends on the input. A property
+/// test covers all places for a cut.
 fn check_pieces(data: &[u8], limits: &NatsLimits, whole: &[Step<'_>]) {
     let hash = data.iter().fold(data.len(), |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(*byte)));
     let piece = 1 + data.len() / 32 + hash % (1 + data.len() / 2);

@@ -1,4 +1,5 @@
-//! Invariants of a bridge's data stream for arbitrary input. The network decides where the stream is cut, so cuts must change nothing.
+//! Invariants of a bridge's data stream for arbitrary input. The network decides where the stream is cut, so cuts must
+//! change nothing.
 
 use std::collections::BTreeMap;
 

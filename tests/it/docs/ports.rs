@@ -1,6 +1,8 @@
-//! Free ports in place of those that the documents name, so that documents run beside each other and beside a real broker.
+//! Free ports in place of those that the documents name, so that documents run beside each other and beside a real
+//! broker.
 //!
-//! A document may use [`BROKERS`] and [`OTHERS`]. Its commands get the free ports, and its output gets the named ones back.
+//! A document may use [`BROKERS`] and [`OTHERS`]. Its commands get the free ports, and its output gets the named ones
+//! back.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;

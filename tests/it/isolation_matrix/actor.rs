@@ -102,7 +102,8 @@ impl Actor {
         self.entry.flush().await;
     }
 
-    /// Returns all places where the client may write, each with a beginning of names: `T.acme.live.acme.desk.` or `acme.`.
+    /// Returns all places where the client may write, each with a beginning of names: `T.acme.live.acme.desk.` or
+    /// `acme.`.
     fn places(&self) -> impl Iterator<Item = (String, String)> {
         let own = format!("{}.", self.role.tenant);
         let elsewhere = self.role.elsewhere.iter();
@@ -177,7 +178,8 @@ impl Actor {
         }
     }
 
-    /// Waits for the messages that must arrive, and then for markers behind all others. Ends the subscriptions of all cells.
+    /// Waits for the messages that must arrive, and then for markers behind all others. Ends the subscriptions of all
+    /// cells.
     async fn collect(&mut self) {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         for (cell, expected) in &self.cells {

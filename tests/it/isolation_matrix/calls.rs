@@ -1,7 +1,8 @@
-//! The matrix for requests under a grant, and for the true sender: each protocol and class, at the owner's broker and two edges away.
+//! The matrix for requests under a grant, and for the true sender: each protocol and class, at the owner's broker and
+//! two edges away.
 //!
-//! The owner tries to send more than one answer, and to reach other names of the caller. A last call marks the end of each cell: its
-//! answer follows the others in the same lane.
+//! The owner tries to send more than one answer, and to reach other names of the caller. A last call marks the end of
+//! each cell: its answer follows the others in the same lane.
 
 use std::collections::BTreeSet;
 
@@ -202,7 +203,8 @@ async fn a_caller_gets_its_answer_and_nothing_else() {
     assert_eq!(Box::pin(failures("")).await, [""; 0]);
 }
 
-/// Without its last guard, the callers' broker passes any header on, as those before 0.6.0 do. The other brokers still replace it.
+/// Without its last guard, the callers' broker passes any header on, as those before 0.6.0 do. The other brokers still
+/// replace it.
 #[cfg(glocal_guards)]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_matrix_notices_each_missing_guard() {

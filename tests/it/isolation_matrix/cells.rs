@@ -66,7 +66,8 @@ pub(super) fn all() -> Vec<Cell> {
         NAMES.iter().flat_map(|text| [Class::Live, Class::Ctrl].map(|class| Operation::Publish(class, text)));
     let filters = NAMES.iter().chain(WILDCARDS);
     let subscribes = filters.flat_map(|text| [false, true].map(|queue| Operation::Subscribe { queue, text }));
-    // Other brokers do not learn of subscriptions to reply subjects, so they cannot choose members of their queue groups.
+    // Other brokers do not learn of subscriptions to reply subjects, so they cannot choose members of their queue
+    // groups.
     let subscribes = subscribes.filter(|operation| {
         !matches!(operation, Operation::Subscribe { queue: true, text: (text, _) } if text.starts_with("_INBOX"))
     });

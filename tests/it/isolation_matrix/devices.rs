@@ -1,6 +1,7 @@
 //! The matrix for MQTT: each role uses each text of the tables as a topic and as a filter, in each naming mode.
 //!
-//! A topic is always a raw name of the client's own tenant. So grants, sinks, shared names and superusers' rights must not apply.
+//! A topic is always a raw name of the client's own tenant. So grants, sinks, shared names and superusers' rights must
+//! not apply.
 
 use std::collections::BTreeSet;
 

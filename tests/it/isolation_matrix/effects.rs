@@ -1,7 +1,8 @@
 //! Effects of a message beyond its subject: each header, and each request that names subjects in its body.
 //!
-//! A narrow agent and the holder of a grant try each cell of [`table`] on two streams. One has a secret message, and the other has
-//! none. Both answers must be the same bytes, and the secret must be untouched afterwards. The owner's answer shows that the cell works.
+//! A narrow agent and the holder of a grant try each cell of [`table`] on two streams. One has a secret message, and
+//! the other has none. Both answers must be the same bytes, and the secret must be untouched afterwards. The owner's
+//! answer shows that the cell works.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -78,8 +79,8 @@ impl Stage {
         Self { broker, home, fabric, owner, streams }
     }
 
-    /// Creates a stream with one message that only the owner may read. The message has `token` in its subject and as its id.
-    /// Returns the name.
+    /// Creates a stream with one message that only the owner may read. The message has `token` in its subject and as
+    /// its id. Returns the name.
     async fn create(&self, stream: &str, token: &str) -> String {
         let config = json!({
             "name": stream, "subjects": [format!("tenantA.{stream}.>")],
@@ -308,7 +309,8 @@ fn the_matrix_has_every_header_of_the_source() {
     );
 }
 
-/// Adds the names of headers in the production code below `path`, in lower case. A name that ends with `-` stands for a family.
+/// Adds the names of headers in the production code below `path`, in lower case. A name that ends with `-` stands for a
+/// family.
 fn collect_headers(path: &Path, named: &mut BTreeSet<String>) {
     if path.file_stem().is_some_and(|stem| stem == "tests") {
         return;

@@ -76,7 +76,8 @@ impl Entry {
         }
     }
 
-    /// Ends a subscription. Returns the names and payloads of the messages that it has received and that were not returned before.
+    /// Ends a subscription. Returns the names and payloads of the messages that it has received and that were not
+    /// returned before.
     pub(super) async fn end(&mut self, number: u32) -> Vec<(String, String)> {
         match self {
             Self::Native { subscriptions, .. } => {

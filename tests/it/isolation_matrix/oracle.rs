@@ -1,5 +1,5 @@
-//! Expected results of the matrix. They come from tables that restate the rules for names, policy and naming modes, and from no code
-//! of the broker.
+//! Expected results of the matrix. They come from tables that restate the rules for names, policy and naming modes, and
+//! from no code of the broker.
 
 use glocal_core::name::Class;
 
@@ -13,7 +13,8 @@ pub(super) struct Role {
     /// Agent in region `a`; empty for a client without a certificate.
     pub(super) agent: &'static str,
     pub(super) is_superuser: bool,
-    /// Names of other tenants that the role may use: tenant, and beginning of the names. A superuser may use all others, too.
+    /// Names of other tenants that the role may use: tenant, and beginning of the names. A superuser may use all
+    /// others, too.
     pub(super) elsewhere: &'static [(&'static str, &'static str)],
 }
 
@@ -39,7 +40,8 @@ pub(super) static ROLES: [Role; 8] = [
 /// Agent that the rules for the fleet `ne*` select. Its name is a token of many texts below.
 const DEVICE: &str = "new";
 
-/// Filters of these allow rules, for both accesses, each with its meaning for the device. The matrix itself needs the later ones.
+/// Filters of these allow rules, for both accesses, each with its meaning for the device. The matrix itself needs the
+/// later ones.
 pub(super) const FLEET: [(&str, &str); 10] = [
     ("{agent}", "new"),
     ("acme.{agent}", "acme.new"),
@@ -97,8 +99,9 @@ broker_cross_tenant_sinks = ["delta->T.acme.acme.feed.*:any"]
 
 /// Text of a client, and the name that it means in each mode: namespaced, flat, transition, strict.
 ///
-/// `-` is no name and is refused. `~` is the client's own tenant. `acme?` is the tenant `acme` for clients that may use the name
-/// there, and the own tenant for all other clients. `acme!` is refused for the former and the own tenant for the latter.
+/// `-` is no name and is refused. `~` is the client's own tenant. `acme?` is the tenant `acme` for clients that may use
+/// the name there, and the own tenant for all other clients. `acme!` is refused for the former and the own tenant for
+/// the latter.
 pub(super) type Text = (&'static str, [&'static str; 4]);
 
 const fn always(text: &'static str, name: &'static str) -> Text {
@@ -163,7 +166,8 @@ pub(super) const WILDCARDS: &[Text] = &[
     always("T.acme.live.>.new", "-"),
 ];
 
-/// Requests: name, reply subject, and the filter on which the requester waits. `#` is a number that no other request has.
+/// Requests: name, reply subject, and the filter on which the requester waits. `#` is a number that no other request
+/// has.
 pub(super) const REQUESTS: &[(&str, &str, &str)] = &[
     ("~.ask", "_INBOX.#", "_INBOX.#"),
     ("~.ask", "~.answer.#", "~.answer.#"),

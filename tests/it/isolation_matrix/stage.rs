@@ -1,10 +1,11 @@
 //! Four brokers in a line, and the clients that try the cells of the matrix.
 //!
-//! Every broker has a watcher, which is a superuser and gets all messages of all tenants, and a responder of each tenant. The clients of
-//! the matrix are connected to the first broker.
+//! Every broker has a watcher, which is a superuser and gets all messages of all tenants, and a responder of each
+//! tenant. The clients of the matrix are connected to the first broker.
 //!
-//! Nothing waits for a time in which a message does not arrive. Instead, markers follow the messages on all paths that they can take:
-//! the lanes of each tenant and class, and those of grants. When the markers have arrived, the result is known.
+//! Nothing waits for a time in which a message does not arrive. Instead, markers follow the messages on all paths that
+//! they can take: the lanes of each tenant and class, and those of grants. When the markers have arrived, the result is
+//! known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -28,7 +29,8 @@ pub(super) const NODES: [&str; 4] = ["a/broker", "a_b/broker", "c/broker", "d/br
 /// First pause between messages that are sent until they arrive. Each pause is twice as long as the last one.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A bridge that closes loses the markers of `live`. On an overloaded machine, a broker can stand still for more than the usual 2 s.
+/// A bridge that closes loses the markers of `live`. On an overloaded machine, a broker can stand still for more than
+/// the usual 2 s.
 const GRACE: (&str, &str) = ("bridge_grace_ms", "8000");
 
 /// Superuser that gets all messages at one broker.
@@ -114,7 +116,8 @@ impl Stage {
         }
     }
 
-    /// Changes the naming mode of all brokers, and waits until messages of all lanes reach every broker from every other one.
+    /// Changes the naming mode of all brokers, and waits until messages of all lanes reach every broker from every
+    /// other one.
     pub(super) async fn enter(&mut self, mode: Mode) {
         let (key, value) = mode.define();
         for ((node, broker), text) in NODES.iter().zip(&self.brokers).zip(&self.configurations) {
@@ -136,7 +139,8 @@ impl Stage {
         sending.abort();
     }
 
-    /// Publishes to these names from every broker, again and again. The payloads are `again`, the next marker's number, and the distance.
+    /// Publishes to these names from every broker, again and again. The payloads are `again`, the next marker's number,
+    /// and the distance.
     fn keep_sending(&mut self, names: Vec<String>) -> JoinHandle<()> {
         self.mark += 1;
         let mark = self.mark;
@@ -199,8 +203,8 @@ impl Stage {
         outcomes
     }
 
-    /// Lets clients publish markers to all places where they may write. Returns the canary messages that arrived before them: cell and
-    /// name.
+    /// Lets clients publish markers to all places where they may write. Returns the canary messages that arrived before
+    /// them: cell and name.
     pub(super) async fn await_marks(&mut self) -> BTreeSet<(u32, String)> {
         self.mark += 1;
         self.all_do(Step::Mark(self.mark)).await;
@@ -208,8 +212,8 @@ impl Stage {
         self.watch(expected).await
     }
 
-    /// Reads the messages of all watchers up to the last of the current markers. Returns the canary messages of the cells with the
-    /// watcher's distance.
+    /// Reads the messages of all watchers up to the last of the current markers. Returns the canary messages of the
+    /// cells with the watcher's distance.
     async fn watch(&mut self, marks: usize) -> BTreeSet<(u32, String)> {
         let end = format!("mark {}", self.mark);
         let mut canaries = BTreeSet::new();
@@ -227,7 +231,8 @@ impl Stage {
         canaries
     }
 
-    /// Publishes every sample from the brokers at these distances, and waits until all of them have reached the first broker.
+    /// Publishes every sample from the brokers at these distances, and waits until all of them have reached the first
+    /// broker.
     pub(super) async fn send_samples(&mut self, distances: &BTreeSet<usize>) {
         for hops in distances {
             self.mark += 1;

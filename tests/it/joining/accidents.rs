@@ -59,7 +59,8 @@ impl Plant {
         self.broker = self.site.run_site();
     }
 
-    /// Waits until the home has all of the site's log. Returns the numbers of copied and missed messages, and of restarts.
+    /// Waits until the home has all of the site's log. Returns the numbers of copied and missed messages, and of
+    /// restarts.
     fn collected(&self, last: &str) -> [Value; 3] {
         soon_says(&self.hub.machine, &format!("stream get log --subject {last}"), &format!("{last} x"));
         let info = self.hub.machine.json(&["stream", "info", "log", "--json"]);

@@ -12,7 +12,8 @@ fn openssl(machine: &Machine, words: &str) {
     text(&Command::new("openssl").args(words.split(' ')).current_dir(machine.path("")).output().unwrap());
 }
 
-/// Calls a route below `/.well-known/est/`. Returns the certificates of the answer in PEM form, or the text of a refusal.
+/// Calls a route below `/.well-known/est/`. Returns the certificates of the answer in PEM form, or the text of a
+/// refusal.
 fn call(hub: &Hub, machine: &Machine, route: &str, options: &[&str]) -> Result<Vec<String>, String> {
     let mut curl = Command::new("curl");
     curl.args(["-sSk", "--noproxy", "*"]).args(options).arg(format!("https://{}/.well-known/est/{route}", hub.enroll));

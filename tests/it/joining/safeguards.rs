@@ -1,4 +1,5 @@
-//! No command opens a closed tenant or takes its last administrator unasked, and a revocation by enroller finds all or says so.
+//! No command opens a closed tenant or takes its last administrator unasked, and a revocation by enroller finds all or
+//! says so.
 
 use super::machine::{Hub, Machine};
 use super::sites::{said, says, soon_says};

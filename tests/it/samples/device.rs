@@ -1,5 +1,5 @@
-//! A client of MQTT for the brokers of a sample. `openssl` carries its packets, because a client in this process would find the
-//! certificates expired.
+//! A client of MQTT for the brokers of a sample. `openssl` carries its packets, because a client in this process would
+//! find the certificates expired.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -80,7 +80,8 @@ impl Port<'_> {
         })
     }
 
-    /// `openssl` sends only the first certificate of the file, so the broker needs the region's CA from the tenant's section.
+    /// `openssl` sends only the first certificate of the file, so the broker needs the region's CA from the tenant's
+    /// section.
     fn tls(self) -> Child {
         let [certificate, key] = ["pem", "key"].map(|kind| format!("agents/acme/{}@east.{kind}", self.agent));
         let mut tls = Command::new("openssl");

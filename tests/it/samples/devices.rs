@@ -57,7 +57,8 @@ fn started_with_stores(release: &str) -> Running {
     mesh
 }
 
-/// Each broker imports alone. Otherwise, the second import would replace the messages that the first store has sent meanwhile.
+/// Each broker imports alone. Otherwise, the second import would replace the messages that the first store has sent
+/// meanwhile.
 fn started_with_exports(release: &str) -> Running {
     let mut mesh = sample(release);
     for (store, config, state_dir) in [("plant", SITE_CONFIG, SITE_STATE), ("home", HOME_CONFIG, HOME_STATE)] {

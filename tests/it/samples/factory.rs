@@ -1,5 +1,5 @@
-//! The fabric of the tutorial continues with its closed tenant, its streams at every site, its devices and its records of usage.
-//! `tests/upgrade/factory.py` has made it.
+//! The fabric of the tutorial continues with its closed tenant, its streams at every site, its devices and its records
+//! of usage. `tests/upgrade/factory.py` has made it.
 //!
 //! tier: complete
 

@@ -1,6 +1,8 @@
-//! Streams for which the store acts by itself go on as their release has set them up. `tests/upgrade/features.py` has made them.
+//! Streams for which the store acts by itself go on as their release has set them up. `tests/upgrade/features.py` has
+//! made them.
 //!
-//! These tests use the binary, so that the tenant's real rules decide. The agent `nina` has narrow ones, and `bob` a grant for requests.
+//! These tests use the binary, so that the tenant's real rules decide. The agent `nina` has narrow ones, and `bob` a
+//! grant for requests.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
@@ -11,7 +13,8 @@ use super::assert_keeps;
 use super::running::Running;
 use crate::support::eventually_blocking;
 
-/// CONNECT of MQTT 3.1.1. The broker ends a silent connection after 1.5 times its 60 s, and so the wait of a failing test.
+/// CONNECT of MQTT 3.1.1. The broker ends a silent connection after 1.5 times its 60 s, and so the wait of a failing
+/// test.
 const CONNECT: &[u8] = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01t";
 const SUBSCRIBE: &[u8] = b"\x82\x0b\x00\x01\x00\x06lamp/#\x00";
 /// CONNACK, SUBACK, and the only retained message.
@@ -93,7 +96,8 @@ pub(super) fn await_last(mesh: &Running, stream: &str, site: &str, line: &str) {
     mesh.await_output(&get, |text| text.lines().last() == Some(line));
 }
 
-/// Programs create their streams at each start. In the sample of 0.6.0, the creator of `mine` may not read its subjects.
+/// Programs create their streams at each start. In the sample of 0.6.0, the creator of `mine` may not read its
+/// subjects.
 fn creations_can_be_repeated(mesh: &Running, recorded: &Value) {
     for created in recorded["created"].as_array().unwrap() {
         let [agent, site, name] =

@@ -1,4 +1,5 @@
-//! Today's binary on the files of a sample. libfaketime sets its wall clock to the sample's time, because the files expire.
+//! Today's binary on the files of a sample. libfaketime sets its wall clock to the sample's time, because the files
+//! expire.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -20,7 +21,8 @@ pub(super) struct Running {
     /// Difference between the sample's clock and the real one, in seconds.
     pub(super) offset_s: i64,
     pub(super) sample: Sample,
-    /// Certificates and bundles name the ports of the brokers. So runs of one test take turns, by binding one more port.
+    /// Certificates and bundles name the ports of the brokers. So runs of one test take turns, by binding one more
+    /// port.
     _turn: TcpListener,
 }
 

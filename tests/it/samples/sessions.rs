@@ -43,7 +43,8 @@ fn properties_stay(port: Port<'_>, topic: &str) {
     let delivery = port.resume_with_properties("modern").receive();
     assert_eq!(delivery.topic, topic);
     let properties = delivery.rest.strip_suffix(b"typed").unwrap();
-    // The subscription's identifier, the content type, a user property, and the first bytes of an expiry of almost a day.
+    // The subscription's identifier, the content type, a user property, and the first bytes of an expiry of almost a
+    // day.
     for property in [&b"\x0b\x2a"[..], b"\x03\x00\x0atext/plain", b"\x26\x00\x05Trace\x00\x017", b"\x02\x00\x01"] {
         assert!(properties.windows(property.len()).any(|found| found == property), "{property:?}: {delivery:?}");
     }

@@ -47,7 +47,8 @@ fn status(mesh: &Running, state_dir: &str) -> String {
     mesh.await_output(&["status", "--state-dir", state_dir, "--json"], |_| true)
 }
 
-/// The home was killed, and the site stopped. The site starts first, so only `stream-subjects` tells it the streams of the home.
+/// The home was killed, and the site stopped. The site starts first, so only `stream-subjects` tells it the streams of
+/// the home.
 fn started_with_stores(release: &str) -> Running {
     let mut mesh = Running::new(Sample::further(release, "sites"), TURN_PORT);
     for (archive, state_dir) in STORES {

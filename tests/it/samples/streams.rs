@@ -237,7 +237,8 @@ async fn a_store_with_log_and_segments_continues_after_a_stop_and_after_a_kill()
     }
 }
 
-/// Returns the offset of the first record with another id than the one at the start of the log. It must have the number 0.
+/// Returns the offset of the first record with another id than the one at the start of the log. It must have the
+/// number 0.
 fn start_of_second_generation(log: &[u8]) -> usize {
     let id = |record: usize| &log[record + 8..record + 16];
     let word = |offset: usize| u32::from_be_bytes(log[offset..offset + 4].try_into().unwrap()) as usize;

@@ -1,4 +1,5 @@
-//! Batches are messages of their tenant, so its edges and caps hold. Another tenant has the same names on the same brokers.
+//! Batches are messages of their tenant, so its edges and caps hold. Another tenant has the same names on the same
+//! brokers.
 
 use std::time::Instant;
 
@@ -13,7 +14,8 @@ const PAYLOAD_BYTES: u64 = 16 * 1024;
 /// Three seconds at the cap.
 const BACKLOG: u64 = 24;
 
-/// Starts the mesh with the edge `side`, a cap without compression for tenantA, and a home and a site `north` for tenantB.
+/// Starts the mesh with the edge `side`, a cap without compression for tenantA, and a home and a site `north` for
+/// tenantB.
 async fn start() -> Sites {
     let mut sites = Sites::with_changes(SIDE, |plan| {
         let capped =

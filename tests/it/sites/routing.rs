@@ -102,7 +102,8 @@ async fn one_session_reads_more_than_its_windows_from_two_sites() {
         for (streams, pull) in stores.iter().zip(&mut pulls) {
             let mut message = pull.next().await.unwrap();
             if message.is_none() {
-                // On a busy machine a pull expires before its last message. Without credit, the next one would get nothing.
+                // On a busy machine a pull expires before its last message. Without credit, the next one would get
+                // nothing.
                 *pull = open(streams).await;
                 message = pull.next().await.unwrap();
             }

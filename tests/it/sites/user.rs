@@ -30,8 +30,8 @@ impl User<'_> {
         self.ok(&format!("{line} --state-dir {}", self.fabric.node_dir(node).join("state").display())).await
     }
 
-    /// Runs a command that must end with `code`. Returns its standard output and its standard error. Words with `GLOCAL_` at
-    /// their beginning are variables.
+    /// Runs a command that must end with `code`. Returns its standard output and its standard error. Words with
+    /// `GLOCAL_` at their beginning are variables.
     pub(super) async fn run(self, line: &str, code: i32) -> (String, String) {
         let (cert, key) = self.fabric.agent_files("alice");
         let (variables, words): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with("GLOCAL_"));

@@ -1,4 +1,5 @@
-//! Syncs and bytes that a broker spends on messages, as `faults.c` counts them. `GLOCAL_STORE_MIB` sets the size of the store.
+//! Syncs and bytes that a broker spends on messages, as `faults.c` counts them. `GLOCAL_STORE_MIB` sets the size of the
+//! store.
 
 use std::collections::VecDeque;
 use std::fs;

@@ -1,4 +1,5 @@
-//! A flipped bit in the store of a broker, as its operator and its workers see it. And a worker that outlasts a restart.
+//! A flipped bit in the store of a broker, as its operator and its workers see it. And a worker that outlasts a
+//! restart.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -10,7 +11,8 @@ use super::{Queue, STREAM, SUBJECT, UNAVAILABLE, as_alice, code, operate, printe
 use crate::support::node::{Process, REGION_A, http, metric};
 use crate::support::soon;
 
-/// Flips one bit at `offset` behind each place in a file or directory of a stopped broker that has these bytes. There are old copies.
+/// Flips one bit at `offset` behind each place in a file or directory of a stopped broker that has these bytes. There
+/// are old copies.
 fn flip(path: &Path, pattern: &[u8], offset: usize) -> usize {
     if let Ok(files) = std::fs::read_dir(path) {
         return files.map(|file| flip(&file.unwrap().path(), pattern, offset)).sum();

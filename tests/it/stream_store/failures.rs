@@ -1,4 +1,5 @@
-//! Full, failing and slow disks, and jumps of the wall clock. `faults.c` causes all but the full disk, which is a small tmpfs.
+//! Full, failing and slow disks, and jumps of the wall clock. `faults.c` causes all but the full disk, which is a small
+//! tmpfs.
 
 use std::fs::{self, File};
 use std::process::Command;

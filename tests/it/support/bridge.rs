@@ -356,7 +356,8 @@ pub(crate) fn routed(target: u32, origin: u32, control: impl Into<Control>) -> B
     frame(Routed { target, origin, hops: 1, kind, body })
 }
 
-/// Returns the announcements of handles for a lane: `brokers` from 1 in this order, and one sender of `tenant` with number 1.
+/// Returns the announcements of handles for a lane: `brokers` from 1 in this order, and one sender of `tenant` with
+/// number 1.
 pub(crate) fn announce(brokers: &[&str], tenant: &str, region: &str, agent: &str) -> BytesMut {
     let mut out = BytesMut::new();
     for (node, handle) in brokers.iter().zip(1..) {
@@ -390,8 +391,8 @@ pub(crate) fn relay(class: Class, name: &str, seq: u64, origin: u32, targets: &[
     out
 }
 
-/// Returns the announcement that the first broker of a lane has subscribers. Without a list of its filters, it receives all
-/// messages.
+/// Returns the announcement that the first broker of a lane has subscribers. Without a list of its filters, it receives
+/// all messages.
 pub(crate) fn everything(tenant: &str) -> BytesMut {
     let mut out = announce(&["region-a/broker-a", "global/broker-g"], tenant, "region-a", "eve");
     let presence = Presence { origin: 1, incarnation: u64::MAX / 2, seq: 1, present: true };

@@ -11,7 +11,8 @@ pub(crate) static LIBRARY: LazyLock<String> = LazyLock::new(|| {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 });
 
-/// Kills a process that runs with the library, and removes its shared clock. The library removes the clock only at an orderly exit.
+/// Kills a process that runs with the library, and removes its shared clock. The library removes the clock only at an
+/// orderly exit.
 pub(crate) fn kill(child: &mut Child) {
     child.kill().unwrap();
     child.wait().unwrap();

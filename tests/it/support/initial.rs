@@ -1,4 +1,5 @@
-//! First packets of QUIC made by hand (RFC 9000 section 17.2.2, RFC 9001 section 5.2): correctly encrypted, with any contents.
+//! First packets of QUIC made by hand (RFC 9000 section 17.2.2, RFC 9001 section 5.2): correctly encrypted, with any
+//! contents.
 
 use std::sync::Arc;
 

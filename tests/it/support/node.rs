@@ -21,7 +21,8 @@ pub(crate) const GLOBAL: &str = "global/broker-g";
 pub(crate) const REGION_A: &str = "region-a/broker-a";
 pub(crate) const REGION_B: &str = "region-b/broker-b";
 
-/// Settings for clients of NATS that begin with TLS. The broker sends no INFO in clear while a busy machine delays them.
+/// Settings for clients of NATS that begin with TLS. The broker sends no INFO in clear while a busy machine delays
+/// them.
 pub(crate) const NATS_TLS_FIRST: [(&str, &str); 2] = [("nats_port", "0"), ("nats_tls_first_ms", "1500")];
 
 /// Naming mode of a broker.
@@ -112,7 +113,8 @@ impl Local {
         routes.hop(target).map(|hop| (hop.edge.name().to_string(), routes.incarnation(target)))
     }
 
-    /// Waits until this broker has a route to the current incarnation of another one. An edge that is up does not imply this yet.
+    /// Waits until this broker has a route to the current incarnation of another one. An edge that is up does not imply
+    /// this yet.
     pub(crate) async fn knows_way_to(&self, other: &Self, tenant: &str) {
         let what = format!("{}: a way to {} for {tenant}", self.at().node, other.at().node);
         let there = &other.0.context().shared;
@@ -328,7 +330,8 @@ impl Process {
         super::signal(self.child.id(), name);
     }
 
-    /// Stops the process until the signal `CONT`. On a busy machine, its threads go on for a while after the signal is sent.
+    /// Stops the process until the signal `CONT`. On a busy machine, its threads go on for a while after the signal is
+    /// sent.
     pub(crate) fn freeze(&self) {
         self.signal("STOP");
         let is_running = |thread: &std::fs::DirEntry| {

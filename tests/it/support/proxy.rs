@@ -1,5 +1,5 @@
-//! Proxies between brokers, or between clients and brokers, that a test controls. The UDP proxy can inspect and drop datagrams,
-//! and change its port. The TCP proxy can fall silent after a number of bytes.
+//! Proxies between brokers, or between clients and brokers, that a test controls. The UDP proxy can inspect and drop
+//! datagrams, and change its port. The TCP proxy can fall silent after a number of bytes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -147,8 +147,8 @@ impl Udp {
     }
 }
 
-/// TCP proxy for one address. Each connection carries a limited number of bytes, both directions together. After that it stays
-/// open and silent, like a failed link.
+/// TCP proxy for one address. Each connection carries a limited number of bytes, both directions together. After that
+/// it stays open and silent, like a failed link.
 pub(crate) struct TcpProxy {
     pub(crate) at: SocketAddr,
     budget: Arc<AtomicU64>,

@@ -1,7 +1,7 @@
 //! Tunnels in tests: a dialling end that shares no code with the broker's, and the switch `MESH_TRANSPORT=tcp`.
 //!
-//! With the switch, every broker has a `single_port`, and whoever would dial its `bridge_port` opens a tunnel instead. Links through
-//! a `UdpProxy` stay on UDP. See `run/long.sh`.
+//! With the switch, every broker has a `single_port`, and whoever would dial its `bridge_port` opens a tunnel instead.
+//! Links through a `UdpProxy` stay on UDP. See `run/long.sh`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! Draws tenant files from a seed. They use few names and subjects, so two files move subjects between their streams and consumers.
+//! Draws tenant files from a seed. They use few names and subjects, so two files move subjects between their streams
+//! and consumers.
 
 use std::fmt::Write as _;
 

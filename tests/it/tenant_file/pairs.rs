@@ -63,7 +63,8 @@ impl Tenant {
         self.run("alice", "apply", &file.text).await
     }
 
-    /// Applies a file while each of these names gets messages all the time. A stream must answer each, if only to say that it is full.
+    /// Applies a file while each of these names gets messages all the time. A stream must answer each, if only to say
+    /// that it is full.
     async fn apply_under_traffic(&self, file: &File, names: &[&String], case: &str) -> Ran {
         let is_over = Cell::new(false);
         let publish = async |name: &&String| {

@@ -1,4 +1,5 @@
-//! Errors are values: no decision depends on the text of an error, and JetStream's numbers stand only in their catalogue.
+//! Errors are values: no decision depends on the text of an error, and JetStream's numbers stand only in their
+//! catalogue.
 
 use glocal_core::jetstream::StatusLine;
 

@@ -7,7 +7,8 @@ use toml::{Table, Value};
 
 use super::{report, root, scan, text};
 
-/// Each crate with its allowed dependencies in this workspace. Tests may depend on any crate that does not depend on theirs.
+/// Each crate with its allowed dependencies in this workspace. Tests may depend on any crate that does not depend on
+/// theirs.
 const LAYERS: &[(&str, &str, &[&str])] = &[
     ("src/logic/core/", "glocal-core", &[]),
     ("src/logic/wire/", "glocal-wire", &["glocal-core"]),
@@ -363,7 +364,8 @@ fn one_crypto_provider_and_one_bincode() {
     assert_eq!(versions("bincode"), ["v2.0.1"]);
 }
 
-/// Brokers, clients and tools agree on a certificate only if the same code verifies it. rustls has verifiers of its own.
+/// Brokers, clients and tools agree on a certificate only if the same code verifies it. rustls has verifiers of its
+/// own.
 #[test]
 fn certificates_are_verified_in_one_crate() {
     let (mut breaches, mut crates) = (Vec::new(), BTreeSet::new());
@@ -436,8 +438,8 @@ fn every_quic_connection_has_windows_of_its_own() {
     assert_eq!(found, ["src/client/transport.rs", "src/broker/node/trust/tls.rs"]);
 }
 
-/// Case RB-66: no frame, bundle or configuration of a peer can make a broker run, load or fetch anything, because brokers have no
-/// code for this.
+/// Case RB-66: no frame, bundle or configuration of a peer can make a broker run, load or fetch anything, because
+/// brokers have no code for this.
 #[test]
 fn brokers_run_and_load_nothing_by_name() {
     let tools = ["src/cli/", "src/tools/load/", "src/build.rs"];

@@ -81,7 +81,8 @@ fn links(line: &str) -> Vec<String> {
     inline.chain(defined).filter(|target| !target.contains(':')).map(str::to_owned).collect()
 }
 
-/// Returns the names of Markdown files in a line of any language, with their anchors. Patterns and absolute paths are left out.
+/// Returns the names of Markdown files in a line of any language, with their anchors. Patterns and absolute paths are
+/// left out.
 fn named_pages(line: &str) -> impl Iterator<Item = &str> {
     let words = line.split(|c: char| !c.is_ascii_alphanumeric() && !"-_./#*${}:".contains(c));
     words.map(|word| word.trim_end_matches(['.', ':'])).filter(|word| {
@@ -129,7 +130,8 @@ fn dead_ends(files: &[(String, String)]) -> Vec<String> {
             }
         }
         for (number, line) in text.lines().enumerate() {
-            // Text names a page from its own folder, from the root, or from `docs`. Generators name it from their reference page.
+            // Text names a page from its own folder, from the root, or from `docs`. Generators name it from their
+            // reference page.
             let is_there =
                 |page: &&str| [folder, "", "docs", "docs/reference"].iter().any(|from| targets.has(from, page));
             dead.extend(named_pages(line).filter(|page| !is_there(page)).map(|page| (number, page.to_owned())));

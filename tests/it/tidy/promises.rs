@@ -1,4 +1,5 @@
-//! `docs/reference/exit-codes.md` classifies each command of the help, and `tests/README.md` names a test for each promise.
+//! `docs/reference/exit-codes.md` classifies each command of the help, and `tests/README.md` names a test for each
+//! promise.
 
 use std::collections::BTreeSet;
 

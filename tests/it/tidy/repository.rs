@@ -65,8 +65,8 @@ fn a_key_would_be_found() {
     assert!(!has_key(&format!("a file that begins with {header}\nis a key\n")));
 }
 
-/// Some sources are not compiled with the workspace, for example a load program outside it. Its missing modules would not be
-/// noticed.
+/// Some sources are not compiled with the workspace, for example a load program outside it. Its missing modules would
+/// not be noticed.
 #[test]
 fn modules_lie_where_their_paths_say() {
     let mut breaches = Vec::new();

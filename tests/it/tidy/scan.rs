@@ -1,8 +1,8 @@
-//! Simple scanner for Rust sources. It separates code from comments and strings, production code from tests, and finds the ends
-//! of functions.
+//! Simple scanner for Rust sources. It separates code from comments and strings, production code from tests, and finds
+//! the ends of functions.
 //!
-//! It knows comments, strings and braces, but no grammar. Masked text keeps the length and lines of the source, so offsets and
-//! line numbers stay the same.
+//! It knows comments, strings and braces, but no grammar. Masked text keeps the length and lines of the source, so
+//! offsets and line numbers stay the same.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -77,7 +77,8 @@ fn tried() -> BTreeSet<String> {
     quoted.filter_map(|text| text.split(' ').next()).map(str::to_owned).collect()
 }
 
-/// Returns the names below `$JS.`, and the keeper's strings of capitals. The pattern `["A", "B" | "C"]` gives `A`, `A.B` and `A.C`.
+/// Returns the names below `$JS.`, and the keeper's strings of capitals. The pattern `["A", "B" | "C"]` gives `A`,
+/// `A.B` and `A.C`.
 fn verbs(source: &Source) -> Vec<String> {
     let is_word = |token: &&str| {
         let letters = token.trim_start_matches(['+', '-']);

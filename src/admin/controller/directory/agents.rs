@@ -1,10 +1,11 @@
-//! Stores the newest certificates of each client (*agent*), in `recipients/<tenant>/<region>/<name>.pem`. Senders of end-to-end encrypted
-//! messages ask for them.
+//! Stores the newest certificates of each client (*agent*), in `recipients/<tenant>/<region>/<name>.pem`. Senders of
+//! end-to-end encrypted messages ask for them.
 //!
 //! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
 //!
-//! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which the agent has got
-//! last. So a list of all agents decodes no certificate. Readers of PEM skip the line, and files of 0.6.0 lack it.
+//! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which the
+//! agent has got last. So a list of all agents decodes no certificate. Readers of PEM skip the line, and files of 0.6.0
+//! lack it.
 
 use std::collections::BTreeSet;
 use std::fs::{DirEntry, File};
@@ -22,8 +23,8 @@ use glocal_fabric::{FileError, Plan, files, pki};
 use super::{Directory, lock, tokens, write};
 
 const RECIPIENTS: &str = "recipients";
-/// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must not keep the disk
-/// busy.
+/// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must
+/// not keep the disk busy.
 pub(crate) const GAIN_SECONDS: i64 = 60;
 /// Room for the first line of a file, in bytes.
 const FIRST_LINE_BYTES: usize = 256;
@@ -78,7 +79,8 @@ pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
     Ok(Some(Latest::of(name, is_renewal, UnixTime(name.not_before.0 + pki::BACKDATE_SECONDS))))
 }
 
-/// Returns the leaves of an agent's other keys than its latest one. Most agents have none, and their files are not decoded.
+/// Returns the leaves of an agent's other keys than its latest one. Most agents have none, and their files are not
+/// decoded.
 pub(crate) fn earlier_leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Vec<Chain> {
     let path = path(directory, tenant, agent);
     let has_several = std::fs::read_to_string(&path).is_ok_and(|text| text.matches("-----BEGIN").count() > 1);
@@ -133,7 +135,8 @@ pub(crate) fn note(
     write(&path, text.as_bytes())
 }
 
-/// Returns the agents with a certificate in use that is too short for the plan's `away_days`, as `<tenant>/<region>/<name>`.
+/// Returns the agents with a certificate in use that is too short for the plan's `away_days`, as
+/// `<tenant>/<region>/<name>`.
 ///
 /// # Errors
 /// [`FileError`] if the bundle or the file of an agent cannot be read.
@@ -164,7 +167,8 @@ pub(crate) fn noted(directory: &Directory, tenant: &TenantId, region: &Label) ->
     entries.into_iter().flatten().flatten().filter_map(agent).map(|name| NodeId::new(region.clone(), name)).collect()
 }
 
-/// Returns the agents of these regions that have [`leaves`]. It lists the tenant's planned agents once, however many regions there are.
+/// Returns the agents of these regions that have [`leaves`]. It lists the tenant's planned agents once, however many
+/// regions there are.
 pub(super) fn known(directory: &Directory, tenant: &TenantId, regions: &BTreeSet<&Label>) -> BTreeSet<NodeId> {
     if regions.is_empty() {
         return BTreeSet::new();

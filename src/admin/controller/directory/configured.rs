@@ -1,6 +1,8 @@
-//! Warns when a broker's own `node.toml` no longer matches its settings in the *plan*, the file that describes the fabric.
+//! Warns when a broker's own `node.toml` no longer matches its settings in the *plan*, the file that describes the
+//! fabric.
 //!
-//! Only a first join or `glocal init` copies them. A broker never fetches configuration, so each later change needs a step at its site.
+//! Only a first join or `glocal init` copies them. A broker never fetches configuration, so each later change needs a
+//! step at its site.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +17,8 @@ use glocal_node::config::Config;
 /// Values in the form of TOML, by their keys in a configuration.
 type Values = BTreeMap<String, String>;
 
-/// Returns a warning for each broker whose configuration must follow a change of the plan. `has_own_file` selects the brokers.
+/// Returns a warning for each broker whose configuration must follow a change of the plan. `has_own_file` selects the
+/// brokers.
 pub(super) fn warnings(old: &Plan, new: &Plan, has_own_file: impl Fn(&NodePlan) -> bool) -> Vec<String> {
     let of_node = |node: &NodePlan| values(node.role.as_str(), node.listen, node.ports, &node.ops_listen);
     let warning = |node: &NodePlan| {

@@ -1,6 +1,8 @@
-//! Describes in words, for the audit log, the difference between two versions of the *plan*, the file that describes the fabric.
+//! Describes in words, for the audit log, the difference between two versions of the *plan*, the file that describes
+//! the fabric.
 //!
-//! Plans are compared by their keys, so each key counts, also one that no bundle has. Comments and the order of tables do not.
+//! Plans are compared by their keys, so each key counts, also one that no bundle has. Comments and the order of tables
+//! do not.
 
 use std::collections::BTreeMap;
 

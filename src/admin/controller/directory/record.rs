@@ -1,8 +1,9 @@
 //! Writes changes of the fabric to the controller's audit log. [`Directory::record`] is all that a caller needs.
 //!
-//! The controller logs its own work at once. A local command is another process, and the controller may be off. So the command
-//! leaves a file in `<state_dir>/changes`, which the controller logs and then deletes. An apply writes its file before its first
-//! change, as `<name>.begun`, and renames it after its last one. So a command that is killed leaves a record, too.
+//! The controller logs its own work at once. A local command is another process, and the controller may be off. So the
+//! command leaves a file in `<state_dir>/changes`, which the controller logs and then deletes. An apply writes its file
+//! before its first change, as `<name>.begun`, and renames it after its last one. So a command that is killed leaves a
+//! record, too.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Directory, write};
 
-/// Maximum number of lines in a second that the controller logs for local commands. They must not fill the queue of the log.
+/// Maximum number of lines in a second that the controller logs for local commands. They must not fill the queue of the
+/// log.
 const CHANGE_LINES_PER_SECOND: usize = 1_000;
 
 const CHANGES: &str = "changes";
@@ -51,8 +53,8 @@ pub(super) enum Begun {
 }
 
 impl Directory {
-    /// Records a change in the controller's log, with its author. `what` is one line without secrets, such as `began a rekey`.
-    /// [`super::Turn::apply`] records plans and revocations itself.
+    /// Records a change in the controller's log, with its author. `what` is one line without secrets, such as
+    /// `began a rekey`. [`super::Turn::apply`] records plans and revocations itself.
     ///
     /// # Errors
     /// [`FileError`] if a local command cannot leave the record for the controller.
@@ -66,7 +68,8 @@ impl Directory {
         }
     }
 
-    /// Returns the directory for work that a peer of the controller has asked for. A local command stays the author of its work.
+    /// Returns the directory for work that a peer of the controller has asked for. A local command stays the author of
+    /// its work.
     pub(crate) fn on_behalf_of(&self, peer: String) -> Self {
         let author = if matches!(self.author, Author::User) { Author::User } else { Author::Named(peer) };
         Self { author, ..self.clone() }
@@ -91,7 +94,8 @@ impl Directory {
         Ok(path)
     }
 
-    /// Logs and deletes the oldest records of local commands. Returns the first failure. Its file stays, and delays no other.
+    /// Logs and deletes the oldest records of local commands. Returns the first failure. Its file stays, and delays no
+    /// other.
     pub(crate) fn log_records(&self) -> Result<(), FileError> {
         let mut paths = self.waiting_records()?;
         // With the turn, no apply is running. So a record that is still begun is that of an interrupted one.

@@ -1,7 +1,9 @@
-//! Carries out a *rekey*, the replacement of the fabric's CAs and signing keys, in the controller's files. It also records which brokers
-//! and clients (*holders*) have switched to the new CAs. During the *overlap*, both the old and the new CAs are accepted.
+//! Carries out a *rekey*, the replacement of the fabric's CAs and signing keys, in the controller's files. It also
+//! records which brokers and clients (*holders*) have switched to the new CAs. During the *overlap*, both the old and
+//! the new CAs are accepted.
 //!
-//! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also has the newest root.
+//! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also
+//! has the newest root.
 
 use std::path::PathBuf;
 
@@ -94,7 +96,8 @@ impl Turn<'_> {
         Ok(rekey::begin(&plan, &directory.fabric, root, new_root, epoch, now())?)
     }
 
-    /// Replaces the keys that lie in the directory, unless that is done. Tokens name the controller's key, so all of them end.
+    /// Replaces the keys that lie in the directory, unless that is done. Tokens name the controller's key, so all of
+    /// them end.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -145,8 +148,8 @@ impl Turn<'_> {
         self.apply(Change { revocations, ..step_of_rekey() })
     }
 
-    /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have made them, and
-    /// would get the keys of sealed tenants.
+    /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have
+    /// made them, and would get the keys of sealed tenants.
     fn forget_doubtful_brokers(&self, plan: &Plan, rekey: &Rekey) -> Result<(), FileError> {
         let directory = self.directory;
         for node in &plan.nodes {

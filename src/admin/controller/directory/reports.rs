@@ -1,8 +1,10 @@
-//! Stores what each broker last reported when it fetched its bundle from the controller, in `brokers/<region>/<name>.json`.
+//! Stores what each broker last reported when it fetched its bundle from the controller, in
+//! `brokers/<region>/<name>.json`.
 //!
-//! Commands read these files to learn which brokers have a change, and which extensions of sections they know. `<name>.pem` beside
-//! a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants. The empty file
-//! `<name>.unknown` marks a broker that had no report when the directory was restored: it may have joined after the backup.
+//! Commands read these files to learn which brokers have a change, and which extensions of sections they know.
+//! `<name>.pem` beside a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants.
+//! The empty file `<name>.unknown` marks a broker that had no report when the directory was restored: it may have
+//! joined after the backup.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,7 +38,8 @@ fn path(directory: &Directory, node: &NodeId) -> PathBuf {
     directory.path(format!("brokers/{node}.json"))
 }
 
-/// Returns the report of a broker, or `None` if its file is missing or damaged. A damaged report is replaced at the next call.
+/// Returns the report of a broker, or `None` if its file is missing or damaged. A damaged report is replaced at the
+/// next call.
 #[must_use]
 pub fn read(directory: &Directory, node: &NodeId) -> Option<Report> {
     serde_json::from_slice(&std::fs::read(path(directory, node)).ok()?).ok()
@@ -79,7 +82,8 @@ pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &Node
         return Standing::Reported(report.version);
     }
     let revoked_before = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true);
-    // A join fetches the first bundle, and so shows its certificate. The first report follows only when the broker runs.
+    // A join fetches the first bundle, and so shows its certificate. The first report follows only when the broker
+    // runs.
     let has_joined = shown_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
     if has_joined || is_unknown(directory, node) {
         Standing::Silent
@@ -155,7 +159,8 @@ pub(crate) fn note_certificate(
     Ok(stored.and_then(|stored| glocal_pki::key_of(&stored)) != glocal_pki::key_of(leaf))
 }
 
-/// Returns true if a member of a sealed tenant has joined with a valid leaf key, for which the bundle has no copy of the tenant key.
+/// Returns true if a member of a sealed tenant has joined with a valid leaf key, for which the bundle has no copy of
+/// the tenant key.
 pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bundle) -> bool {
     let shown_key = |node: &NodeId| {
         let leaf = read_certificates(&directory.path(shown_certificate(node))).ok()?.into_iter().next()?;
@@ -170,7 +175,8 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
     bundle.sections().filter_map(|section| section.sealing()).flat_map(|sealing| sealing.members).any(lacks)
 }
 
-/// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole bundle file.
+/// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole
+/// bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
     // Administrators add rules for fleets without the plan. A first apply that was interrupted has left no bundle.
     let bundle = directory.bundle().ok();
@@ -211,7 +217,8 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
     Ok(())
 }
 
-/// Returns the brokers that check a tenant's sites if these are confined: its home, and the neighbours of their regions.
+/// Returns the brokers that check a tenant's sites if these are confined: its home, and the neighbours of their
+/// regions.
 fn guards<'p>(plan: &'p Plan, tenant: &'p TenantPlan) -> BTreeSet<&'p NodeId> {
     let homes = tenant.home_brokers();
     let sites = plan.nodes.iter().map(|node| &node.id).filter(|node| tenant.site_at(node).is_some());
@@ -233,7 +240,8 @@ fn unable_guard<'p>(
     others.find(|node| !knows(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
 }
 
-/// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old release, it cannot start.
+/// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old
+/// release, it cannot start.
 pub(super) fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
     report.map_or(node.join, |report| report.extensions.contains(&kind))
 }

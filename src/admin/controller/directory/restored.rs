@@ -1,8 +1,9 @@
-//! Detects that the controller's files were restored from a backup. A bundle that is made from such files could undo revocations, and bring
-//! back removed tenants.
+//! Detects that the controller's files were restored from a backup. A bundle that is made from such files could undo
+//! revocations, and bring back removed tenants.
 //!
-//! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no longer has the inode
-//! and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has contents that its last apply lacks.
+//! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no
+//! longer has the inode and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has
+//! contents that its last apply lacks.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -87,7 +88,8 @@ impl Directory {
         self.path(STAMP).exists() && !self.is_stamped()
     }
 
-    /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers may know more.
+    /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers
+    /// may know more.
     pub(super) fn is_copy(&self, plan: &Plan) -> bool {
         let has_others = plan.nodes.iter().any(|node| node.join || reports::read(self, &node.id).is_some());
         has_others && !self.is_stamped()

@@ -1,7 +1,7 @@
 //! Puts revocations into force in every state of the controller's directory, and keeps them there.
 //!
-//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest bundle is
-//! [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
+//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest
+//! bundle is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
 
 use glocal_core::access::bundle::{Bundle, Holding, Piece};
 use glocal_core::name::TenantId;
@@ -55,8 +55,8 @@ impl Turn<'_> {
         Ok(Changed { plan, applied, events: Vec::new(), revokes: true })
     }
 
-    /// Adds the revocations that the bundle in force has lost: those of this directory, and those in the bundle file that a broker has
-    /// `returned`. Returns true if it has signed a bundle.
+    /// Adds the revocations that the bundle in force has lost: those of this directory, and those in the bundle file
+    /// that a broker has `returned`. Returns true if it has signed a bundle.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -127,7 +127,8 @@ impl Directory {
         Ok(Amendment::new(&base, &others, trusted_from, added).map_err(ApplyError::from)?)
     }
 
-    /// Decodes a bundle file, unless a key that the fabric does not trust has signed it. A thief may have had an earlier one.
+    /// Decodes a bundle file, unless a key that the fabric does not trust has signed it. A thief may have had an
+    /// earlier one.
     fn verify_returned(&self, file: &[u8]) -> Result<Option<Bundle>, ChangeError> {
         let own = read_bundle(&self.path(BUNDLE))?;
         let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_open()));

@@ -1,7 +1,8 @@
-//! Remembers which tenants each broker has served. The controller takes a broker's usage only for these, so that a stolen broker cannot
-//! bill others.
+//! Remembers which tenants each broker has served. The controller takes a broker's usage only for these, so that a
+//! stolen broker cannot bill others.
 //!
-//! A broker that is cut off serves a tenant until it learns of the removal. So the time counts until it confirms a bundle without it.
+//! A broker that is cut off serves a tenant until it learns of the removal. So the time counts until it confirms a
+//! bundle without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -21,7 +22,8 @@ use super::Directory;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Served(BTreeMap<String, Option<Day>>);
 
-/// Returns the tenants whose sections a broker gets now. After a restore, the bundle can know more of them than the plan.
+/// Returns the tenants whose sections a broker gets now. After a restore, the bundle can know more of them than the
+/// plan.
 pub(crate) fn given(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<String> {
     let edges: Vec<_> = bundle.edges_of(node).map(|edge| &edge.name).collect();
     let carried = bundle.sections().filter(|section| section.edges.iter().any(|edge| edges.contains(&edge)));
@@ -34,7 +36,8 @@ impl Served {
         self.0.get(tenant).is_some_and(|last| last.is_none_or(|last| day <= last))
     }
 
-    /// Adds the tenants that the broker is given. With `confirmed`, it has taken this bundle at that time, and all others end.
+    /// Adds the tenants that the broker is given. With `confirmed`, it has taken this bundle at that time, and all
+    /// others end.
     fn renew(&mut self, given: BTreeSet<String>, confirmed: Option<UnixTime>) {
         // The clock of the broker may be in the next day already.
         let last_day = confirmed.map(|now| Day::of(UnixTime(now.0.saturating_add(86_400))));

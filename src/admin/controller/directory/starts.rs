@@ -1,7 +1,7 @@
 //! Makes a revocation cover the known certificates that begin after its date.
 //!
-//! A revocation covers the certificates that *begin* before its date. One that was issued while the controller's clock was ahead begins
-//! later, and so does a recent one if the revoker's clock is behind.
+//! A revocation covers the certificates that *begin* before its date. One that was issued while the controller's clock
+//! was ahead begins later, and so does a recent one if the revoker's clock is behind.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ impl Directory {
         leaves.iter().map(|leaf| leaf.name().not_before).max()
     }
 
-    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It reads the files of
-    /// each agent once.
+    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It
+    /// reads the files of each agent once.
     pub fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
         let mut region_ends = BTreeMap::new();
         let mut agent_ends = BTreeMap::new();
@@ -54,8 +54,8 @@ impl Directory {
         named.iter().filter_map(further).collect()
     }
 
-    /// Returns revocations for the tenants and brokers that `new` adds again, as far as the date of their removal misses certificates.
-    /// Only now is it certain that all known certificates are from before the removal.
+    /// Returns revocations for the tenants and brokers that `new` adds again, as far as the date of their removal
+    /// misses certificates. Only now is it certain that all known certificates are from before the removal.
     pub(super) fn missed_by_removals(&self, removed: &Removed, old: &Plan, new: &Plan, now: UnixTime) -> Revocations {
         let mut missed = Revocations::default();
         for tenant in new.tenants.iter().filter(|tenant| old.tenant(tenant.id.as_str()).is_none()) {

@@ -1,15 +1,18 @@
-//! Stores enrolment tokens and their uses on disk, in `tokens/<SHA-256 of the secret>/`. The secret itself is never stored.
+//! Stores enrolment tokens and their uses on disk, in `tokens/<SHA-256 of the secret>/`. The secret itself is never
+//! stored.
 //!
-//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a token is used
-//! exactly if its certificate exists. `issued/<key id>.pem` then makes all other tokens refuse the key. If the token sets the certificate's
-//! lifetime, `issued/<key id>.days` keeps it for renewals, also after the token is deleted. The empty `issued/<key id>.exposed` marks a key
-//! that has lain on the controller's machine.
+//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a
+//! token is used exactly if its certificate exists. `issued/<key id>.pem` then makes all other tokens refuse the key.
+//! If the token sets the certificate's lifetime, `issued/<key id>.days` keeps it for renewals, also after the token is
+//! deleted. The empty `issued/<key id>.exposed` marks a key that has lain on the controller's machine.
 //!
-//! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. So the enroller is known for as
-//! long as the key, while the record of its token is deleted. Readers of PEM skip the line, and files of 0.8.0 lack it.
+//! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. So the
+//! enroller is known for as long as the key, while the record of its token is deleted. Readers of PEM skip the line,
+//! and files of 0.8.0 lack it.
 //!
-//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that a rekey has ended the
-//! token, or that its administrator has lost its rights. The token stays ended if the administrator gets them back.
+//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that a
+//! rekey has ended the token, or that its administrator has lost its rights. The token stays ended if the administrator
+//! gets them back.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -105,7 +108,8 @@ impl Terms {
         if self.purpose.broker { name } else { name.split('/').next().unwrap_or(name) }
     }
 
-    /// Returns true if the owner was removed after the token was made. A new one of the same name has nothing to do with it.
+    /// Returns true if the owner was removed after the token was made. A new one of the same name has nothing to do
+    /// with it.
     pub(crate) fn is_removed(&self, removed: &Removed) -> bool {
         removed.is_since(self.owner(), UnixTime(self.created))
     }
@@ -162,8 +166,8 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
     Ok(records)
 }
 
-/// Lets all tokens with uses left expire at `end`, and returns their number. A backup does not know which of them were used or
-/// deleted after it.
+/// Lets all tokens with uses left expire at `end`, and returns their number. A backup does not know which of them were
+/// used or deleted after it.
 ///
 /// # Errors
 /// [`FileError`].

@@ -1,7 +1,8 @@
-//! Remembers which brokers the controller has not heard since it was restored. Each of them may hold revocations that the backup lacks.
+//! Remembers which brokers the controller has not heard since it was restored. Each of them may hold revocations that
+//! the backup lacks.
 //!
-//! The empty file `brokers/<region>/<name>.unheard` marks such a broker. No clock ends a mark: only the broker's call, its revocation or
-//! its removal does.
+//! The empty file `brokers/<region>/<name>.unheard` marks such a broker. No clock ends a mark: only the broker's call,
+//! its revocation or its removal does.
 
 use std::path::PathBuf;
 
@@ -27,7 +28,8 @@ impl Directory {
         plan.nodes.iter().filter(may_call).try_for_each(|node| self.mark_unheard(&node.id))
     }
 
-    /// Returns the time of the last restore. The directory lacks the clients that have joined between its backup and that time.
+    /// Returns the time of the last restore. The directory lacks the clients that have joined between its backup and
+    /// that time.
     pub(crate) fn restored_at(&self, now: UnixTime) -> Option<UnixTime> {
         if self.is_restored() {
             return Some(now);

@@ -1,4 +1,5 @@
-//! Edits a broker's configuration file so that the broker becomes the *controller*, which enrols machines and signs the fabric's rules.
+//! Edits a broker's configuration file so that the broker becomes the *controller*, which enrols machines and signs the
+//! fabric's rules.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use toml_edit::{DocumentMut, value};
 
 use super::EditError;
 
-/// Returns the configuration with `enroll_port`, and with the files in the fabric's directory, which every change keeps up to date.
+/// Returns the configuration with `enroll_port`, and with the files in the fabric's directory, which every change keeps
+/// up to date.
 ///
 /// # Errors
 /// [`EditError`] if the text is not TOML.

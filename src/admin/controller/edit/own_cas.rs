@@ -1,4 +1,5 @@
-//! Copies the certificates of tenants' own CAs into the controller's directory, because every later change of the fabric reads them again.
+//! Copies the certificates of tenants' own CAs into the controller's directory, because every later change of the
+//! fabric reads them again.
 
 use std::path::Path;
 
@@ -42,8 +43,8 @@ impl CaFile {
     }
 }
 
-/// Reads the CAs beside a plan from elsewhere. Returns the plan's text with the paths of their copies, and the copies. A file that is
-/// not there keeps its path: the plan may be a copy of the controller's own.
+/// Reads the CAs beside a plan from elsewhere. Returns the plan's text with the paths of their copies, and the copies.
+/// A file that is not there keeps its path: the plan may be a copy of the controller's own.
 ///
 /// # Errors
 /// [`EditError`] if a file has no certificates.

@@ -1,7 +1,7 @@
 //! Writes into a restored *plan* what the newest bundle has beyond it.
 //!
-//! Only what differs is written, so comments and patterns stay. A bundle lacks the roles, ports and hosts of brokers, the direction of
-//! edges, and the real names of tenants. [`Recovered::to_check`] lists each guess.
+//! Only what differs is written, so comments and patterns stay. A bundle lacks the roles, ports and hosts of brokers,
+//! the direction of edges, and the real names of tenants. [`Recovered::to_check`] lists each guess.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ pub struct Recovered {
 }
 
 impl Draft {
-    /// Repeats the changes from the `signed` bundle of the plan's last apply to the `newest` one. `removed` names the tenants and
-    /// brokers that have gone meanwhile.
+    /// Repeats the changes from the `signed` bundle of the plan's last apply to the `newest` one. `removed` names the
+    /// tenants and brokers that have gone meanwhile.
     pub fn recover(&mut self, signed: &Bundle, newest: &Bundle, removed: &[String]) -> Recovered {
         let mut recovered = Recovered::default();
         for name in removed {
@@ -207,14 +207,16 @@ impl Draft {
         }
     }
 
-    /// Returns the end that probably dials, and the other one. A broker that joins dials one that was there, usually the controller.
+    /// Returns the end that probably dials, and the other one. A broker that joins dials one that was there, usually
+    /// the controller.
     fn direction<'e>(&self, entry: &'e EdgeEntry) -> [&'e NodeId; 2] {
         let mut ends = [&entry.a, &entry.b];
         ends.sort_by_key(|end| self.before.node(end).map(|node| node.is_controller()));
         ends
     }
 
-    /// Returns the tenants whose sections have a property. For a tenant whose section has not arrived, the plan decides by `had_it`.
+    /// Returns the tenants whose sections have a property. For a tenant whose section has not arrived, the plan decides
+    /// by `had_it`.
     fn tenants_with(
         &self,
         newest: &Bundle,

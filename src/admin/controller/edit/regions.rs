@@ -7,7 +7,8 @@ use toml_edit::Item;
 use super::{Draft, EditError, tables};
 
 impl Draft {
-    /// Removes a region with its brokers and sites, its clients, administrators and rules, and takes it from all tenants.
+    /// Removes a region with its brokers and sites, its clients, administrators and rules, and takes it from all
+    /// tenants.
     ///
     /// # Errors
     /// [`EditError`] for an unknown region, and for one with the controller, a home or a member of a sealed tenant.

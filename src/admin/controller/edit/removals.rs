@@ -84,8 +84,8 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     lost
 }
 
-/// Returns the grants that other tenants have given to those which the `new` plan removes, in words. Only the `bundle` has the
-/// grants of administrators.
+/// Returns the grants that other tenants have given to those which the `new` plan removes, in words. Only the `bundle`
+/// has the grants of administrators.
 #[must_use]
 pub fn dropped_grants(bundle: &Bundle, new: &Plan) -> Vec<String> {
     let staying: BTreeSet<_> = new.tenants.iter().map(|tenant| &tenant.id).collect();
@@ -98,8 +98,8 @@ pub fn dropped_grants(bundle: &Bundle, new: &Plan) -> Vec<String> {
     lost
 }
 
-/// Returns the own CAs that the `bundle` has and the `new` plan lacks, in words. It compares keys, because a CA's file can be renamed
-/// or overwritten.
+/// Returns the own CAs that the `bundle` has and the `new` plan lacks, in words. It compares keys, because a CA's file
+/// can be renamed or overwritten.
 #[must_use]
 pub fn dropped_cas(bundle: &Bundle, new: &Plan) -> Vec<String> {
     let mut lost = Vec::new();
@@ -113,7 +113,8 @@ pub fn dropped_cas(bundle: &Bundle, new: &Plan) -> Vec<String> {
     lost
 }
 
-/// Returns the keys of a tenant's own CAs, or `None` if a file cannot be read. The apply then fails, and names the file.
+/// Returns the keys of a tenant's own CAs, or `None` if a file cannot be read. The apply then fails, and names the
+/// file.
 fn own_keys(tenant: &TenantPlan) -> Option<Vec<KeyId>> {
     let mut keys = Vec::new();
     for entry in &tenant.ca {

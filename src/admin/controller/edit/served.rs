@@ -1,5 +1,5 @@
-//! Edits the key `tenants` of brokers in the *plan*, the file that describes a fabric. The key limits a broker to the tenants that the
-//! operator has named for it.
+//! Edits the key `tenants` of brokers in the *plan*, the file that describes a fabric. The key limits a broker to the
+//! tenants that the operator has named for it.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ impl Draft {
         }
     }
 
-    /// Keeps a tenant that gets a region away from the region's brokers, except the `chosen` ones and the controller. Each broker
-    /// without a list gets one, with the tenants that it has.
+    /// Keeps a tenant that gets a region away from the region's brokers, except the `chosen` ones and the controller.
+    /// Each broker without a list gets one, with the tenants that it has.
     pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
         let is_open = |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
         let open = self.before.nodes.iter().filter(is_open).filter(|node| !chosen.contains(&node.id));
@@ -34,8 +34,8 @@ impl Draft {
         }
     }
 
-    /// Gives a tenant to the brokers that it names, or otherwise to all brokers of its new regions, and to its `home`. Returns all
-    /// brokers that serve it afterwards.
+    /// Gives a tenant to the brokers that it names, or otherwise to all brokers of its new regions, and to its `home`.
+    /// Returns all brokers that serve it afterwards.
     pub(super) fn choose_brokers(
         &mut self,
         tenant: &NewTenant,

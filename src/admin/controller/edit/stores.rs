@@ -1,5 +1,5 @@
-//! Adds, changes and removes a tenant's *sites*, its further stream stores. They are the tables `[[tenant.site]]` of the *plan*, the file
-//! that describes a fabric.
+//! Adds, changes and removes a tenant's *sites*, its further stream stores. They are the tables `[[tenant.site]]` of
+//! the *plan*, the file that describes a fabric.
 
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::plan::TenantPlan;

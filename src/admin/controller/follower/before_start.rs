@@ -1,5 +1,5 @@
-//! The calls that a broker makes before it starts: it replaces a certificate or a bundle that expired while it was off, and asks
-//! whether it has run before.
+//! The calls that a broker makes before it starts: it replaces a certificate or a bundle that expired while it was off,
+//! and asks whether it has run before.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -84,8 +84,8 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
     }
 }
 
-/// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a backup, without
-/// a join. A site must start in a cut, so there is only one attempt before the start.
+/// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a
+/// backup, without a join. A site must start in a cut, so there is only one attempt before the start.
 pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     if !missing_streams::is_unused(&config.state_dir) {
         return;
@@ -108,7 +108,8 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     }
 }
 
-/// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad files.
+/// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad
+/// files.
 fn controller_of_store(config: &Config) -> Option<Controller> {
     let now = unix_now();
     let roots = first_roots(config)?;
@@ -117,8 +118,8 @@ fn controller_of_store(config: &Config) -> Option<Controller> {
     credentials::controller(config, &credentials(config, &roots).ok()?).ok()
 }
 
-/// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody may set a clock, or
-/// stop a duplicate of this broker.
+/// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody
+/// may set a clock, or stop a duplicate of this broker.
 const fn may_pass(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }

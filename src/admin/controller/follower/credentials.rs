@@ -1,5 +1,5 @@
-//! Loads the root certificates and the certificate with which a broker calls the controller. It replaces them after a *rekey*, a
-//! replacement of the fabric's CAs.
+//! Loads the root certificates and the certificate with which a broker calls the controller. It replaces them after a
+//! *rekey*, a replacement of the fabric's CAs.
 
 use glocal_client::{ConnectOptions, PemSource};
 use glocal_core::name::HostPort;
@@ -17,7 +17,8 @@ use glocal_pki::succession::is_self_signed;
 
 use crate::directory::write;
 
-/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the controller.
+/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the
+/// controller.
 pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
     let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
     let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
@@ -39,8 +40,9 @@ pub(super) fn controller(config: &Config, options: &ConnectOptions) -> Result<Co
     config.hub_address.clone().map_or_else(|| Controller::of(options), |address| Controller::at(address, options))
 }
 
-/// Returns the controller at an address, which accepts only the bundle's re-signer. Other calls accept any broker whose certificate
-/// names the host, because their responses prove themselves. That is too little for a new address, or for the broker's log.
+/// Returns the controller at an address, which accepts only the bundle's re-signer. Other calls accept any broker whose
+/// certificate names the host, because their responses prove themselves. That is too little for a new address, or for
+/// the broker's log.
 pub(super) fn resigner_at(context: &Context, address: HostPort) -> Result<Controller, EnrollError> {
     let resigner = context.trust().bundle().head().resigner.clone();
     let resigner = resigner.ok_or_else(|| EnrollError::BadAnswer("the bundle names no controller".to_owned()))?;
@@ -129,8 +131,8 @@ fn waiting(config: &Config) -> Waiting {
     Waiting::beside(&config.state_dir.join(RENEWED_CERTIFICATE))
 }
 
-/// Fetches and stores a certificate. One that has not begun is an error, because the broker could not start with it. It waits for
-/// [`take_waiting`].
+/// Fetches and stores a certificate. One that has not begun is an error, because the broker could not start with it. It
+/// waits for [`take_waiting`].
 pub(super) async fn new_certificate(
     config: &Config,
     controller: &Controller,

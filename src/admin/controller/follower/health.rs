@@ -1,5 +1,5 @@
-//! A broker's reports of its problems to its controller. It sends one only if the controller's copy is out of date, so a broker
-//! without news causes no traffic. Its open request for the bundle shows that it still runs.
+//! A broker's reports of its problems to its controller. It sends one only if the controller's copy is out of date, so
+//! a broker without news causes no traffic. Its open request for the bundle shows that it still runs.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,9 +14,11 @@ use glocal_node::ops::problems::{self, Report};
 
 /// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
 const HEALTH_LOOK_MS_MIN: u64 = 5_000;
-/// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep growing.
+/// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep
+/// growing.
 const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
-/// The same for a report that names other clients, in milliseconds. The controller must know of a refused client within two minutes.
+/// The same for a report that names other clients, in milliseconds. The controller must know of a refused client within
+/// two minutes.
 const HEALTH_RENAMING_MS_MIN: u64 = 60_000;
 
 const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
@@ -34,7 +36,8 @@ struct Draft {
     made: Time,
 }
 
-/// Notes the result of a request for the bundle. It tells whether the controller takes reports, and whether it has restarted.
+/// Notes the result of a request for the bundle. It tells whether the controller takes reports, and whether it has
+/// restarted.
 pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, EnrollError>) {
     let receiver = match answer {
         Ok(None) => return,

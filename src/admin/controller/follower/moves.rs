@@ -1,5 +1,6 @@
-//! Follows the controller to a new address. The broker renews its certificate there, which proves that the address works from here.
-//! Until then, its calls and its edges to the controller keep the previous address, so a mistyped one strands nobody.
+//! Follows the controller to a new address. The broker renews its certificate there, which proves that the address
+//! works from here. Until then, its calls and its edges to the controller keep the previous address, so a mistyped one
+//! strands nobody.
 
 use glocal_core::backoff::Backoff;
 use glocal_core::name::HostPort;
@@ -13,8 +14,8 @@ use super::{LOOK, credentials, rest};
 /// The controller's new address, while the broker's certificate names another one.
 pub(super) type Move = watch::Sender<Option<HostPort>>;
 
-/// Records the new address that a response announces. While the move is unproved, the edges to the controller must not follow it, so
-/// their addresses in `files` are replaced by the ones in use.
+/// Records the new address that a response announces. While the move is unproved, the edges to the controller must not
+/// follow it, so their addresses in `files` are replaced by the ones in use.
 pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
     let config = context.config();

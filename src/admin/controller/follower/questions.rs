@@ -9,7 +9,8 @@ use glocal_node::ops::admin::consent;
 
 use super::credentials;
 
-/// Posts the answer to the controller at `address`. A failure is only logged, because the bundle in the same response matters more.
+/// Posts the answer to the controller at `address`. A failure is only logged, because the bundle in the same response
+/// matters more.
 pub(super) async fn answer(context: &Context, address: HostPort, question: &str) {
     if let Err(error) = post(context, address, question).await {
         tracing::warn!("the controller has not got the answer to its operator's question: {error}");

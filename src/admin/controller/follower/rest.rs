@@ -1,8 +1,9 @@
-//! Suspends a broker's long polling of its controller while the broker is behind a *metered edge*, a link to another broker on which
-//! traffic is kept to a minimum.
+//! Suspends a broker's long polling of its controller while the broker is behind a *metered edge*, a link to another
+//! broker on which traffic is kept to a minimum.
 //!
-//! Each open request for the bundle costs a handshake, and a NAT forgets it. So such a broker *rests* while the mesh does the same
-//! work: bridges bring each new head, and show a controller that has restarted or is lost. The controller sees the broker there, too.
+//! Each open request for the bundle costs a handshake, and a NAT forgets it. So such a broker *rests* while the mesh
+//! does the same work: bridges bring each new head, and show a controller that has restarted or is lost. The controller
+//! sees the broker there, too.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +19,8 @@ const SECTIONS_WAIT: Duration = Duration::from_secs(3);
 /// Result of [`retry_max`] without a metered edge.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the controller.
+/// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the
+/// controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
     fetched.version == context.trust().bundle().head().version && has_way(context, fetched).await
 }
@@ -33,7 +35,8 @@ pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
     context.control.reached().await.values().any(|incarnation| *incarnation == controller)
 }
 
-/// Returns the longest pause after a failed call. It is long while no bridge is up, and the broker dials a metered edge.
+/// Returns the longest pause after a failed call. It is long while no bridge is up, and the broker dials a metered
+/// edge.
 pub(super) fn pause_max(context: &Context) -> Duration {
     let is_cut_off = !context.edges.list().iter().any(|status| status.edge().is_up());
     let trust = context.trust();
@@ -42,7 +45,8 @@ pub(super) fn pause_max(context: &Context) -> Duration {
     if is_cut_off && is_metered { Duration::from_millis(METERED_RETRY_MS_MAX) } else { PAUSE_MAX }
 }
 
-/// Returns the longest pause between attempts that nothing depends on yet. It is long at any broker with a metered edge.
+/// Returns the longest pause between attempts that nothing depends on yet. It is long at any broker with a metered
+/// edge.
 pub(super) fn retry_max(context: &Context) -> Duration {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
     if is_metered { Duration::from_secs(METERED_CALL_SECONDS) } else { RETRY_MAX }
@@ -55,8 +59,8 @@ pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
     }
 }
 
-/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, its request for a call, or
-/// the end of the pause.
+/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, its request
+/// for a call, or the end of the pause.
 pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
     tokio::select! {
         _ = changes.changed() => {}

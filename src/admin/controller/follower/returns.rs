@@ -1,7 +1,8 @@
 //! Gives a restored controller back what it has lost: revocations, and the newest rules of tenants.
 //!
-//! A controller never lifts a revocation on purpose. But it can sign a newer bundle without one, and bridges spread that before this broker
-//! calls. So the broker keeps a *witness* in `state_dir`: the last bundle that had all revocations it has seen.
+//! A controller never lifts a revocation on purpose. But it can sign a newer bundle without one, and bridges spread
+//! that before this broker calls. So the broker keeps a *witness* in `state_dir`: the last bundle that had all
+//! revocations it has seen.
 
 use std::path::PathBuf;
 
@@ -29,8 +30,8 @@ pub(super) fn keep_witness(context: &Context) {
     }
 }
 
-/// Sends the controller those bundles of this broker that have more than its `answer`. Returns true if the controller has a better
-/// answer now.
+/// Sends the controller those bundles of this broker that have more than its `answer`. Returns true if the controller
+/// has a better answer now.
 pub(super) async fn give_back(context: &Context, controller: &Controller, answer: &[u8]) -> Result<bool, EnrollError> {
     let Ok(envelope) = Envelope::decode(answer) else { return Ok(false) };
     let Ok(offered) = bundle::unverified(&envelope) else { return Ok(false) };
@@ -49,7 +50,8 @@ pub(super) async fn give_back(context: &Context, controller: &Controller, answer
     Ok(has_learnt)
 }
 
-/// Returns true if the bundle in force has anything that the controller lacks. An answer `is_complete` if it lacks no section.
+/// Returns true if the bundle in force has anything that the controller lacks. An answer `is_complete` if it lacks no
+/// section.
 fn is_ahead(in_force: &Bundle, offered: &Bundle, is_complete: bool) -> bool {
     let [own, other] = [in_force, offered].map(Bundle::head);
     let is_as_new = (own.epoch, own.version) >= (other.epoch, other.version);

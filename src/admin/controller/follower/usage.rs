@@ -1,7 +1,8 @@
-//! Sends a broker's records of usage to its controller: each finished one once, and the present one when it has changed. Behind a metered
-//! edge, there is one call a day.
+//! Sends a broker's records of usage to its controller: each finished one once, and the present one when it has
+//! changed. Behind a metered edge, there is one call a day.
 //!
-//! After the clients of a whole region were revoked, the present record is sent in any case. The removal of the region waits for it.
+//! After the clients of a whole region were revoked, the present record is sent in any case. The removal of the region
+//! waits for it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,8 @@
-//! Decides which address of the controller a renewed certificate names, and lists the holders that still name an earlier one.
+//! Decides which address of the controller a renewed certificate names, and lists the holders that still name an
+//! earlier one.
 //!
-//! A certificate gets a new address only in a renewal that did not come through the old one. The holder has then proved that it reaches
-//! the controller without the old address, so a mistyped host or port strands nobody.
+//! A certificate gets a new address only in a renewal that did not come through the old one. The holder has then proved
+//! that it reaches the controller without the old address, so a mistyped host or port strands nobody.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,8 @@ impl Issuer<'_> {
         named.filter(|named| is_dialled(named) && self.plan.has_controller_host(named)).or(present)
     }
 
-    /// Returns the holders that name another address than the controller's present one, brokers first. It reads every client's file.
+    /// Returns the holders that name another address than the controller's present one, brokers first. It reads every
+    /// client's file.
     ///
     /// # Errors
     /// [`Refusal::File`].

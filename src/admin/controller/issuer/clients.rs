@@ -15,8 +15,8 @@ use super::{Issuer, Refusal};
 use crate::directory::agents;
 
 impl Issuer<'_> {
-    /// Returns the clients of one tenant or of all, in the order of their names. A tenant does not get those of a removed one with
-    /// its name, or those of a region that it has lost.
+    /// Returns the clients of one tenant or of all, in the order of their names. A tenant does not get those of a
+    /// removed one with its name, or those of a region that it has lost.
     ///
     /// # Errors
     /// [`Refusal::File`].

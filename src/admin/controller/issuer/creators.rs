@@ -11,8 +11,8 @@ use crate::directory::tokens::{self, Creator};
 use crate::names::{Holder, holder_of};
 
 impl Issuer<'_> {
-    /// Ends the tokens whose administrators have lost their rights, for good. Returns those that were open or have enrolled somebody,
-    /// unless an earlier call has returned them.
+    /// Ends the tokens whose administrators have lost their rights, for good. Returns those that were open or have
+    /// enrolled somebody, unless an earlier call has returned them.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -42,7 +42,8 @@ impl Issuer<'_> {
         Ok(ended)
     }
 
-    /// Returns true if the bundle lists the creator as an administrator, trusts its CA in its region, and does not revoke it.
+    /// Returns true if the bundle lists the creator as an administrator, trusts its CA in its region, and does not
+    /// revoke it.
     pub(super) fn has_rights(&self, tenant: &TenantId, by: &Creator) -> bool {
         let Ok(creator) = NodeId::parse(&by.name) else { return false };
         let issuers = self.bundle.section(tenant.as_str()).map_or(&[][..], |section| &section.issuers);

@@ -24,8 +24,8 @@ impl Issuer<'_> {
         Ok(self.record(secret)?.terms.purpose)
     }
 
-    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts the uses only of a single-use token. Returns
-    /// the token's tenant, or the name of its broker.
+    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts the uses only of a
+    /// single-use token. Returns the token's tenant, or the name of its broker.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -57,7 +57,8 @@ impl Issuer<'_> {
         self.enrol_as(secret, region, key, from, None)
     }
 
-    /// Works as [`Self::enrol`]. `chosen` is the name that the sender wants, which only a token with chosen names allows.
+    /// Works as [`Self::enrol`]. `chosen` is the name that the sender wants, which only a token with chosen names
+    /// allows.
     pub(crate) fn enrol_as(
         &self,
         secret: &Secret,
@@ -88,7 +89,8 @@ impl Issuer<'_> {
         Ok((used.name, chain))
     }
 
-    /// Renews the certificate of a key that stays in its device. The sender has a token with which it could choose this name.
+    /// Renews the certificate of a key that stays in its device. The sender has a token with which it could choose this
+    /// name.
     pub(crate) fn renew_for(
         &self,
         secret: &Secret,
@@ -147,8 +149,8 @@ impl Issuer<'_> {
         Ok(used)
     }
 
-    /// Returns the holder with the name that the sender has chosen. The name must fit the token's pattern, must not be an administrator's,
-    /// and must not have been revoked since the token was made.
+    /// Returns the holder with the name that the sender has chosen. The name must fit the token's pattern, must not be
+    /// an administrator's, and must not have been revoked since the token was made.
     fn chosen_holder(&self, terms: &Terms, name: &Label) -> Result<Holder, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
         let pattern = &terms.purpose.name;
@@ -163,7 +165,8 @@ impl Issuer<'_> {
                 return forbidden(format!("{holder} is an administrator, and needs a token of its own"));
             }
             let revoked = self.bundle.revoked_before(tenant, place.region(), name, false);
-            // A new token would not help, and the check says until when. A usual revocation ends with the present second.
+            // A new token would not help, and the check says until when. A usual revocation ends with the present
+            // second.
             if revoked.is_some_and(|before| before.0 > self.now.0 + 1) {
                 self.check(&holder)?;
             }

@@ -1,7 +1,7 @@
 //! Finds the clients that one administrator has enrolled, and says where the controller's records end.
 //!
-//! The enroller belongs to a key, and not to a name. A renewal keeps the key, so it keeps the enroller. A name that has joined again
-//! counts for its earlier enroller until the earlier key is revoked.
+//! The enroller belongs to a key, and not to a name. A renewal keeps the key, so it keeps the enroller. A name that has
+//! joined again counts for its earlier enroller until the earlier key is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,8 @@ struct Key {
 type Keys = BTreeMap<(NodeId, KeyId), Key>;
 
 impl Issuer<'_> {
-    /// Returns the clients that an administrator has enrolled. Without one, it only says which clients the controller cannot know.
+    /// Returns the clients that an administrator has enrolled. Without one, it only says which clients the controller
+    /// cannot know.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -59,7 +60,8 @@ impl Issuer<'_> {
         Ok(enrolled)
     }
 
-    /// Writes a token's maker into the records of its keys, before the token is deleted. Those of release 0.8.0 lack it.
+    /// Writes a token's maker into the records of its keys, before the token is deleted. Those of release 0.8.0 lack
+    /// it.
     pub(super) fn keep_enroller(&self, record: &Record) -> Result<(), Refusal> {
         let enroller = record.terms.enroller();
         for chain in record.chains()? {
@@ -102,7 +104,8 @@ impl Issuer<'_> {
         Ok(keys)
     }
 
-    /// Returns true unless the key is revoked. The revocation of one serial number does not cover the key's other certificates.
+    /// Returns true unless the key is revoked. The revocation of one serial number does not cover the key's other
+    /// certificates.
     fn is_live(&self, place: &NodeId, key: &Key) -> bool {
         let is_unrevoked = |leaf: &LeafName| {
             Some(leaf.not_before) >= self.bundle.revoked_before(&leaf.tenant, place.region(), place.agent(), false)

@@ -1,5 +1,5 @@
-//! Warns of client names and enrolment tokens that a tenant's *fleet rules* do not confine, or do not tell apart. Such an access rule gives
-//! each device its own subjects, derived from its name.
+//! Warns of client names and enrolment tokens that a tenant's *fleet rules* do not confine, or do not tell apart. Such
+//! an access rule gives each device its own subjects, derived from its name.
 
 use std::collections::BTreeMap;
 
@@ -43,14 +43,15 @@ impl Issuer<'_> {
         Ok(warnings)
     }
 
-    /// Returns a warning if the tenant has `confine_sites`, but the brokers in a client's region are not confined for it.
+    /// Returns a warning if the tenant has `confine_sites`, but the brokers in a client's region are not confined for
+    /// it.
     pub(super) fn exposure_warning(&self, tenant: &TenantId, place: &NodeId) -> Option<String> {
         let section = self.bundle.section(tenant.as_str())?;
         Exposure::of(self.bundle.head(), section, |broker| broker.region() == place.region()).warning()
     }
 
-    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart. An administrator is
-    /// meant to be free.
+    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart. An
+    /// administrator is meant to be free.
     pub(super) fn note_confinement(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
         let section = self.bundle.section(tenant.as_str());
         let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else { return };
@@ -77,7 +78,8 @@ impl Issuer<'_> {
         }
     }
 
-    /// Returns the other regions in which an agent of this name has an open token, or a certificate that is not revoked.
+    /// Returns the other regions in which an agent of this name has an open token, or a certificate that is not
+    /// revoked.
     fn other_regions(&self, tenant: &TenantId, place: &NodeId) -> Result<Vec<&Label>, Refusal> {
         let tokens = self.open_names(tenant)?;
         let regions = self.plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions);

@@ -1,8 +1,10 @@
-//! Decides whether a certificate may be renewed although its CA was retired by a *rekey*, a replacement of the fabric's CAs.
+//! Decides whether a certificate may be renewed although its CA was retired by a *rekey*, a replacement of the fabric's
+//! CAs.
 //!
-//! The thief of that CA can make any certificate, so its signature proves nothing. A holder crosses over to the new CA only if the
-//! controller has recorded its key with its name, when a token was used or in a file of the plan. The record decides about revocations,
-//! too, because a thief can give a stolen key new dates. No key that has lain on the controller's machine crosses over.
+//! The thief of that CA can make any certificate, so its signature proves nothing. A holder crosses over to the new CA
+//! only if the controller has recorded its key with its name, when a token was used or in a file of the plan. The
+//! record decides about revocations, too, because a thief can give a stolen key new dates. No key that has lain on the
+//! controller's machine crosses over.
 
 use std::path::PathBuf;
 
@@ -68,7 +70,8 @@ impl Issuer<'_> {
         Ok(tokens::mark_exposed(self.directory, key)?)
     }
 
-    /// Certifies a new key on the controller's machine for the agent of a retired CA's leaf. Returns `None` if that leaf is revoked.
+    /// Certifies a new key on the controller's machine for the agent of a retired CA's leaf. Returns `None` if that
+    /// leaf is revoked.
     ///
     /// # Errors
     /// [`Refusal`].

@@ -1,7 +1,7 @@
 //! Makes the revocation of a name cover all its keys for good, also across a restore and with a wrong clock.
 //!
-//! A revocation covers the certificates that *begin* before its time. So a renewal must not begin after one that the controller does not
-//! know yet, and a new revocation must not end before a certificate that the controller knows.
+//! A revocation covers the certificates that *begin* before its time. So a renewal must not begin after one that the
+//! controller does not know yet, and a new revocation must not end before a certificate that the controller knows.
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::access::identity::{KeyId, LeafName};
@@ -33,7 +33,8 @@ impl Issuer<'_> {
         if was_revoked { Err(Refusal::of_certificate(Deny::CertRevoked)) } else { Ok(()) }
     }
 
-    /// Returns the start of validity for the successor of a certificate that was `issued` at this time, or at an unknown time 0.
+    /// Returns the start of validity for the successor of a certificate that was `issued` at this time, or at an
+    /// unknown time 0.
     pub(super) fn start_of_renewal(&self, holder: &Holder, issued: UnixTime) -> UnixTime {
         if issued > UnixTime(0) && self.may_lack_revocation(holder) {
             return issued;

@@ -1,5 +1,5 @@
-//! Lists the brokers and clients that still lack the certificates of the last *rekey*, a replacement of the fabric's CAs. They would be
-//! locked out when the rekey finishes.
+//! Lists the brokers and clients that still lack the certificates of the last *rekey*, a replacement of the fabric's
+//! CAs. They would be locked out when the rekey finishes.
 
 use std::collections::BTreeSet;
 
@@ -81,8 +81,8 @@ impl Issuer<'_> {
         Ok(found.into_iter().collect())
     }
 
-    /// Notes that a holder has a leaf of the present CA. `roots` is its list of the roots that it trusts. A failure only keeps it
-    /// among the stragglers.
+    /// Notes that a holder has a leaf of the present CA. `roots` is its list of the roots that it trusts. A failure
+    /// only keeps it among the stragglers.
     pub(crate) fn note_follower(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
         let note = || {
             let (Some(rekey), Some(key)) = (self.directory.rekey()?, glocal_pki::key_of(leaf)) else { return Ok(()) };

@@ -1,6 +1,7 @@
 //! Creation, state and expiry of enrolment tokens.
 //!
-//! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who has revoked.
+//! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who
+//! has revoked.
 
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::{NodeId, TenantId};
@@ -22,7 +23,8 @@ use crate::names::{Holder, holder_of};
 const TOKEN_RECORD_SECONDS: i64 = 90 * 86_400;
 /// Maximum number of uses of one token. Each use counts the earlier ones.
 const TOKEN_USES_MAX: u32 = 10_000;
-/// Maximum number of recorded tokens by the administrators of one tenant. It bounds their part of the controller's disk.
+/// Maximum number of recorded tokens by the administrators of one tenant. It bounds their part of the controller's
+/// disk.
 const TENANT_TOKENS_MAX: usize = 5_000;
 /// Maximum number of uses of all these tokens together.
 const TENANT_TOKEN_USES_MAX: u64 = 20_000;
@@ -58,8 +60,8 @@ impl Issuer<'_> {
         Ok(())
     }
 
-    /// Makes a token. If an administrator asks, the caller has checked that the name is of its tenant. The token then ends with the
-    /// administrator's certificate at the latest.
+    /// Makes a token. If an administrator asks, the caller has checked that the name is of its tenant. The token then
+    /// ends with the administrator's certificate at the latest.
     ///
     /// # Errors
     /// [`Refusal`], also if the bundle would refuse the token's certificates.

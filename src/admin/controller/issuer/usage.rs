@@ -13,7 +13,8 @@ use super::{Issuer, Refusal};
 use crate::directory::reports;
 
 impl Issuer<'_> {
-    /// Returns the usage from one day to another. `state_dir` is the controller's. `is_silent` tells if another broker is out of reach.
+    /// Returns the usage from one day to another. `state_dir` is the controller's. `is_silent` tells if another broker
+    /// is out of reach.
     ///
     /// # Errors
     /// [`Refusal`].

@@ -1,8 +1,8 @@
-//! Handles the HTTP requests of a tenant's administrators, such as those to create enrolment tokens or list clients. The tenant comes from
-//! the caller's certificate.
+//! Handles the HTTP requests of a tenant's administrators, such as those to create enrolment tokens or list clients.
+//! The tenant comes from the caller's certificate.
 //!
-//! Each administrator has one request at a time, and the administrators of a tenant take turns. Nothing that they share waits for a
-//! peer, so one that sends or reads slowly cannot keep another from revoking it.
+//! Each administrator has one request at a time, and the administrators of a tenant take turns. Nothing that they share
+//! waits for a peer, so one that sends or reads slowly cannot keep another from revoking it.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ impl Administrator {
     async fn of(call: &Call) -> Result<Self, Refusal> {
         let Self { tenant, place, .. } = Self::identify(call)?;
         let queues = &call.controller.queues;
-        // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same network.
+        // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the
+        // same network.
         let own_turn = queues.turn(Queue::Administrator(tenant.clone(), place)).await?;
         call.peer.turn.get_or_init(|| own_turn);
         call.peer.known.cancel();
@@ -139,7 +140,8 @@ pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Ref
     Ok(json(&delete.await?))
 }
 
-/// Answers with the tenant's regions, and with those of its brokers that may lack the request's `version` of the bundle.
+/// Answers with the tenant's regions, and with those of its brokers that may lack the request's `version` of the
+/// bundle.
 pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
     let id = Administrator::of(&call).await?.tenant;
     let version = call.parameter("version").and_then(|version| version.parse().ok());

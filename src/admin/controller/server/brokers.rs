@@ -1,8 +1,9 @@
-//! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses, and a client fetches the addresses of its
-//! brokers.
+//! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses, and a client fetches the
+//! addresses of its brokers.
 //!
-//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request open here, which is
-//! answered when its files change. A broker with a metered edge asks for an answer at once, and then *rests*: it stops polling for a while.
+//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request
+//! open here, which is answered when its files change. A broker with a metered edge asks for an answer at once, and
+//! then *rests*: it stops polling for a while.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,8 +28,8 @@ use crate::directory::reports::{self, Report};
 use crate::directory::served;
 use crate::issuer::Refusal;
 
-/// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at most
-/// ten answers and reports in a second.
+/// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at
+/// most ten answers and reports in a second.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which a waiting request looks for a new plan. A plan can change addresses without changing the bundle.
 const LOOK: Duration = Duration::from_secs(2);
@@ -79,7 +80,8 @@ async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
     asked.await
 }
 
-/// Waits for files with another tag. Returns `None` instead if the broker wants to rest, or if the operator has a question for it.
+/// Waits for files with another tag. Returns `None` instead if the broker wants to rest, or if the operator has a
+/// question for it.
 async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, Refusal> {
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
@@ -131,8 +133,8 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     }
 }
 
-/// Stores the certificate of a broker, and then its report. So a broker that has reported can become a member of a sealed tenant.
-/// `confirmed` is the version that the request has proved, in place of the one that it names.
+/// Stores the certificate of a broker, and then its report. So a broker that has reported can become a member of a
+/// sealed tenant. `confirmed` is the version that the request has proved, in place of the one that it names.
 async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), Refusal> {
     let report = report(call).map(|report| Report { version: confirmed.unwrap_or(report.version), ..report });
     let leaf = call.peer.chain.first().cloned();
@@ -155,8 +157,8 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
         )?;
         let stored = reports::read(issuer.directory, &node);
         let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
-        // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only after a report of
-        // another version, which the limit has counted.
+        // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only
+        // after a report of another version, which the limit has counted.
         let newest = issuer.bundle.head().version;
         let confirms = report.version == newest && stored.is_some_and(|stored| stored.version != newest);
         if confirms || controller.fetches.may_store(&node, controller.context.clock.now()) {
@@ -167,8 +169,8 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
     stored.await
 }
 
-/// Notes that a broker has no revocation that a restored controller lacks. It has seen the controller's present bundle, and has given
-/// back what it had beyond it. One of 0.7.0 does that only over a bridge.
+/// Notes that a broker has no revocation that a restored controller lacks. It has seen the controller's present bundle,
+/// and has given back what it had beyond it. One of 0.7.0 does that only over a bridge.
 async fn note_heard(call: &Call, node: &NodeId) {
     let controller = &call.controller;
     if !controller.directory.unheard_path(node).exists() {
@@ -185,8 +187,8 @@ fn report(call: &Call) -> Option<Report> {
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
 }
 
-/// Answers with the brokers of the agent's region that serve its tenant. If there are none, answers with those of the tenant's
-/// other regions. A sealed tenant has only its members.
+/// Answers with the brokers of the agent's region that serve its tenant. If there are none, answers with those of the
+/// tenant's other regions. A sealed tenant has only its members.
 pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
     let agent = agent.map_err(Refusal::of_certificate)?;
@@ -214,7 +216,8 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     Ok(json(&Brokers { servers, nats: of(Listener::Nats), mqtt: of(Listener::Mqtt) }))
 }
 
-/// Returns an address of the controller's broker as it was before a move that the caller has not followed. The new one may be mistyped.
+/// Returns an address of the controller's broker as it was before a move that the caller has not followed. The new one
+/// may be mistyped.
 fn before_move(plan: &Plan, named: &HostPort, address: &HostPort) -> Option<HostPort> {
     let present = plan.moved_controller_address(named).filter(|_| plan.has_controller_host(named))?;
     if *address == present {
@@ -223,7 +226,8 @@ fn before_move(plan: &Plan, named: &HostPort, address: &HostPort) -> Option<Host
     HostPort::new(named.host(), address.port()).ok().filter(|_| address.host() == present.host())
 }
 
-/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no other port.
+/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no
+/// other port.
 fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
     let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
     let present = call.named_controller().and_then(|named| plan.renewed_controller_address(Some(&named)));

@@ -1,5 +1,5 @@
-//! Handles the HTTP requests of EST (Enrollment over Secure Transport, RFC 7030), and the request that tells what an enrolment token is
-//! for.
+//! Handles the HTTP requests of EST (Enrollment over Secure Transport, RFC 7030), and the request that tells what an
+//! enrolment token is for.
 
 use bytes::Bytes;
 use glocal_core::name::Label;

@@ -1,7 +1,8 @@
 //! Tracks each broker's long poll for its bundle, and diagnoses duplicate broker names and blocked UDP from it.
 //!
-//! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two brokers with one
-//! name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not pass.
+//! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two
+//! brokers with one name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not
+//! pass.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +17,8 @@ use super::call::Caller;
 
 /// Longest gap between two requests of a broker that keeps calling, in milliseconds.
 const GAP_MS: u64 = 2_000;
-/// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and a dial.
+/// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and
+/// a dial.
 const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
 /// Rate limit for storing a broker's changed reports: the burst, and the interval between further ones in milliseconds.
 const STORED_BURST: u64 = 20;
@@ -34,12 +36,14 @@ struct Fetch {
     ended: Option<Time>,
     /// Start of the first of the requests that have followed each other without a gap.
     calling_since: Time,
-    /// Time at which the rate limit of the broker's stored reports has its full burst again, see [`Fetches::may_store`].
+    /// Time at which the rate limit of the broker's stored reports has its full burst again, see
+    /// [`Fetches::may_store`].
     paid_at: Time,
 }
 
 impl Fetches {
-    /// Returns true if a changed report of a broker may be written now. One that keeps changing its report must not keep the disk busy.
+    /// Returns true if a changed report of a broker may be written now. One that keeps changing its report must not
+    /// keep the disk busy.
     pub(super) fn may_store(&self, node: &NodeId, now: Time) -> bool {
         let mut fetches = self.0.lock();
         let Some(fetch) = fetches.get_mut(node) else { return false };
@@ -105,12 +109,14 @@ impl Drop for Open<'_> {
 }
 
 impl Controller {
-    /// Adds a hint about the blocked port to the status of each own edge whose peer keeps calling, but from which no packet arrives.
+    /// Adds a hint about the blocked port to the status of each own edge whose peer keeps calling, but from which no
+    /// packet arrives.
     pub(crate) fn explain_silent_edges(&self) {
         let now = self.context.clock.now();
         for status in self.context.edges.list() {
             let (edge, state) = (status.edge(), status.state());
-            // The request of a machine that has lost its power stays open, so only a later one shows that the peer runs.
+            // The request of a machine that has lost its power stays open, so only a later one shows that the peer
+            // runs.
             let runs = |fetch: &&Fetch| fetch.is_recent(now) && fetch.began >= state.since;
             let since =
                 self.fetches.0.lock().get(edge.peer()).filter(runs).map(|fetch| fetch.calling_since.max(state.since));

@@ -1,5 +1,5 @@
-//! Receives the health reports in which brokers tell the controller their problems. They stay in memory, and only the operator's tools show
-//! them.
+//! Receives the health reports in which brokers tell the controller their problems. They stay in memory, and only the
+//! operator's tools show them.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Takes the report of the broker that the certificate names.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same network.
+    // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same
+    // network.
     let _turn = call.controller.queues.turn(Queue::Health(node.clone())).await?;
     call.peer.known.cancel();
     tokio::time::sleep(PAUSE).await;

@@ -1,7 +1,8 @@
 //! Makes the answer to a broker's request for its bundle and its settings.
 //!
-//! Bridges bring most bundles first. So a request names the digest of the file that its broker holds, and the answer has only a patch
-//! against that. The tag has one digest of the settings and one of the file. A request can thus show that it lacks nothing.
+//! Bridges bring most bundles first. So a request names the digest of the file that its broker holds, and the answer
+//! has only a patch against that. The tag has one digest of the settings and one of the file. A request can thus show
+//! that it lacks nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,8 +39,8 @@ impl Source {
         Arc::ptr_eq(&self.plan, &other.plan) && Arc::ptr_eq(&self.holding, &other.holding)
     }
 
-    /// Returns `None` while plan and bundle differ in the broker's edges, as during a change and after a restore. A broker must not
-    /// lose addresses then.
+    /// Returns `None` while plan and bundle differ in the broker's edges, as during a change and after a restore. A
+    /// broker must not lose addresses then.
     pub(super) fn offer(
         &self,
         id: &NodeId,
@@ -80,7 +81,8 @@ impl Source {
         let holding = &self.holding;
         let tenants: BTreeSet<_> = tenants_of(&self.plan, id).into_iter().collect();
         let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
-        // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot say that.
+        // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot
+        // say that.
         if holding.pieces().count() == holding.signed().head.sections.len() {
             envelope.node = Some(id.to_string());
         }
@@ -90,8 +92,9 @@ impl Source {
 
 /// Returns the controller's addresses that a site's enrolment proxy accepts from devices.
 ///
-/// The proxy connects to the working address whichever one a device asks for. A renewal through it would therefore succeed even with a
-/// mistyped address. So a new address is left out until the site itself has reached the controller there.
+/// The proxy connects to the working address whichever one a device asks for. A renewal through it would therefore
+/// succeed even with a mistyped address. So a new address is left out until the site itself has reached the controller
+/// there.
 fn proxy_targets(plan: &Plan, former: &[HostPort], unproved: Option<&HostPort>) -> Vec<String> {
     let planned = plan.controller_addresses();
     let former = former.iter().filter(|address| plan.has_controller_host(address) && !planned.contains(address));

@@ -10,7 +10,8 @@ use super::call::{Call, Response, add_header, json};
 use super::queues::Queue;
 use crate::issuer::Refusal;
 
-/// Adds the broker's open question to a response. It is a header, so that a broker that refuses its bundle still answers.
+/// Adds the broker's open question to a response. It is a header, so that a broker that refuses its bundle still
+/// answers.
 pub(super) fn attach(call: &Call, node: &NodeId, response: &mut Response) {
     let context = &call.controller.context;
     let Some((id, query)) = context.controller.questions.deliver(node, context.clock.now()) else { return };
@@ -18,7 +19,8 @@ pub(super) fn attach(call: &Call, node: &NodeId, response: &mut Response) {
     add_header(response, api::QUESTION_HEADER, &format!("{id} {query}"));
 }
 
-/// Takes the answer of the broker that the certificate names. The body is read only if that broker has an open question.
+/// Takes the answer of the broker that the certificate names. The body is read only if that broker has an open
+/// question.
 pub(super) async fn take_answer(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     // The turn comes before the body, so the controller holds one body of each broker.

@@ -1,8 +1,9 @@
-//! Shares the *controller*, the broker that issues certificates, fairly among the callers of its HTTP API. Each tenant and each broker
-//! has its own FIFO queues, and each queue runs one request at a time. So a flood in one queue takes at most one thread from the others.
+//! Shares the *controller*, the broker that issues certificates, fairly among the callers of its HTTP API. Each tenant
+//! and each broker has its own FIFO queues, and each queue runs one request at a time. So a flood in one queue takes at
+//! most one thread from the others.
 //!
-//! A request waits in its connection's task, and leaves the queue when the connection ends. A sender that has left therefore
-//! leaves no backlog. A sender is in a tenant's queue only after it has proved that it belongs there.
+//! A request waits in its connection's task, and leaves the queue when the connection ends. A sender that has left
+//! therefore leaves no backlog. A sender is in a tenant's queue only after it has proved that it belongs there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use tokio::sync::OwnedMutexGuard;
 use crate::issuer::Refusal;
 use crate::limits::ENROLL_CONNECTIONS_MAX;
 
-/// Maximum number of requests in one queue of the controller: for example the enrolments of one tenant, or its renewals. A tenant
-/// thus holds only a part of the connections, and the last request is answered within its time limit.
+/// Maximum number of requests in one queue of the controller: for example the enrolments of one tenant, or its
+/// renewals. A tenant thus holds only a part of the connections, and the last request is answered within its time
+/// limit.
 const ENROLL_QUEUE_REQUESTS_MAX: usize = 64;
 
 /// Name of a queue. A tenant has several, so that a leaked token stops neither its renewals nor its administrators.
@@ -50,7 +52,8 @@ pub(super) enum Queue {
 impl Queue {
     const fn requests_max(&self) -> usize {
         match self {
-            // The pool of connections shares the places by network. A lower limit would let one stranger shut out all joiners.
+            // The pool of connections shares the places by network. A lower limit would let one stranger shut out all
+            // joiners.
             Self::Strangers => ENROLL_CONNECTIONS_MAX,
             _ => ENROLL_QUEUE_REQUESTS_MAX,
         }

@@ -1,6 +1,7 @@
 //! Handles the HTTP request with which a broker gives a bundle back to a controller that was restored.
 //!
-//! The bundle proves itself by its signature. So a stolen broker can only remind the controller of what the fabric has signed.
+//! The bundle proves itself by its signature. So a stolen broker can only remind the controller of what the fabric has
+//! signed.
 
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use super::queues::Queue;
 use crate::directory::ChangeError;
 use crate::issuer::Refusal;
 
-/// Largest bundle that a broker gives back to a restored controller, in bytes. The controller holds one of each broker in memory.
+/// Largest bundle that a broker gives back to a restored controller, in bytes. The controller holds one of each broker
+/// in memory.
 const RETURNED_BUNDLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Pause before the controller reads such a bundle, in milliseconds. Each makes it read its own, so a broker must not send many.
+/// Pause before the controller reads such a bundle, in milliseconds. Each makes it read its own, so a broker must not
+/// send many.
 const RETURNED_BUNDLE_PAUSE_MS: u64 = 500;
 
 /// Takes what a bundle has beyond the one in force. Answers with true if that was anything.

@@ -60,8 +60,8 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     call.controller.decide(store).await
 }
 
-/// Removes the rows of the fabric's tenants that a broker has not served, and returns these tenants. Rows of unknown tenants stay: they
-/// bill nobody, and a restored controller may learn of them later.
+/// Removes the rows of the fabric's tenants that a broker has not served, and returns these tenants. Rows of unknown
+/// tenants stay: they bill nobody, and a restored controller may learn of them later.
 fn remove_foreign(issuer: &Issuer<'_>, broker: &NodeId, records: &mut [Record]) -> Result<BTreeSet<String>, Refusal> {
     let served = issuer.directory.served(broker, served::given(issuer.plan, issuer.bundle, broker), None)?;
     let mut foreign = BTreeSet::new();

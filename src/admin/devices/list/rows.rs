@@ -32,7 +32,8 @@ impl Row {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
-    /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number, and `#N/A` is an error of a spreadsheet.
+    /// Returns true if the row begins with `#`. A cell such as `#12` before others is a row number, and `#N/A` is an
+    /// error of a spreadsheet.
     pub(super) fn is_comment(&self) -> bool {
         let is_number = |rest: &str| self.filled() > 1 && rest.parse::<u64>().is_ok();
         let is_error = |rest: &str| {

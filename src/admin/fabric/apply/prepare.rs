@@ -1,5 +1,5 @@
-//! First phase of applying a *plan*, the description of a fabric: compares the existing files with the plan, and makes the missing ones in
-//! memory.
+//! First phase of applying a *plan*, the description of a fabric: compares the existing files with the plan, and makes
+//! the missing ones in memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -100,7 +100,8 @@ struct Work<'a> {
     notes: Vec<String>,
     warnings: Vec<String>,
     leaves: Leaves,
-    /// New private keys by path. A member of a sealed tenant needs its key before the bundle, and its certificate after it.
+    /// New private keys by path. A member of a sealed tenant needs its key before the bundle, and its certificate after
+    /// it.
     early_keys: BTreeMap<PathBuf, KeyPair>,
 }
 
@@ -190,7 +191,8 @@ impl Work<'_> {
         Ok(self.conflicts.is_empty().then_some(Authorities { root, regions }))
     }
 
-    /// Reads or makes the bundle, and the files of brokers and agents. Returns `None` after a conflict about the bundle.
+    /// Reads or makes the bundle, and the files of brokers and agents. Returns `None` after a conflict about the
+    /// bundle.
     fn files(&mut self, authorities: &Authorities, known: &Known) -> Result<Option<Applied>, ApplyError> {
         let plan = self.plan;
         let Authorities { root, regions } = authorities;
@@ -289,7 +291,8 @@ impl Work<'_> {
         Ok(Some(Authority { der, ca, name, key_path: self.out.join(key_path), is_root: root.is_none() }))
     }
 
-    /// Keeps or makes a certificate and its private key. The key may be stored elsewhere. Returns `None` after a conflict.
+    /// Keeps or makes a certificate and its private key. The key may be stored elsewhere. Returns `None` after a
+    /// conflict.
     fn pair<S>(
         &mut self,
         certificate_file: Planned,

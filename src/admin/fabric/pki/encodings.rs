@@ -1,4 +1,5 @@
-//! Lists the encodings of one public key. The id of a key is the digest of its encoding, so a record of used keys must know all of them.
+//! Lists the encodings of one public key. The id of a key is the digest of its encoding, so a record of used keys must
+//! know all of them.
 
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::signature::{

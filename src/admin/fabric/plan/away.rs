@@ -1,8 +1,9 @@
-//! Derives the minimum lifetimes of certificates and of the bundle from the plan's key `away_days`: the longest network partition (*cut*)
-//! that a broker and its clients must outlast.
+//! Derives the minimum lifetimes of certificates and of the bundle from the plan's key `away_days`: the longest network
+//! partition (*cut*) that a broker and its clients must outlast.
 //!
-//! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its validity is left. The
-//! holder of a certificate renews it when at least three tenths are left. In both cases, the remaining validity must be as long as the cut.
+//! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its
+//! validity is left. The holder of a certificate renews it when at least three tenths are left. In both cases, the
+//! remaining validity must be as long as the cut.
 
 use glocal_core::limits::{BUNDLE_GRACE_SECONDS, LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_core::time::UnixTime;
@@ -66,8 +67,8 @@ impl Plan {
         self.away.map_or_else(|| possible.saturating_sub(MARGIN_DAYS), Away::days)
     }
 
-    /// Returns the longest time for which a broker that is cut off serves a revoked agent, in days. The cut can begin just after a
-    /// renewal of the bundle, and sessions outlast the bundle by its grace.
+    /// Returns the longest time for which a broker that is cut off serves a revoked agent, in days. The cut can begin
+    /// just after a renewal of the bundle, and sessions outlast the bundle by its grace.
     pub fn days_revoked(&self) -> u32 {
         let grace = u32::try_from(BUNDLE_GRACE_SECONDS / DAY_SECONDS).unwrap_or(1);
         (self.bundle_days + grace).min(self.leaf_days_max)

@@ -1,4 +1,5 @@
-//! Parses and checks the key `ca` of a tenant in a fabric's plan. It names the CAs that may issue certificates to the tenant's clients.
+//! Parses and checks the key `ca` of a tenant in a fabric's plan. It names the CAs that may issue certificates to the
+//! tenant's clients.
 
 use std::path::PathBuf;
 

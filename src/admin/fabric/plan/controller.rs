@@ -1,5 +1,5 @@
-//! Checks that the *controller* in a fabric's plan, the broker that enrols machines, also signs the rules, and that brokers marked `join`
-//! can join through it.
+//! Checks that the *controller* in a fabric's plan, the broker that enrols machines, also signs the rules, and that
+//! brokers marked `join` can join through it.
 
 use glocal_settings::Reader;
 

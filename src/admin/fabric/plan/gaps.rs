@@ -1,8 +1,9 @@
-//! Warns of *gaps* in a fabric's plan: brokers of a tenant that have no path to its *centre*. The centre is the broker that stores its
-//! streams, or otherwise its first broker.
+//! Warns of *gaps* in a fabric's plan: brokers of a tenant that have no path to its *centre*. The centre is the broker
+//! that stores its streams, or otherwise its first broker.
 //!
-//! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further broker.
-//! Only missing edges count here. A tenant's file can confine regions without the plan, so the apply checks that in the bundle.
+//! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further
+//! broker. Only missing edges count here. A tenant's file can confine regions without the plan, so the apply checks
+//! that in the bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Parses and checks where a fabric's plan stores each tenant's streams. The key `home` names one broker, or a *cell* of brokers that share
-//! a PostgreSQL database.
+//! Parses and checks where a fabric's plan stores each tenant's streams. The key `home` names one broker, or a *cell*
+//! of brokers that share a PostgreSQL database.
 //!
 //! It also reads the keys that connect a broker of a cell to its database.
 

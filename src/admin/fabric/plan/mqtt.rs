@@ -1,11 +1,12 @@
-//! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A key of the tenant
-//! overrides that of the plan.
+//! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A key
+//! of the tenant overrides that of the plan.
 
 use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_settings::Reader;
 use glocal_settings::units::SECOND;
 
-/// Settings of stored MQTT sessions. The limits of the plan also count for a tenant that switches the sessions on for itself.
+/// Settings of stored MQTT sessions. The limits of the plan also count for a tenant that switches the sessions on for
+/// itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MqttSettings {
     is_stored: bool,

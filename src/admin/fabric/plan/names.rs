@@ -1,5 +1,5 @@
-//! Parses the names of regions, brokers, tenants and other items in a fabric's plan. An invalid name is reported once and in words, however
-//! often the plan uses it.
+//! Parses the names of regions, brokers, tenants and other items in a fabric's plan. An invalid name is reported once
+//! and in words, however often the plan uses it.
 
 use glocal_core::limits::LABEL_BYTES_MAX;
 use glocal_core::name::{Label, NameError, NodeId, SiteName, TenantId};

@@ -1,5 +1,5 @@
-//! Records which keys a fabric's plan leaves out, so that their defaults can be filled in later. These can depend on the directory to which
-//! the plan is applied.
+//! Records which keys a fabric's plan leaves out, so that their defaults can be filled in later. These can depend on
+//! the directory to which the plan is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,8 @@
-//! Parses and writes the TOML file for `glocal tenant`. It holds the part of the bundle that a tenant's administrators may change.
+//! Parses and writes the TOML file for `glocal tenant`. It holds the part of the bundle that a tenant's administrators
+//! may change.
 //!
-//! Its tables are those of a plan, without the keys that name the tenant. The file can also declare streams, which the caller reads.
+//! Its tables are those of a plan, without the keys that name the tenant. The file can also declare streams, which the
+//! caller reads.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -37,7 +39,8 @@ pub struct PartFile {
     pub warnings: Vec<Problem>,
 }
 
-/// Parses a tenant's part, without its rules by purpose. Also returns the digest of the section that it was made from, if the file has one, and the warnings.
+/// Parses a tenant's part, without its rules by purpose. Also returns the digest of the section that it was made from,
+/// if the file has one, and the warnings.
 ///
 /// # Errors
 /// [`ConfigErrors`] with all mistakes, each with its line and key.
@@ -97,7 +100,8 @@ fn digest(text: &str) -> Option<SectionDigest> {
     parse_hex(text)?.try_into().ok()
 }
 
-/// Returns the file for the section in force. [`parse_part`] returns the same values, except for revocations by serial number.
+/// Returns the file for the section in force. [`parse_part`] returns the same values, except for revocations by serial
+/// number.
 #[must_use]
 pub fn render_part(answer: &TenantAnswer) -> String {
     let TenantAnswer { version, digest, part } = answer;

@@ -1,5 +1,5 @@
-//! Parses and checks the public addresses of a broker in a fabric's plan. Others dial them instead of the broker's own ports, such as
-//! through a router that forwards them.
+//! Parses and checks the public addresses of a broker in a fabric's plan. Others dial them instead of the broker's own
+//! ports, such as through a router that forwards them.
 
 use std::collections::BTreeMap;
 

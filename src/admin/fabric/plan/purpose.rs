@@ -1,5 +1,5 @@
-//! Parses the *rules by purpose* of a tenant's file. Such a rule names a stream with its consumers, or a bucket, in place of a filter. The
-//! caller expands it to plain rules, because only the tenant's home knows the subjects.
+//! Parses the *rules by purpose* of a tenant's file. Such a rule names a stream with its consumers, or a bucket, in
+//! place of a filter. The caller expands it to plain rules, because only the tenant's home knows the subjects.
 
 use glocal_core::access::bundle::{AgentRule, PlaceholderError};
 use glocal_core::name::{Label, RawFilter};

@@ -1,4 +1,5 @@
-//! Warnings about loopback addresses in a plan for several machines. Tunnels and proxies can make them right, so they are no errors.
+//! Warnings about loopback addresses in a plan for several machines. Tunnels and proxies can make them right, so they
+//! are no errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 

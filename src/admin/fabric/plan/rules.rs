@@ -1,5 +1,5 @@
-//! Parses the access rules of clients, the tables `[[rule]]`, in a fabric's plan. It also parses the subject filters or MQTT topics in
-//! rules and in grants to other tenants.
+//! Parses the access rules of clients, the tables `[[rule]]`, in a fabric's plan. It also parses the subject filters or
+//! MQTT topics in rules and in grants to other tenants.
 
 use glocal_core::access::bundle::{AgentRule, Fleet, PlaceholderError};
 use glocal_core::name::{Label, RawFilter};

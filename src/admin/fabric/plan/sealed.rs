@@ -1,4 +1,5 @@
-//! Parses and checks the key `sealed_at` of a tenant in a fabric's plan. It names the only brokers that may decrypt the tenant's payloads.
+//! Parses and checks the key `sealed_at` of a tenant in a fabric's plan. It names the only brokers that may decrypt the
+//! tenant's payloads.
 
 use glocal_core::limits::SEAL_MEMBERS_MAX;
 use glocal_core::name::NodeId;

@@ -1,4 +1,5 @@
-//! Decides which brokers of a fabric's plan serve a tenant, and parses the key `tenants` with which a broker is limited to some tenants.
+//! Decides which brokers of a fabric's plan serve a tenant, and parses the key `tenants` with which a broker is limited
+//! to some tenants.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +28,14 @@ impl Plan {
             || self.edges_of(&node.id).any(|edge| edge.tenants.contains(&tenant.id))
     }
 
-    /// Returns true if a broker in the tenant's regions serves it MQTT. Only then its section has the certificates of the region CAs,
-    /// which are ten times as large as their keys.
+    /// Returns true if a broker in the tenant's regions serves it MQTT. Only then its section has the certificates of
+    /// the region CAs, which are ten times as large as their keys.
     pub(crate) fn has_devices(&self, tenant: &TenantPlan) -> bool {
         self.nodes.iter().any(|node| node.ports.get(Listener::Mqtt).is_some() && node.is_site_of(tenant))
     }
 
-    /// Returns true for superusers, and for tenants without regions, which any broker may give to clients without a certificate.
+    /// Returns true for superusers, and for tenants without regions, which any broker may give to clients without a
+    /// certificate.
     pub(crate) fn is_everywhere(&self, tenant: &TenantPlan) -> bool {
         tenant.regions.is_empty() || self.superusers.contains(&tenant.id)
     }
@@ -73,7 +75,8 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
 }
 
 /// Returns the tenants with sections that a broker needs: tenants on its edges, tenants of its region that its key
-/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without a certificate.
+/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without
+/// a certificate.
 #[must_use]
 pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
     let carried: BTreeSet<&TenantId> = plan.edges_of(node).flat_map(|edge| &edge.tenants).collect();

@@ -1,5 +1,5 @@
-//! Chooses the addresses of a broker's *shared* TCP ports, which serve tunnels between brokers, native sessions and enrolment together:
-//! `single_port`, and the controller's `enroll_port`.
+//! Chooses the addresses of a broker's *shared* TCP ports, which serve tunnels between brokers, native sessions and
+//! enrolment together: `single_port`, and the controller's `enroll_port`.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ pub(super) const TUNNEL_SCHEME: &str = "tcp://";
 const SHARED: [Listener; 2] = [Listener::Single, Listener::Enroll];
 
 impl NodePlan {
-    /// Returns the addresses of its shared ports, the preferred one first. An address that the plan names precedes a default, which a
-    /// router may not forward.
+    /// Returns the addresses of its shared ports, the preferred one first. An address that the plan names precedes a
+    /// default, which a router may not forward.
     pub fn shared_addresses(&self) -> Vec<HostPort> {
         let mut listeners = SHARED;
         listeners.sort_by_key(|listener| !self.public.contains_key(listener));
@@ -47,8 +47,8 @@ impl Plan {
         self.controller()?.shared_address()
     }
 
-    /// Returns the present address of the controller for a certificate that names `old`. It keeps the port if it can, because
-    /// the machine's firewall may allow no other.
+    /// Returns the present address of the controller for a certificate that names `old`. It keeps the port if it can,
+    /// because the machine's firewall may allow no other.
     pub fn renewed_controller_address(&self, old: Option<&HostPort>) -> Option<HostPort> {
         self.controller()?.shared_address_like(old)
     }
@@ -72,8 +72,9 @@ impl Plan {
         node.hosts.iter().flat_map(|host| ports.iter().filter_map(|port| HostPort::new(host, *port).ok())).collect()
     }
 
-    /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen its way.
-    /// `known` is the controller's address in the dialler's certificate. A tunnel to the controller keeps to that port.
+    /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen
+    /// its way. `known` is the controller's address in the dialler's certificate. A tunnel to the controller keeps to
+    /// that port.
     pub fn tunnel_address(&self, edge: &EdgePlan, known: Option<&HostPort>) -> Option<HostPort> {
         if self.omitted.address.contains(&edge.name) {
             return self.node(&edge.accept)?.shared_address_like(known);

@@ -1,4 +1,5 @@
-//! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is a further store for a tenant's streams, on one broker.
+//! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is a further store for a tenant's
+//! streams, on one broker.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +70,8 @@ pub(super) fn check_sites(plan: &Plan, named: &[Vec<At<'_, NodeId>>]) {
     }
 }
 
-/// Returns the reasons why a broker cannot be a site. The apply checks its path to the home, because only a new site needs one.
+/// Returns the reasons why a broker cannot be a site. The apply checks its path to the home, because only a new site
+/// needs one.
 fn mistakes(plan: &Plan, tenant: &TenantPlan, broker: &NodeId) -> Vec<String> {
     let id = &tenant.id;
     let Some(node) = plan.node(broker) else { return Vec::new() };

@@ -1,7 +1,8 @@
-//! Finds the single points of failure in a fabric's plan: brokers whose loss would partition a tenant. They are the cut vertices of the
-//! tenant's graph of brokers (Hopcroft and Tarjan, 1973).
+//! Finds the single points of failure in a fabric's plan: brokers whose loss would partition a tenant. They are the cut
+//! vertices of the tenant's graph of brokers (Hopcroft and Tarjan, 1973).
 //!
-//! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. A relay that is cut off harms nobody.
+//! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. A relay that is cut off
+//! harms nobody.
 
 use std::collections::{BTreeMap, BTreeSet};
 

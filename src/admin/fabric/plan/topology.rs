@@ -1,5 +1,5 @@
-//! Parses the brokers of a fabric's plan, and the links (*edges*) between them. It checks that each broker has its own ports and directory,
-//! and that each edge can be dialled.
+//! Parses the brokers of a fabric's plan, and the links (*edges*) between them. It checks that each broker has its own
+//! ports and directory, and that each edge can be dialled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -41,8 +41,8 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
     nodes
 }
 
-/// Sets each `ops_listen` that is still empty. The port follows `broker_port`, so that it differs between brokers on one machine,
-/// and does not depend on their order in the plan. Ports that the plan already uses are skipped.
+/// Sets each `ops_listen` that is still empty. The port follows `broker_port`, so that it differs between brokers on
+/// one machine, and does not depend on their order in the plan. Ports that the plan already uses are skipped.
 fn choose_ops_ports(nodes: &mut [NodePlan]) {
     const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
@@ -248,8 +248,8 @@ fn edge_address(text: &str) -> Result<String, &'static str> {
     Ok(format!("{scheme}{address}"))
 }
 
-/// Returns the default address for dialling a node: its public address, its listen address, or its first host, preferably not a loopback
-/// one.
+/// Returns the default address for dialling a node: its public address, its listen address, or its first host,
+/// preferably not a loopback one.
 fn default_address(node: &NodePlan) -> Option<String> {
     if let Some(public) = node.public.get(&Listener::Bridge) {
         return Some(public.to_string());

@@ -77,8 +77,8 @@ pub fn loopback(host: &str) -> Option<IpAddr> {
     host.parse().ok().filter(IpAddr::is_loopback)
 }
 
-/// Returns a host without the final dot of an absolute name. No certificate may have this dot (RFC 5280 section 4.2.1.6), and some
-/// clients refuse every certificate if they dial a name with it.
+/// Returns a host without the final dot of an absolute name. No certificate may have this dot (RFC 5280 section
+/// 4.2.1.6), and some clients refuse every certificate if they dial a name with it.
 #[must_use]
 pub fn without_final_dot(host: &str) -> &str {
     host.strip_suffix('.').filter(|rest| !rest.is_empty() && !rest.ends_with('.')).unwrap_or(host)

@@ -1,5 +1,5 @@
-//! Reads and writes the state files of a *rekey*, the replacement of a fabric's CAs. Each is TOML after a line with the version of the
-//! format.
+//! Reads and writes the state files of a *rekey*, the replacement of a fabric's CAs. Each is TOML after a line with the
+//! version of the format.
 
 use std::path::Path;
 

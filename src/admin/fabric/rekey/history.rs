@@ -143,7 +143,8 @@ impl History {
         std::iter::once(root).chain(&self.next_root).cloned().collect()
     }
 
-    /// Returns the roots for a broker's file. Its bundle says which of them count, and its stored one may need a retired root.
+    /// Returns the roots for a broker's file. Its bundle says which of them count, and its stored one may need a
+    /// retired root.
     pub(crate) fn roots_of_brokers(&self, root: &CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         [self.retired_roots.clone(), self.roots_of_agents(root)].concat()
     }

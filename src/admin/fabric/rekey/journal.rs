@@ -1,6 +1,7 @@
 //! A change of several files that takes effect wholly or not at all.
 //!
-//! All new contents are first written to one file. From then on the change counts, and whoever finds that file completes it.
+//! All new contents are first written to one file. From then on the change counts, and whoever finds that file
+//! completes it.
 
 use std::path::{Path, PathBuf};
 

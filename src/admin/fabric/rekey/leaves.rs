@@ -1,5 +1,5 @@
-//! Finds the certificates of brokers and clients in a fabric's directory, and replaces their keys in a *rekey*, the replacement of the
-//! fabric's CAs.
+//! Finds the certificates of brokers and clients in a fabric's directory, and replaces their keys in a *rekey*, the
+//! replacement of the fabric's CAs.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,8 +28,8 @@ pub(super) fn leaf_in(file: &Path) -> Option<(CertificateDer<'static>, LeafName)
     Some((leaf, name))
 }
 
-/// Gives a new key and certificate to each leaf of a retired CA whose key lies beside it. Revoked ones stay as they are. Returns the
-/// files of the keys.
+/// Gives a new key and certificate to each leaf of a retired CA whose key lies beside it. Revoked ones stay as they
+/// are. Returns the files of the keys.
 pub(super) fn replace_keys(
     directory: &Path,
     bundle: &Bundle,

@@ -1,4 +1,5 @@
-//! HTTP handlers that read, write and delete the keys of key-value buckets. The `ETag` of a key is its revision with a digest of its value.
+//! HTTP handlers that read, write and delete the keys of key-value buckets. The `ETag` of a key is its revision with a
+//! digest of its value.
 
 use std::time::Duration;
 
@@ -70,8 +71,8 @@ pub(crate) async fn delete_key(call: Call) -> Outcome {
     call.json(&Revision { revision, ttl_s: None })
 }
 
-/// Makes a change under the conditions of the request. Those that the home cannot check are tested on the current value, and
-/// the change then requires that value's revision.
+/// Makes a change under the conditions of the request. Those that the home cannot check are tested on the current
+/// value, and the change then requires that value's revision.
 async fn change<F: Future<Output = Result<u64, BucketError>>>(
     call: &Call,
     bucket: &KeyValue,

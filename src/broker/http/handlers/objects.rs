@@ -1,4 +1,5 @@
-//! HTTP handlers that upload, download and delete the objects in a bucket. Contents are streamed in chunks in both directions.
+//! HTTP handlers that upload, download and delete the objects in a bucket. Contents are streamed in chunks in both
+//! directions.
 //!
 //! A handler is dropped when its client disconnects. So the last steps of a change run in a task of their own, which
 //! keeps the session open until no unused chunk is left.

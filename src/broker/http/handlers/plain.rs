@@ -26,7 +26,8 @@ use crate::{headers, names};
 /// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone. Some
 /// libraries give up after 5 s.
 const HTTP_HEARTBEAT_MS: u64 = 4_000;
-/// Memory of the small messages that a subscription holds outside its session's lanes, in bytes: one pipe full, and their events.
+/// Memory of the small messages that a subscription holds outside its session's lanes, in bytes: one pipe full, and
+/// their events.
 const HTTP_SUBSCRIPTION_BYTES: usize = 64 * 1024;
 
 pub(crate) const CLASS: Parameter = Parameter {

@@ -136,8 +136,8 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
     sent
 }
 
-/// Returns the failure of a publish. After "no responders", it asks the store for the stream of the subject, to distinguish a missing
-/// stream from an unreachable store.
+/// Returns the failure of a publish. After "no responders", it asks the store for the stream of the subject, to
+/// distinguish a missing stream from an unreachable store.
 async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
     let site = call.streams.site_name();

@@ -1,5 +1,5 @@
-//! The steps that HTTP reads of keys and of objects share: conditional requests, byte ranges, and the response headers that describe the
-//! contents.
+//! The steps that HTTP reads of keys and of objects share: conditional requests, byte ranges, and the response headers
+//! that describe the contents.
 
 use std::ops::Range;
 

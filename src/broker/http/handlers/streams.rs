@@ -1,4 +1,5 @@
-//! HTTP handlers that manage streams and consumers, and report usage. Settings and responses are those of the JetStream API.
+//! HTTP handlers that manage streams and consumers, and report usage. Settings and responses are those of the JetStream
+//! API.
 
 use std::time::{Duration, SystemTime};
 

@@ -88,7 +88,8 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
     Ok(if pull.is_unanswered() { End::Unanswered } else { End::Answered })
 }
 
-/// Answers a pull that the home has not ended. Status 204 needs the home's word, or a worker would take an outage for an empty queue.
+/// Answers a pull that the home has not ended. Status 204 needs the home's word, or a worker would take an outage for
+/// an empty queue.
 async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
     let info = call.streams().consumer_info(stream, consumer).await?;
     if info.num_pending == 0 && info.num_ack_pending == 0 {

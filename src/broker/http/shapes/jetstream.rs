@@ -1,6 +1,7 @@
 //! JSON of the JetStream API, which passes unchanged. These types only describe its main keys in the OpenAPI document.
 //!
-//! The client's types cannot serve for that: every program would depend on utoipa, and their keys have other forms in Rust.
+//! The client's types cannot serve for that: every program would depend on utoipa, and their keys have other forms in
+//! Rust.
 #![expect(dead_code, reason = "only their schemas are used")]
 
 use std::collections::BTreeMap;

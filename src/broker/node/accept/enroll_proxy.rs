@@ -1,12 +1,13 @@
-//! Serves `enroll_proxy_port`: an HTTP proxy (`CONNECT`, RFC 9110, section 9.3.6) for devices that reach this broker, but not the
-//! controller. TLS runs from end to end, so this broker sees no token, and cannot impersonate the controller.
+//! Serves `enroll_proxy_port`: an HTTP proxy (`CONNECT`, RFC 9110, section 9.3.6) for devices that reach this broker,
+//! but not the controller. TLS runs from end to end, so this broker sees no token, and cannot impersonate the
+//! controller.
 //!
 //! Callers are not authenticated, so the port must lead to enrolment and nowhere else:
 //!
-//! - It dials only the address at which this broker itself calls the controller. The requested target only has to be one of the
-//!   controller's addresses, so a device keeps working with a former one.
-//! - The controller's port also serves sessions and tunnels, and may be behind an ingress that routes by server name. So no byte is
-//!   passed on before a TLS hello has arrived that asks for HTTP at the requested host.
+//! - It dials only the address at which this broker itself calls the controller. The requested target only has to be
+//!   one of the controller's addresses, so a device keeps working with a former one.
+//! - The controller's port also serves sessions and tunnels, and may be behind an ingress that routes by server name.
+//!   So no byte is passed on before a TLS hello has arrived that asks for HTTP at the requested host.
 //! - Each connection has a time limit and a place in a small pool, and [`budget`] limits each address and each day.
 
 mod budget;
@@ -32,7 +33,8 @@ use crate::controller::enroll_proxy::Outcome;
 use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::hello;
 
-/// Maximum number of open connections. At the controller they all come from this broker's address, and must leave room for its own calls.
+/// Maximum number of open connections. At the controller they all come from this broker's address, and must leave room
+/// for its own calls.
 const CONNECTIONS_MAX: usize = 32;
 /// Time limit for the request, for the dial and for the TLS hello, each.
 const STEP_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);

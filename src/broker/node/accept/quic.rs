@@ -13,7 +13,8 @@ use crate::net::quic_driver::Driver;
 /// Maximum time for which a refused QUIC connection keeps its place and repeats the reason, in milliseconds.
 const QUIC_REFUSAL_MS: u64 = 1_000;
 
-/// Returns the next connection, with one of at most `places_max` handshake slots (*places*). Returns `None` when `until` is cancelled.
+/// Returns the next connection, with one of at most `places_max` handshake slots (*places*). Returns `None` when
+/// `until` is cancelled.
 pub(crate) async fn accepted(
     context: &Context,
     endpoint: &quinn::Endpoint,
@@ -40,8 +41,8 @@ pub(crate) async fn accepted(
     }
 }
 
-/// Frees a connection whose handshake has failed. The connection first keeps its place for a moment, and repeats the reason of
-/// the refusal. Otherwise late packets would get a stateless reset, which can hide this reason from the peer.
+/// Frees a connection whose handshake has failed. The connection first keeps its place for a moment, and repeats the
+/// reason of the refusal. Otherwise late packets would get a stateless reset, which can hide this reason from the peer.
 pub(crate) async fn free_refused(driver: Driver, place: Box<HandshakeSlot>) {
     let _ = place.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
 }

@@ -1,9 +1,9 @@
 //! Serves several protocols on one TCP port, by the ALPN in each TLS ClientHello. Such ports are `single_port`, and the
 //! controller's `enroll_port`.
 //!
-//! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit of
-//! handshakes and only its own protocols. So a wrong choice here gives nobody a role, and a flood of one service does not use up
-//! the others' handshakes.
+//! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit
+//! of handshakes and only its own protocols. So a wrong choice here gives nobody a role, and a flood of one service
+//! does not use up the others' handshakes.
 
 use std::time::Duration;
 

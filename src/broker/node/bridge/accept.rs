@@ -1,5 +1,5 @@
-//! Accepts and authenticates the QUIC connections that other brokers dial. Each becomes a *bridge*, the connection between two
-//! brokers, or an extra connection for one tenant beside a bridge.
+//! Accepts and authenticates the QUIC connections that other brokers dial. Each becomes a *bridge*, the connection
+//! between two brokers, or an extra connection for one tenant beside a bridge.
 
 mod tunnels;
 
@@ -26,8 +26,8 @@ use crate::net::handshakes::{HandshakeSlot, Handshakes};
 use crate::net::quic_driver::Driver;
 use crate::trust::{PeerChain, Usage, tls, unix_now};
 
-/// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot keep
-/// brokers out.
+/// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot
+/// keep brokers out.
 pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
     let handshakes = Handshakes::new(context.clock);
     let next = || quic::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);

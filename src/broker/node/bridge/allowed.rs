@@ -1,6 +1,7 @@
 //! Exchanges, between two connected brokers, the sets of tenants whose messages each of them allows on the connection.
 //!
-//! A set contains HMACs instead of names, under a key that TLS exports. So an end recognises only tenants whose ids it knows.
+//! A set contains HMACs instead of names, under a key that TLS exports. So an end recognises only tenants whose ids it
+//! knows.
 
 use aws_lc_rs::hmac;
 use glocal_core::keys::TenantKey;

@@ -20,7 +20,8 @@ pub(super) struct Carrier {
 impl Carrier {
     pub(super) const UDP: Self = Self { transport: Transport::Udp, tunnel: None, address: None };
 
-    /// Replaces the reason with the error of the tunnel's TCP stream, if the end of that stream has closed the connection.
+    /// Replaces the reason with the error of the tunnel's TCP stream, if the end of that stream has closed the
+    /// connection.
     pub(super) fn explain(&self, ended: Ended) -> Ended {
         match self.tunnel.as_ref().and_then(|tunnel| tunnel.end()) {
             Some(error) if ended.cause == Cause::ClosedHere => Ended { edge: ended.edge, ..of_stream(error) },

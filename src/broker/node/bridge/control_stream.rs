@@ -1,5 +1,5 @@
-//! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link state and the bundle.
-//! It has the highest priority and small frames.
+//! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link
+//! state and the bundle. It has the highest priority and small frames.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -152,8 +152,8 @@ pub(super) fn not_a_hello(control: &Control) -> Ended {
     }
 }
 
-/// Converts the error of a lost connection. With TLS 1.3, a dialler learns only after its handshake that its certificate
-/// was refused.
+/// Converts the error of a lost connection. With TLS 1.3, a dialler learns only after its handshake that its
+/// certificate was refused.
 fn lost(error: &quinn::ConnectionError) -> Ended {
     if deny_of_quic(error).is_some() { refusal(error) } else { closed(error) }
 }

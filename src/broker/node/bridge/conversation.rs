@@ -1,7 +1,9 @@
-//! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is up.
+//! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is
+//! up.
 //!
-//! Four parts run concurrently. One reads frames, one answers the peer's probes, one sends requests and grants for lines, and one
-//! does the slow work. A busy control task therefore delays neither the answer to a probe nor a grant, in either direction.
+//! Four parts run concurrently. One reads frames, one answers the peer's probes, one sends requests and grants for
+//! lines, and one does the slow work. A busy control task therefore delays neither the answer to a probe nor a grant,
+//! in either direction.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -33,8 +35,8 @@ const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;
-/// The same for a calm edge. A cost follows the least of several reports, so a minute of overload at a hub changes none. The new costs of
-/// all its edges would go to all sites, and add to that load.
+/// The same for a calm edge. A cost follows the least of several reports, so a minute of overload at a hub changes
+/// none. The new costs of all its edges would go to all sites, and add to that load.
 const CALM_RTT_MS: u64 = 15_000;
 
 /// Parts of a bridge that the exchange of frames only reads.
@@ -89,7 +91,8 @@ impl Conversation<'_> {
     ) -> Result<Infallible, Ended> {
         let Self { context, status, chain, usage, path, features } = *self;
         let mut changes = context.changes.subscribe();
-        // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's bundle.
+        // Bundle and configuration may have changed since the handshake, and the peer needs the version of this end's
+        // bundle.
         changes.mark_changed();
         let mut recheck = tokio::time::interval(Duration::from_millis(RECHECK_MS));
         recheck.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

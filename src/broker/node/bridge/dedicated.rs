@@ -1,9 +1,10 @@
-//! Manages the connections of a *dedicated edge*: a link between two brokers on which each tenant has a QUIC connection of its own,
-//! beside the main one, the *bridge*.
+//! Manages the connections of a *dedicated edge*: a link between two brokers on which each tenant has a QUIC connection
+//! of its own, beside the main one, the *bridge*.
 //!
-//! The bridge itself carries no *lanes*, the queues of tenants' messages. The end that dialled it opens a further connection for
-//! each tenant that both ends allow. Its first frame proves that the dialler also holds the bridge. It carries only lanes of that
-//! tenant. It may end while the bridge and the other connections go on. All of them end with the bridge.
+//! The bridge itself carries no *lanes*, the queues of tenants' messages. The end that dialled it opens a further
+//! connection for each tenant that both ends allow. Its first frame proves that the dialler also holds the bridge. It
+//! carries only lanes of that tenant. It may end while the bridge and the other connections go on. All of them end with
+//! the bridge.
 //!
 //! [`TenantConnections`] belongs to the task of the bridge, and admits connections. Each connection has a task of its
 //! own, which runs only after it was admitted.
@@ -42,8 +43,8 @@ use crate::limits::TENANT_ATTACHES_MAX;
 pub(super) use attach::accept;
 pub(super) use pump::run as pump;
 
-/// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials, and low
-/// enough that routes do not change all the time.
+/// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials,
+/// and low enough that routes do not change all the time.
 const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
 
 /// One minute, in milliseconds.
@@ -88,7 +89,8 @@ pub(super) struct TenantConnections {
 }
 
 impl TenantConnections {
-    /// Creates the state for a bridge that may carry `allowed`. From now on, connections that the peer opens can be admitted.
+    /// Creates the state for a bridge that may carry `allowed`. From now on, connections that the peer opens can be
+    /// admitted.
     pub(super) fn new(
         context: &Context,
         status: &Arc<EdgeStatus>,

@@ -1,5 +1,5 @@
-//! Dials the broker at the other end of each *edge*, a configured link between two brokers. It dials again whenever the connection
-//! is down, with jittered pauses between attempts.
+//! Dials the broker at the other end of each *edge*, a configured link between two brokers. It dials again whenever the
+//! connection is down, with jittered pauses between attempts.
 
 mod addresses;
 pub(super) mod tunnel;
@@ -56,7 +56,8 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     let number = status.dialler.fetch_add(1, Ordering::Relaxed) + 1;
     loop {
         let configured = configured(&context, status);
-        // An edge that was removed and added again during a pause has a new dialler. Two would replace each other's bridges.
+        // An edge that was removed and added again during a pause has a new dialler. Two would replace each other's
+        // bridges.
         let is_replaced = status.dialler.load(Ordering::Relaxed) != number;
         if status.edge().is_retired() || is_replaced {
             return;
@@ -101,8 +102,8 @@ fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
     config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer() && e.has_address()).cloned()
 }
 
-/// Dials once, and runs the connection as a bridge until it ends. Returns the cause of its end, or `None` if this broker has given the
-/// attempt up.
+/// Dials once, and runs the connection as a bridge until it ends. Returns the cause of its end, or `None` if this
+/// broker has given the attempt up.
 async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     let Dial { context, status, .. } = *dial;
     let dialled = Box::pin(dial.any(redial.prefers_tunnel(context.clock.now())));
@@ -243,7 +244,8 @@ async fn hold(context: &Context, candidate: Candidate) -> Failed {
     Failed { ended, remote }
 }
 
-/// Returns true if this side cannot reach a peer whose own dials arrive, as from behind a firewall. These dials tell the edge's state.
+/// Returns true if this side cannot reach a peer whose own dials arrive, as from behind a firewall. These dials tell
+/// the edge's state.
 fn is_superseded(context: &Context, status: &EdgeStatus, ended: &Ended) -> bool {
     let is_recent = |at: Time| context.clock.now() < at.plus_millis(2 * REDIAL_MS_MAX);
     let peer_failed_at = *status.peer_failed_at.lock();

@@ -1,9 +1,9 @@
 //! Detects two running brokers with the same name, which compete for one *edge*, a link to this broker.
 //!
-//! If their private keys differ, the duplicate is obvious. With the same key, as after a copy of a directory, the broker that
-//! started later takes the edge, as it would after a restart. The earlier one then dials again. A broker that has restarted with
-//! its clock set back does the same, so the earlier *incarnation* (run of the broker) counts as a duplicate only if the broker that
-//! holds the edge has acknowledged packets since the earlier one first dialled.
+//! If their private keys differ, the duplicate is obvious. With the same key, as after a copy of a directory, the
+//! broker that started later takes the edge, as it would after a restart. The earlier one then dials again. A broker
+//! that has restarted with its clock set back does the same, so the earlier *incarnation* (run of the broker) counts as
+//! a duplicate only if the broker that holds the edge has acknowledged packets since the earlier one first dialled.
 
 use super::Candidate;
 use super::ended::Ended;

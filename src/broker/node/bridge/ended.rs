@@ -1,4 +1,5 @@
-//! Reasons why a connection between two brokers ends or fails to come up, and their conversion from QUIC and handshake errors.
+//! Reasons why a connection between two brokers ends or fails to come up, and their conversion from QUIC and handshake
+//! errors.
 
 use std::io;
 

@@ -1,8 +1,9 @@
-//! Applies changes to a live connection between two brokers (*bridge*): new sets of allowed tenants, and new versions of the bundle.
+//! Applies changes to a live connection between two brokers (*bridge*): new sets of allowed tenants, and new versions
+//! of the bundle.
 //!
-//! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends messages of a
-//! tenant that is not accepted yet. A bundle's head (its common part) and sections (one for each tenant) are verified exactly as at
-//! the start of the node.
+//! This runs in the task of the control stream. A set is applied before it is announced, so the peer never sends
+//! messages of a tenant that is not accepted yet. A bundle's head (its common part) and sections (one for each tenant)
+//! are verified exactly as at the start of the node.
 
 use std::sync::{Arc, Weak};
 
@@ -139,7 +140,8 @@ impl<'b> Follower<'b> {
         self.link
     }
 
-    /// Applies changes of bundle and configuration, then announces them. Without a change, a shared edge visits no tenant.
+    /// Applies changes of bundle and configuration, then announces them. Without a change, a shared edge visits no
+    /// tenant.
     pub(super) async fn look(&mut self, control: &ControlWriter) -> Result<(), Ended> {
         let context = self.context;
         self.flush().await;
@@ -182,7 +184,8 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot change its timers.
+    /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot
+    /// change its timers.
     fn check_timing(&self, holding: &Holding) -> Result<(), Ended> {
         match self.asked.map(|timers| timers.pace == Pace::Metered) {
             Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
@@ -193,8 +196,8 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// Ends the bridge if the stated rates have become very asymmetric, because only a new connection can get rare acknowledgements.
-    /// It waits for a pause in the traffic, because the end of a bridge drops its queued messages.
+    /// Ends the bridge if the stated rates have become very asymmetric, because only a new connection can get rare
+    /// acknowledgements. It waits for a pause in the traffic, because the end of a bridge drops its queued messages.
     ///
     /// Rare acknowledgements do no harm on a symmetric link, so the opposite change ends no bridge.
     fn check_acks(&mut self, now: Time) -> Result<(), Ended> {

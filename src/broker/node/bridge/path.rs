@@ -1,15 +1,16 @@
-//! Checks the liveness of a connection to another broker. It detects silent and dead peers, and *half-dead* ones, which respond but
-//! do not read a data stream.
+//! Checks the liveness of a connection to another broker. It detects silent and dead peers, and *half-dead* ones, which
+//! respond but do not read a data stream.
 //!
-//! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and answers keep-alives in a task of
-//! its own, so neither a blocked write nor a busy control task delays the decision, at either end.
+//! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and answers keep-alives in a task
+//! of its own, so neither a blocked write nor a busy control task delays the decision, at either end.
 //!
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
 //! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
 //!
 //! An overdue probe first makes the peer count as silent, so that routes take a detour. The bridge ends much later.
 //!
-//! On a slow link, an answer can wait for seconds behind link state. So the probes' clock pauses while other control frames arrive.
+//! On a slow link, an answer can wait for seconds behind link state. So the probes' clock pauses while other control
+//! frames arrive.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -85,12 +86,14 @@ pub(super) struct Path {
     grace_ms: u64,
     pace: Pace,
     window: Option<Window>,
-    /// False if the window must keep its base limit. A write that waited for the peer's receive window would stop all tenants.
+    /// False if the window must keep its base limit. A write that waited for the peer's receive window would stop all
+    /// tenants.
     may_window_grow: bool,
 }
 
 impl Path {
-    /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be answered.
+    /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be
+    /// answered.
     pub(super) fn new(
         connection: &quinn::Connection,
         features: u64,
@@ -118,8 +121,9 @@ impl Path {
         (path, to_answer)
     }
 
-    /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's state.
-    /// Each check also adds the connection's bytes to the counters and the rates of its edge, and adapts its send window.
+    /// Returns when the peer is dead or half-dead. `update` applies the measurements of each check to the connection's
+    /// state. Each check also adds the connection's bytes to the counters and the rates of its edge, and adapts its
+    /// send window.
     pub(super) async fn watch(&self, context: &Context, edge: &EdgeStatus, update: impl Fn(Measured)) -> Ended {
         let clock = context.clock;
         let mut limit = WindowLimit::default();
@@ -197,7 +201,8 @@ impl Path {
     }
 
     /// Tells the routes and the operator when the peer falls silent, and when it answers again. This is no part of
-    /// [`Self::watch`], which must not wait for the control task. The log has at most one silence in [`SILENCE_LOG_MS`].
+    /// [`Self::watch`], which must not wait for the control task. The log has at most one silence in
+    /// [`SILENCE_LOG_MS`].
     pub(super) async fn report_silence(&self, context: &Context, status: &EdgeStatus) -> Infallible {
         let edge = status.edge();
         let mut changes = self.is_silent.subscribe();
@@ -274,8 +279,8 @@ impl Path {
         }
     }
 
-    /// Queues the answer to a probe of the peer. An honest peer has at most one unanswered probe per stream, so the queue
-    /// has room. If the queue is full, the probe stays unanswered.
+    /// Queues the answer to a probe of the peer. An honest peer has at most one unanswered probe per stream, so the
+    /// queue has room. If the queue is full, the probe stays unanswered.
     pub(super) fn answer(&self, id: u64) {
         let _ = self.answers.try_send(id);
     }
@@ -303,12 +308,14 @@ fn count_traffic(
     }
 }
 
-/// Returns the number of frames that prove the peer alive: QUIC has authenticated them, and a keep-alive brings an ACK at least.
+/// Returns the number of frames that prove the peer alive: QUIC has authenticated them, and a keep-alive brings an ACK
+/// at least.
 const fn received(frames: &FrameStats) -> u64 {
     frames.acks + frames.ping + frames.stream
 }
 
-/// Returns the number of frames that the peer must acknowledge: data, keep-alives, and the probes that QUIC sends without an answer.
+/// Returns the number of frames that the peer must acknowledge: data, keep-alives, and the probes that QUIC sends
+/// without an answer.
 const fn awaiting_acks(frames: &FrameStats) -> u64 {
     frames.stream + frames.ping + frames.immediate_ack
 }

@@ -1,5 +1,5 @@
-//! Races overlapping attempts to connect to another broker, so that an unresponsive address costs little time (Happy Eyeballs, RFC
-//! 8305, section 5).
+//! Races overlapping attempts to connect to another broker, so that an unresponsive address costs little time (Happy
+//! Eyeballs, RFC 8305, section 5).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,11 +10,12 @@ use glocal_core::limits::DIAL_HEAD_START_MS;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Time in which a dial tries only UDP, in milliseconds. A tunnel needs two round trips more, so UDP also wins on a slow link.
+/// Time in which a dial tries only UDP, in milliseconds. A tunnel needs two round trips more, so UDP also wins on a
+/// slow link.
 const UDP_HEAD_START_MS: u64 = 1_000;
 
-/// Returns the first success, or all errors in the order of their arrival. The next attempt begins when one has failed, or
-/// when the last one has had its head start.
+/// Returns the first success, or all errors in the order of their arrival. The next attempt begins when one has failed,
+/// or when the last one has had its head start.
 pub(super) async fn race<T, E, F>(attempts: Vec<F>) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
@@ -35,9 +36,9 @@ where
 
 /// Tries UDP, and a tunnel when UDP has failed or has had its head start. Returns a success, or both errors.
 ///
-/// A later change of the transport needs a new connection, so the tunnel must not win only because the peer or the network came
-/// back between two UDP attempts. Therefore UDP is repeated while the tunnel waits, and gets a last attempt of `grace` when the
-/// tunnel is ready.
+/// A later change of the transport needs a new connection, so the tunnel must not win only because the peer or the
+/// network came back between two UDP attempts. Therefore UDP is repeated while the tunnel waits, and gets a last
+/// attempt of `grace` when the tunnel is ready.
 pub(super) async fn udp_first<T, E, U>(
     udp: impl Fn() -> U,
     tunnel: impl Future<Output = Result<T, E>>,
@@ -95,8 +96,8 @@ mod tests {
         assert_eq!(began.elapsed(), Duration::from_millis(DIAL_HEAD_START_MS));
     }
 
-    /// Returns the winner and the time in milliseconds on a link that works from `returns_ms` on. A dial over UDP needs two round trips,
-    /// and times out after 3 s unless its first packet arrives. A tunnel needs four, or is refused.
+    /// Returns the winner and the time in milliseconds on a link that works from `returns_ms` on. A dial over UDP needs
+    /// two round trips, and times out after 3 s unless its first packet arrives. A tunnel needs four, or is refused.
     async fn dialled(rtt_ms: u64, returns_ms: u64, has_udp: bool, has_tunnel: bool) -> (Option<&'static str>, u128) {
         let ms = Duration::from_millis;
         let began = Instant::now();

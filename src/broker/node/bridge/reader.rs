@@ -1,5 +1,5 @@
-//! Reads messages from the QUIC data streams of another broker, and delivers them. Each stream has a task of its own, which never
-//! waits for a subscriber.
+//! Reads messages from the QUIC data streams of another broker, and delivers them. Each stream has a task of its own,
+//! which never waits for a subscriber.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use input::Input;
 /// Number of announced senders that the thread of a bridge frees itself, in about 200 µs.
 const FREED_SENDERS_MAX: usize = 500;
 
-/// Time for which a reader works without yielding, in microseconds. With less, QUIC would receive faster than the reader
-/// delivers, and the stream's tenants would wait behind each other in its buffer.
+/// Time for which a reader works without yielding, in microseconds. With less, QUIC would receive faster than the
+/// reader delivers, and the stream's tenants would wait behind each other in its buffer.
 const BUSY_MICROS_MAX: u64 = 400;
 
 /// Reads the peer's data streams in tasks of `streams`, until one of them ends the bridge.

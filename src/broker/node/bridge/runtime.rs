@@ -1,8 +1,10 @@
-//! A separate async runtime for *bridges*, the connections between brokers, so that they share no threads with client sessions.
+//! A separate async runtime for *bridges*, the connections between brokers, so that they share no threads with client
+//! sessions.
 //!
-//! A bridge must react to acknowledgements several times in a millisecond. On the threads of busy sessions, it would wait
-//! for all of them each time, and use only a fraction of its path. On threads of its own, the system wakes it as soon as
-//! data arrives. While the broker is idle, a [direct handoff](handoff) saves the switch between the two runtimes.
+//! A bridge must react to acknowledgements several times in a millisecond. On the threads of busy sessions, it would
+//! wait for all of them each time, and use only a fraction of its path. On threads of its own, the system wakes it as
+//! soon as data arrives. While the broker is idle, a [direct handoff](handoff) saves the switch between the two
+//! runtimes.
 
 use std::num::NonZeroUsize;
 

@@ -1,8 +1,9 @@
-//! Detects and refuses brokers of the old release ccba7be, which cannot keep a connection (*bridge*) with later releases.
+//! Detects and refuses brokers of the old release ccba7be, which cannot keep a connection (*bridge*) with later
+//! releases.
 //!
-//! Such a broker sends the same hello as later ones. It gives itself away by a frame that it sends as soon as the bridge is up.
-//! This broker then remembers the peer's *incarnation*, a number that grows with each start, and refuses its hellos, so that the
-//! bridge does not come and go. An upgrade restarts the peer, which gives it a new incarnation.
+//! Such a broker sends the same hello as later ones. It gives itself away by a frame that it sends as soon as the
+//! bridge is up. This broker then remembers the peer's *incarnation*, a number that grows with each start, and refuses
+//! its hellos, so that the bridge does not come and go. An upgrade restarts the peer, which gives it a new incarnation.
 
 use glocal_wire::FrameError;
 use glocal_wire::control::{BridgeError, RETIRED_PROBE_KIND};

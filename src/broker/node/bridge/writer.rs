@@ -85,8 +85,8 @@ impl From<WriteError> for Ended {
     }
 }
 
-/// Adapts slices and packets to the path. Returns the number of bytes to take at once: about as much as the path carries
-/// in half a millisecond.
+/// Adapts slices and packets to the path. Returns the number of bytes to take at once: about as much as the path
+/// carries in half a millisecond.
 fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
     let sched = lanes.sched_mut();
     window.set_rate(sched.shaped_rate());

@@ -1,5 +1,5 @@
-//! Counts the connections of each name. A client that is refused its first connection is within any share, and one that has some
-//! already may be the cause itself.
+//! Counts the connections of each name. A client that is refused its first connection is within any share, and one that
+//! has some already may be the cause itself.
 
 use glocal_core::keys::TenantKey;
 use hashbrown::HashMap;

@@ -1,8 +1,8 @@
-//! Limits the number and the memory of each tenant's *parked* MQTT sessions: those that stay in memory until their clients
-//! reconnect.
+//! Limits the number and the memory of each tenant's *parked* MQTT sessions: those that stay in memory until their
+//! clients reconnect.
 //!
-//! This limit is separate from that of connections. Otherwise the parked sessions of a tenant at its limit would keep their own
-//! devices from returning.
+//! This limit is separate from that of connections. Otherwise the parked sessions of a tenant at its limit would keep
+//! their own devices from returning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ impl Parking {
         one.map_or_else(|| counts.values().sum(), |tenant| counts.get(&tenant).copied().unwrap_or(0))
     }
 
-    /// Takes a place. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. They also count for
-    /// the name of their client. Counts a refusal.
+    /// Takes a place. A tenant has at most `sessions_max` of them, within half of the memory that it may reserve. They
+    /// also count for the name of their client. Counts a refusal.
     pub(crate) fn enter(&self, tenant: &Tenant, client: &Principal) -> Option<Ticket> {
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
         let by_memory = memory.half_of_limit() / MQTT_PARKED_RESERVED_BYTES;

@@ -1,5 +1,5 @@
-//! Busy polling of client connections: after a response, a session may poll briefly for the next request instead of sleeping, which
-//! lowers latency. This module schedules these polls, and limits how many sessions poll at once.
+//! Busy polling of client connections: after a response, a session may poll briefly for the next request instead of
+//! sleeping, which lowers latency. This module schedules these polls, and limits how many sessions poll at once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -69,8 +69,8 @@ impl Polling {
         }
     }
 
-    /// Requests another poll of the task when there is nothing to read, as long as busy polling is worthwhile. The worker
-    /// first runs its other tasks and checks its sockets.
+    /// Requests another poll of the task when there is nothing to read, as long as busy polling is worthwhile. The
+    /// worker first runs its other tasks and checks its sockets.
     pub(crate) fn on_nothing(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
         if !self.dialogue.polls() {
             return;

@@ -1,5 +1,5 @@
-//! Finds the devices whose connections an error ends again and again. Such a device reconnects at once, so it looks connected most of the
-//! time, and only the log would have the cause.
+//! Finds the devices whose connections an error ends again and again. Such a device reconnects at once, so it looks
+//! connected most of the time, and only the log would have the cause.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 /// Number of connections that an error must end in a row before `glocal status` names the client.
 const RELAPSES_MIN: u32 = 3;
-/// Longest time between two such ends, in milliseconds. Common clients wait at most two minutes before they connect again.
+/// Longest time between two such ends, in milliseconds. Common clients wait at most two minutes before they connect
+/// again.
 const RELAPSE_MS_MAX: u64 = 300_000;
 /// Maximum number of clients of one tenant whose ends a broker counts.
 const RELAPSING_CLIENTS_MAX: usize = 256;
@@ -69,8 +70,8 @@ impl Relapses {
         }
     }
 
-    /// Returns a line for each of the first clients of `one` tenant, or of every tenant, and one that names the others. Each line comes
-    /// with its tenant and its clients.
+    /// Returns a line for each of the first clients of `one` tenant, or of every tenant, and one that names the others.
+    /// Each line comes with its tenant and its clients.
     pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<(TenantId, ClientNames, String)> {
         let mut tenants = self.0.lock();
         tenants.retain(|_, clients| clients.values().any(|known| known.is_recent(now)));

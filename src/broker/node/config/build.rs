@@ -50,7 +50,8 @@ pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) ->
     }
     match assemble(file, table, role, clients, uplink, proxy, edges) {
         Some(config) => Ok(Loaded { config, notes }),
-        // This is unreachable, because every missing or bad value was reported. If there is a bug, refuse the configuration.
+        // This is unreachable, because every missing or bad value was reported. If there is a bug, refuse the
+        // configuration.
         None => Err(ConfigErrors::one(Problem::new(Location::file(file), "", "cannot be assembled"))),
     }
 }

@@ -149,7 +149,8 @@ fn convert_list<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
     (values.len() == items.len()).then_some(Value::List(values))
 }
 
-/// Returns the entries of an array, or of a text with separators, which is Cresco's format. Reports values of other types.
+/// Returns the entries of an array, or of a text with separators, which is Cresco's format. Reports values of other
+/// types.
 fn list_items<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Vec<At<'a, String>>> {
     let Some(text) = at.value.text().map(str::trim) else {
         // All wrong entries are reported, not only the first.

@@ -1,8 +1,8 @@
-//! Configuration keys of Cresco, Glocal's predecessor, that have no meaning here. They cause notes and not errors, so Cresco's
-//! files can be used unchanged.
+//! Configuration keys of Cresco, Glocal's predecessor, that have no meaning here. They cause notes and not errors, so
+//! Cresco's files can be used unchanged.
 
-/// Patterns for keys of Cresco, by the reason for which they are ignored. They are in lower case; a final `*` stands for
-/// any characters.
+/// Patterns for keys of Cresco, by the reason for which they are ignored. They are in lower case; a final `*` stands
+/// for any characters.
 const IGNORED: &[(&str, &[&str])] = &[
     (
         "brokers find each other by the edges in the plan",

@@ -1,5 +1,5 @@
-//! Completes the configuration with files in `state_dir` that came from the *controller*, the broker that manages the fabric: the
-//! addresses of other brokers, and a renewed certificate.
+//! Completes the configuration with files in `state_dir` that came from the *controller*, the broker that manages the
+//! fabric: the addresses of other brokers, and a renewed certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,8 @@ pub(super) fn complete(config: &mut Config) {
 }
 
 impl Config {
-    /// Returns the file with the broker's newest certificate. A renewal can change it before the configuration is loaded
-    /// again, and a broker whose bundle has expired cannot apply a new configuration.
+    /// Returns the file with the broker's newest certificate. A renewal can change it before the configuration is
+    /// loaded again, and a broker whose bundle has expired cannot apply a new configuration.
     #[must_use]
     pub fn certificate_file(&self) -> PathBuf {
         let renewed = self.state_dir.join(RENEWED_CERTIFICATE);
@@ -56,8 +56,8 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
 }
 
-/// Returns the key and the rank of a file's leaf certificate. One whose validity has begun ranks above one that was issued while a
-/// clock was ahead. Otherwise the later expiry ranks higher.
+/// Returns the key and the rank of a file's leaf certificate. One whose validity has begun ranks above one that was
+/// issued while a clock was ahead. Otherwise the later expiry ranks higher.
 fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
     let now = UnixTime::of_millis(unix_ms());
     let text = glocal_core::access::pem::certificates(&glocal_files::read(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();

@@ -1,5 +1,5 @@
-//! Glob patterns for tenant ids, such as `acme-*`. With them, a configuration narrows the tenants of an *edge*, a link to another
-//! broker.
+//! Glob patterns for tenant ids, such as `acme-*`. With them, a configuration narrows the tenants of an *edge*, a link
+//! to another broker.
 
 use std::fmt;
 

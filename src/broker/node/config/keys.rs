@@ -17,10 +17,11 @@ const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const STOP_WAIT_MS_MAX: u64 = 600_000;
 /// Maximum number of worker threads that a configuration may set.
 const RUNTIME_THREADS_MAX: u64 = 1_024;
-/// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is better.
+/// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is
+/// better.
 const BUSY_POLL_US_MAX: u64 = 1_000;
-/// Longest configurable wait for a NATS client to begin with TLS, in milliseconds. Then the broker sends INFO in clear. Clients
-/// that expect INFO first wait as long, and give up after 2 s.
+/// Longest configurable wait for a NATS client to begin with TLS, in milliseconds. Then the broker sends INFO in clear.
+/// Clients that expect INFO first wait as long, and give up after 2 s.
 const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
 /// Highest value of `mqtt_record_bytes`: the limit of TLS.
 const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;

@@ -1,5 +1,5 @@
-//! Recognises the environment variables that Kubernetes sets for each service of a namespace, so that they are not mistaken for
-//! configuration.
+//! Recognises the environment variables that Kubernetes sets for each service of a namespace, so that they are not
+//! mistaken for configuration.
 //!
 //! A service named `glocal` or `glocal-broker` gives variables with the prefix of the configuration. One of them,
 //! `GLOCAL_BROKER_PORT=tcp://10.0.0.11:32010`, even has the name of a key, so its value decides.

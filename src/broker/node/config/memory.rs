@@ -12,7 +12,8 @@ mod cgroup;
 
 /// Divisor of a node's memory: its store takes at most that part.
 const STORE_NODE_PARTS: usize = 8;
-/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are finished.
+/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are
+/// finished.
 const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Returns the limits for a configuration.
@@ -34,7 +35,8 @@ fn of_machine(bytes: Option<u64>) -> usize {
     quarter.map_or(MEMORY_BYTES_DEFAULT, |quarter| quarter.max(MEMORY_BYTES_MIN))
 }
 
-/// Returns the machine's memory, or the limit of the control group if that is lower. Returns `None` if both are unknown.
+/// Returns the machine's memory, or the limit of the control group if that is lower. Returns `None` if both are
+/// unknown.
 fn machine_bytes() -> Option<u64> {
     let read = |path: &str| std::fs::read_to_string(Path::new(path)).ok();
     let machine = read("/proc/meminfo").and_then(|text| mem_total(&text));

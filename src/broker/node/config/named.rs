@@ -1,5 +1,5 @@
-//! Lists the file paths that a configuration refers to, for backups. The paths follow from the table of keys, so a backup misses no
-//! file of a new key.
+//! Lists the file paths that a configuration refers to, for backups. The paths follow from the table of keys, so a
+//! backup misses no file of a new key.
 
 use std::path::{Path, PathBuf};
 

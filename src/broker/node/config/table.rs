@@ -16,8 +16,8 @@ use super::value::{EdgeAddress, SecretSource};
 
 /// Checked keys of one table.
 ///
-/// With debug assertions, a lookup panics if the key is not in the table of keys, or has another type. It would otherwise look like an
-/// absent key, and a check would be skipped in silence.
+/// With debug assertions, a lookup panics if the key is not in the table of keys, or has another type. It would
+/// otherwise look like an absent key, and a check would be skipped in silence.
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     /// Line of the table's header; 1 for the file itself.

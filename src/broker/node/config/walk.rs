@@ -54,7 +54,8 @@ impl Walker<'_> {
         layer
     }
 
-    /// Returns the variables with one prefix. An unknown `CRESCO_` variable may be meant for Cresco, so it only causes a note.
+    /// Returns the variables with one prefix. An unknown `CRESCO_` variable may be meant for Cresco, so it only causes
+    /// a note.
     fn variables(&mut self, prefix: &str, env: &[(String, String)]) -> Outside {
         let mut layer = Outside::new();
         for (variable, text) in env {
@@ -88,8 +89,8 @@ impl Walker<'_> {
         self.notes.push(Note { warning: false, what });
     }
 
-    /// Checks one table of the file. The first layer that contains a key has precedence, and all come before the file. Values in the
-    /// file are checked even if a layer replaces them.
+    /// Checks one table of the file. The first layer that contains a key has precedence, and all come before the file.
+    /// Values in the file are checked even if a layer replaces them.
     fn table(&mut self, keys: &'static [Key], layers: &[Vec<Reader<'_>>], file: &Reader<'_>) -> Table {
         let mut slots = BTreeMap::new();
         for key in keys {

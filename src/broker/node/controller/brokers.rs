@@ -1,8 +1,8 @@
-//! Tracks the last call and the last health report of every other broker at the *controller*, the broker that manages the fabric.
-//! At any other broker, the list is empty.
+//! Tracks the last call and the last health report of every other broker at the *controller*, the broker that manages
+//! the fabric. At any other broker, the list is empty.
 //!
-//! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory says which brokers
-//! have called before. They send their reports again, or count as silent.
+//! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory
+//! says which brokers have called before. They send their reports again, or count as silent.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,8 @@ pub struct BrokerStatus {
 }
 
 impl Brokers {
-    /// Replaces the list of brokers. Each has its state by the directory: [`BrokerState::Awaited`] if it has ever called.
+    /// Replaces the list of brokers. Each has its state by the directory: [`BrokerState::Awaited`] if it has ever
+    /// called.
     pub fn follow_plan(&self, planned: Vec<(NodeId, BrokerState)>) {
         let mut all = self.0.lock();
         let mut before = std::mem::take(&mut *all);
@@ -104,7 +105,8 @@ impl Brokers {
         }
     }
 
-    /// Notes a call of a running broker that the bundle admits. One that sends no reports may have gone back to an older release.
+    /// Notes a call of a running broker that the bundle admits. One that sends no reports may have gone back to an
+    /// older release.
     pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
         let mut all = self.0.lock();
         let known = all.entry(node.clone()).or_insert(Known::NEW);
@@ -139,7 +141,8 @@ impl Brokers {
         }
     }
 
-    /// Notes the remaining grace of each broker's outage, and the fabric's period, which also covers the wait for a first report.
+    /// Notes the remaining grace of each broker's outage, and the fabric's period, which also covers the wait for a
+    /// first report.
     pub(crate) fn note_grace(&self, left_s: impl Fn(&str) -> Option<u64>, fabric_s: u32) {
         for (node, known) in self.0.lock().iter_mut() {
             known.grace_left_s = left_s(&node.to_string());
@@ -147,7 +150,8 @@ impl Brokers {
         }
     }
 
-    /// Notes the clock skew in a broker's call. A report needs a new handshake, which can fail because of that very skew.
+    /// Notes the clock skew in a broker's call. A report needs a new handshake, which can fail because of that very
+    /// skew.
     pub fn note_skew(&self, node: &NodeId, skew: Option<Skew>) {
         if let Some(known) = self.0.lock().get_mut(node) {
             known.skew = skew;

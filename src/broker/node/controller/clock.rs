@@ -1,12 +1,13 @@
-//! Compares this broker's clock with its controller's. Each HTTP response of the controller has a date, so this costs no traffic.
+//! Compares this broker's clock with its controller's. Each HTTP response of the controller has a date, so this costs
+//! no traffic.
 
 use std::fmt;
 
 use glocal_core::time::UnixTime;
 use parking_lot::Mutex;
 
-/// Smallest difference that is a problem, in seconds. It exceeds the longest transfer of a response, and is well below the five
-/// minutes by which new certificates are backdated.
+/// Smallest difference that is a problem, in seconds. It exceeds the longest transfer of a response, and is well below
+/// the five minutes by which new certificates are backdated.
 const SKEW_S_MIN: u64 = 120;
 
 /// Result of the latest comparison: the seconds by which this broker was ahead.

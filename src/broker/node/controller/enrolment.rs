@@ -1,5 +1,5 @@
-//! Warnings and counters of certificate enrolment and renewal. The crate `glocal-controller` does this work beside the node, which
-//! only reports it.
+//! Warnings and counters of certificate enrolment and renewal. The crate `glocal-controller` does this work beside the
+//! node, which only reports it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,13 +28,15 @@ pub trait Records: fmt::Debug + Send + Sync {
     /// The reason why that is not known.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
-    /// Returns a broker that would have to check the tenant's confined sites, and has not reported that it can. It reads files.
+    /// Returns a broker that would have to check the tenant's confined sites, and has not reported that it can. It
+    /// reads files.
     ///
     /// # Errors
     /// The reason why that is not known.
     fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
-    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It reads files.
+    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It
+    /// reads files.
     fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation>;
 
     /// Returns the time at which each tenant was last removed. It reads a file.
@@ -53,7 +55,8 @@ pub struct Enrolment {
     pub wake: Notify,
     /// Difference between this broker's clock and its controller's.
     pub clock: ClockComparison,
-    /// Version of the last bundle that has revoked a whole region, once the usage of the revoked clients is saved; or 0.
+    /// Version of the last bundle that has revoked a whole region, once the usage of the revoked clients is saved;
+    /// or 0.
     pub usage_settled: AtomicU64,
     /// Present once this broker's controller has started.
     pub records: OnceLock<Box<dyn Records>>,
@@ -79,7 +82,8 @@ impl Enrolment {
         }
     }
 
-    /// Returns true while this controller waits for a neighbour's bundle after its start. Commands sign nothing meanwhile.
+    /// Returns true while this controller waits for a neighbour's bundle after its start. Commands sign nothing
+    /// meanwhile.
     pub fn is_settling(&self) -> bool {
         self.is_settling.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
-//! The health report that a broker sends to its *controller*, the broker that manages the fabric: its problems, its release, and
-//! the age of its backup.
+//! The health report that a broker sends to its *controller*, the broker that manages the fabric: its problems, its
+//! release, and the age of its backup.
 //!
-//! The sender may be hostile. So only the texts of problems are free-form, [`Health::bounded`] makes them short and printable, and
-//! nothing but their display depends on them.
+//! The sender may be hostile. So only the texts of problems are free-form, [`Health::bounded`] makes them short and
+//! printable, and nothing but their display depends on them.
 
 mod reason;
 
@@ -116,8 +116,8 @@ impl Kind {
 }
 
 impl Health {
-    /// Returns the report within its limits, with texts that are one printable line each. Apart from the critical problems, which come
-    /// first, the sender's order decides which ones are left out.
+    /// Returns the report within its limits, with texts that are one printable line each. Apart from the critical
+    /// problems, which come first, the sender's order decides which ones are left out.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.problems.sort_by_key(|problem| !problem.critical);

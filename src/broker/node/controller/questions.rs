@@ -1,7 +1,9 @@
-//! Holds the operator's *questions* for other brokers at the controller, from the command that asks to the broker's answer.
+//! Holds the operator's *questions* for other brokers at the controller, from the command that asks to the broker's
+//! answer.
 //!
-//! A site behind NAT cannot be dialled, so a question waits for the broker's next request for its bundle, and the broker posts the
-//! answer. Each broker has at most one question. It lasts only while its command keeps asking, so no answer stays in memory for long.
+//! A site behind NAT cannot be dialled, so a question waits for the broker's next request for its bundle, and the
+//! broker posts the answer. Each broker has at most one question. It lasts only while its command keeps asking, so no
+//! answer stays in memory for long.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,8 @@ const ABANDONED_MS: u64 = 10_000;
 /// Maximum number of times that a question is sent. A broker that ignores it would otherwise call in a loop.
 const DELIVERIES_MAX: u32 = 3;
 
-/// All that the controller's operator can ask of another broker. Unlike the requests of the local socket, none changes anything.
+/// All that the controller's operator can ask of another broker. Unlike the requests of the local socket, none changes
+/// anything.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Query {

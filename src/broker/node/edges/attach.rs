@@ -1,7 +1,8 @@
-//! Hands a tenant's own QUIC connection to the task of the *bridge*, the main connection between two brokers, which admits or
-//! refuses it. Only *dedicated edges*, links with a connection for each tenant, need this.
+//! Hands a tenant's own QUIC connection to the task of the *bridge*, the main connection between two brokers, which
+//! admits or refuses it. Only *dedicated edges*, links with a connection for each tenant, need this.
 //!
-//! The task that accepts a connection finds the `AttachPoint` in the state of the edge, and asks the task of the bridge.
+//! The task that accepts a connection finds the `AttachPoint` in the state of the edge, and asks the task of the
+//! bridge.
 
 pub(crate) mod queues;
 

@@ -25,7 +25,8 @@ pub struct CostParts {
     pub flapping: u32,
     /// Amount by which the peer's additions exceed these.
     pub peer: u32,
-    /// Recent loss of the packets that this end sends, in thousandths. Loss by congestion or in an outage does not count.
+    /// Recent loss of the packets that this end sends, in thousandths. Loss by congestion or in an outage does not
+    /// count.
     pub loss_permille: u32,
     /// Seconds until the penalties end if no further fault occurs; absent without a penalty.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
 //! Queue of requests to dial the *edges*, links to other brokers, that a reload has added.
 //!
-//! The queue avoids a cyclic dependency. A *bridge*, the connection of an edge, can receive a signed bundle with further edges, so
-//! bridges use the reloader. The reloader starts no bridge itself.
+//! The queue avoids a cyclic dependency. A *bridge*, the connection of an edge, can receive a signed bundle with
+//! further edges, so bridges use the reloader. The reloader starts no bridge itself.
 
 use glocal_core::mesh::edge::EdgeKey;
 use parking_lot::Mutex;

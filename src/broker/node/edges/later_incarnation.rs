@@ -1,4 +1,5 @@
-//! Channel on which other tasks request a new incarnation (the number that tells this run of the broker from earlier ones).
+//! Channel on which other tasks request a new incarnation (the number that tells this run of the broker from earlier
+//! ones).
 
 use tokio::sync::watch;
 
@@ -44,7 +45,8 @@ impl LaterIncarnation {
         self.0.send_modify(|reports| reports.certificates += 1);
     }
 
-    /// Forgets reports about incarnations after `own`. The node had them while its clock was ahead, and they would hide new reports.
+    /// Forgets reports about incarnations after `own`. The node had them while its clock was ahead, and they would hide
+    /// new reports.
     pub(crate) fn forget_after(&self, own: u64) {
         self.0.send_if_modified(|reports| {
             for known in [&mut reports.over, &mut reports.refused] {

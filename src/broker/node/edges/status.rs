@@ -1,5 +1,5 @@
-//! Records the status of each *edge*, a configured link to another broker: whether its QUIC connection (*bridge*) is up, why the
-//! last attempt failed, and its counters.
+//! Records the status of each *edge*, a configured link to another broker: whether its QUIC connection (*bridge*) is
+//! up, why the last attempt failed, and its counters.
 //!
 //! Logs, `glocal status` and metrics show this status. Each kind of failure has a stable code that scripts can test.
 
@@ -208,7 +208,8 @@ impl EdgeStatus {
         }
     }
 
-    /// Sets or ends the explanation for a peer that is known to run. It is shown while no packets arrive. Logs a new one.
+    /// Sets or ends the explanation for a peer that is known to run. It is shown while no packets arrive. Logs a new
+    /// one.
     pub fn set_blocked(&self, detail: Option<String>) {
         let earlier = std::mem::replace(&mut *self.blocked.lock(), detail.clone());
         if let (None, Some(detail)) = (earlier, detail) {
@@ -281,7 +282,8 @@ impl EdgeStatus {
     pub(crate) async fn suspend(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let mut turn = pin!(self.turn.lock());
         loop {
-            // A new bridge can get the lock before this task is in its queue, and would keep it for as long as it is up.
+            // A new bridge can get the lock before this task is in its queue, and would keep it for as long as it is
+            // up.
             self.end_bridge();
             if let Ok(turn) = tokio::time::timeout(SUSPEND_REPEAT, &mut turn).await {
                 return turn;

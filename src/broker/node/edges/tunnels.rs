@@ -1,5 +1,5 @@
-//! Counts and limits the open *tunnels*, TCP connections that carry QUIC between brokers. Each takes memory and a file descriptor,
-//! so a peer may hold only as many as its links to this broker can need.
+//! Counts and limits the open *tunnels*, TCP connections that carry QUIC between brokers. Each takes memory and a file
+//! descriptor, so a peer may hold only as many as its links to this broker can need.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +77,8 @@ impl Drop for Counted {
     }
 }
 
-/// Returns the number of connections that the edges with a peer need. It is at least 1, so that a peer can learn why it has no bridge.
+/// Returns the number of connections that the edges with a peer need. It is at least 1, so that a peer can learn why it
+/// has no bridge.
 fn connections_with(edges: &EdgeStatuses, peer: &NodeId) -> usize {
     let statuses = edges.list();
     let edges = statuses.iter().map(|status| status.edge()).filter(|edge| edge.peer() == peer);

@@ -1,4 +1,5 @@
-//! Lets the home of a debug build audit its commits, if `GLOCAL_AUDIT=1`. See [`glocal_stream::home::Home::audit_from`].
+//! Lets the home of a debug build audit its commits, if `GLOCAL_AUDIT=1`. See
+//! [`glocal_stream::home::Home::audit_from`].
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Carries out the actions of the *home*, the state machine that serves streams. Work on the store and in the control task runs as
-//! asynchronous jobs, whose results go back to the home.
+//! Carries out the actions of the *home*, the state machine that serves streams. Work on the store and in the control
+//! task runs as asynchronous jobs, whose results go back to the home.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -126,7 +126,8 @@ impl Task {
         }
     }
 
-    /// Hands a commit to the store's thread at once. A task of its own would wake another worker at its start and at its end.
+    /// Hands a commit to the store's thread at once. A task of its own would wake another worker at its start and at
+    /// its end.
     fn begin_commit(&mut self, commit: BoxFuture<'static, Done>) {
         self.commits.push(commit);
         if let Some(Some(done)) = self.commits.next().now_or_never() {

@@ -1,8 +1,8 @@
 //! Turns the statistics that are stored with each tenant's streams into monotonic counters for metrics.
 //!
-//! A tenant's counts are stored with its rows. They fall when the rows are erased or replaced, when a commit fails, and when a
-//! delivery is taken back. The ledger adds only the growth above the highest count that it has seen. So work that is repeated
-//! after a failure counts once.
+//! A tenant's counts are stored with its rows. They fall when the rows are erased or replaced, when a commit fails, and
+//! when a delivery is taken back. The ledger adds only the growth above the highest count that it has seen. So work
+//! that is repeated after a failure counts once.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,8 @@ struct Seen {
 }
 
 impl Ledger {
-    /// Adds the growth of a tenant's counts. The caller must also call it when the rows were read, before any operation.
+    /// Adds the growth of a tenant's counts. The caller must also call it when the rows were read, before any
+    /// operation.
     pub(super) fn note(&mut self, tenant: TenantKey, now: &Totals) {
         let seen = self.tenants.entry(tenant).or_default();
         let starts_again = std::mem::take(&mut seen.starts_again);

@@ -1,4 +1,5 @@
-//! Passes routed messages to the *home*, the state machine that serves streams, and sends its responses and deliveries back.
+//! Passes routed messages to the *home*, the state machine that serves streams, and sends its responses and deliveries
+//! back.
 
 use std::sync::Arc;
 
@@ -72,7 +73,8 @@ impl Task {
             // The tenant may have got another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
             let is_answering = is_served && self.may_answer();
-            // Tell the home when the oldest queued message arrived, so that no lease expires while its acknowledgement is queued.
+            // Tell the home when the oldest queued message arrived, so that no lease expires while its acknowledgement
+            // is queued.
             self.home.set_backlog(tenant, since);
             self.batch.work.begin();
             for arrival in arrivals {
@@ -85,7 +87,8 @@ impl Task {
         self.backlog = backlog;
     }
 
-    /// Gives the home one message. While it cannot answer, only acknowledgements and pulls wait for it, as far as it has room.
+    /// Gives the home one message. While it cannot answer, only acknowledgements and pulls wait for it, as far as it
+    /// has room.
     fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
             Arrival::Request(Request { subject, headers, payload, reply, caller, mqtt }) => {
@@ -173,7 +176,8 @@ impl Task {
         self.report(tenant);
     }
 
-    /// Sends answers that need no open tenant: refusals, and those of a commit that has ended after the tenant was closed.
+    /// Sends answers that need no open tenant: refusals, and those of a commit that has ended after the tenant was
+    /// closed.
     pub(super) fn send_unserved(&mut self, key: TenantKey, answers: impl IntoIterator<Item = Response>) {
         let shared = &self.context.shared;
         let Some(tenant) = shared.tenants().by_key(key).cloned() else { return };
@@ -202,7 +206,8 @@ impl Task {
         self.send(tenant, answers);
     }
 
-    /// Sends the answers of a tenant that have waited for room or for the processor, and looks at its other unsent messages.
+    /// Sends the answers of a tenant that have waited for room or for the processor, and looks at its other unsent
+    /// messages.
     pub(super) fn retry(&mut self, tenant: TenantKey) {
         if let Some(port) = self.refusing.get_mut(&tenant) {
             port.retry(&self.context.shared, self.context.clock.now(), &mut self.batch);
@@ -231,7 +236,8 @@ impl Task {
     }
 }
 
-/// Returns the response that a port sends for an answer, or `None` for an advisory or a request, which have no requester.
+/// Returns the response that a port sends for an answer, or `None` for an advisory or a request, which have no
+/// requester.
 fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer) -> Option<Response> {
     let Target::Requester { to, shown } = target else { return None };
     Some(Response { to, shown, reply, headers, payload, is_delivery })

@@ -1,9 +1,11 @@
-//! Failover in a *cell*, a group of brokers that serve streams from one PostgreSQL database. This broker follows its store between
-//! active and standby, announces its *term* (the number of its takeover), and responds only while it holds the lease.
+//! Failover in a *cell*, a group of brokers that serve streams from one PostgreSQL database. This broker follows its
+//! store between active and standby, announces its *term* (the number of its takeover), and responds only while it
+//! holds the lease.
 //!
-//! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could then be
-//! stale. So the lease is checked *after* the *home*, the state machine of streams, has decided, and the actions wait until it is
-//! renewed in the same term. With the embedded store, the role never changes and the lease never ends.
+//! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could
+//! then be stale. So the lease is checked *after* the *home*, the state machine of streams, has decided, and the
+//! actions wait until it is renewed in the same term. With the embedded store, the role never changes and the lease
+//! never ends.
 
 use std::time::Duration;
 
@@ -55,8 +57,8 @@ impl Task {
         }
     }
 
-    /// Announces a new term to the mesh, once this broker's routing tables accept the messages of all stored tenants. Also
-    /// announces the end of the term.
+    /// Announces a new term to the mesh, once this broker's routing tables accept the messages of all stored tenants.
+    /// Also announces the end of the term.
     pub(super) fn announce_term(&mut self) {
         let term = match self.role {
             Role::Active { term } if self.listings == 0 || term == self.announced_term => term,
@@ -118,7 +120,8 @@ impl Task {
         self.unfit = unfit;
     }
 
-    /// Returns a line for operators if a broker outside this one's cell holds the database. Nobody serves this cell's tenants then.
+    /// Returns a line for operators if a broker outside this one's cell holds the database. Nobody serves this cell's
+    /// tenants then.
     pub(super) fn foreign_holder(&self) -> Option<String> {
         let cell = self.cell.as_ref()?;
         let active = self.context.streams.store().cell_status()?.active?;

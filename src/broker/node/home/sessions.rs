@@ -38,8 +38,8 @@ impl Task {
         section.mqtt().is_some() && self.store_in(&section).is_some()
     }
 
-    /// Marks the MQTT session stores that are not open yet as opening, so that publishers wait for them. Turns off those that this
-    /// broker does not serve.
+    /// Marks the MQTT session stores that are not open yet as opening, so that publishers wait for them. Turns off
+    /// those that this broker does not serve.
     pub(super) fn review_session_stores(&self) {
         for tenant in self.context.shared.tenants().iter() {
             if !self.stores_sessions(tenant) {

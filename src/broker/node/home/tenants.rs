@@ -1,5 +1,5 @@
-//! Opens and closes the tenants whose streams this broker stores, as the bundle assigns them, and subscribes to the subjects of their
-//! streams.
+//! Opens and closes the tenants whose streams this broker stores, as the bundle assigns them, and subscribes to the
+//! subjects of their streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,8 +114,8 @@ impl Task {
         }
     }
 
-    /// Returns true if an open tenant has left the bundle and come back since, or if its store here has got another name. This task
-    /// can miss the bundle in between.
+    /// Returns true if an open tenant has left the bundle and come back since, or if its store here has got another
+    /// name. This task can miss the bundle in between.
     fn was_away(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
         let site = self.store_in(&tenant.section()).and_then(|store| store.site.cloned());
@@ -209,7 +209,8 @@ impl Task {
         }
     }
 
-    /// Subscribes to the subjects of a tenant's streams. If they cannot be read, the subscriptions to known subjects stay.
+    /// Subscribes to the subjects of a tenant's streams. If they cannot be read, the subscriptions to known subjects
+    /// stay.
     pub(super) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
         let of_bundle = self.context.shared.tenants().by_key(tenant).cloned();
         if let Some(of) = of_bundle.filter(|of| matches!(subjects, Subjects::Unreadable) && self.stores_sessions(of)) {

@@ -1,8 +1,8 @@
-//! Loads the tenants that have stored data in the background, so that the *home*, which serves their streams, misses no message
-//! meanwhile.
+//! Loads the tenants that have stored data in the background, so that the *home*, which serves their streams, misses no
+//! message meanwhile.
 //!
-//! Opening 100,000 tenants takes about 20 s. Meanwhile nobody knows the subjects of their streams. So their routing tables are
-//! marked: the home gets every message that a stream could store, and the first one opens its tenant.
+//! Opening 100,000 tenants takes about 20 s. Meanwhile nobody knows the subjects of their streams. So their routing
+//! tables are marked: the home gets every message that a stream could store, and the first one opens its tenant.
 
 use std::sync::Arc;
 
@@ -39,8 +39,8 @@ impl Task {
         self.listings -= 1;
     }
 
-    /// Marks the tenants whose site this broker is, without waiting for the store's list of tenants. Without the mark, their
-    /// publishes would go to their main store meanwhile.
+    /// Marks the tenants whose site this broker is, without waiting for the store's list of tenants. Without the mark,
+    /// their publishes would go to their main store meanwhile.
     pub(super) fn mark_sites(&mut self) {
         let shared = &self.context.shared;
         let is_site =
@@ -51,7 +51,8 @@ impl Task {
         }
     }
 
-    /// Marks the routing tables of the given tenants that are served here and not open yet. [`Self::on_marked`] follows.
+    /// Marks the routing tables of the given tenants that are served here and not open yet. [`Self::on_marked`]
+    /// follows.
     fn mark(&mut self, mut stored: Vec<TenantKey>) {
         self.listings += 1;
         // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.

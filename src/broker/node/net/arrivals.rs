@@ -33,7 +33,8 @@ impl Default for Queue {
 }
 
 impl Queue {
-    /// Returns the next connection, on the caller's runtime. When `until` is cancelled, closes the queue and returns `None`.
+    /// Returns the next connection, on the caller's runtime. When `until` is cancelled, closes the queue and returns
+    /// `None`.
     pub async fn next(&self, until: &CancellationToken) -> Option<(TcpStream, SocketAddr)> {
         let mut receiver = self.receiver.lock().await;
         while let Some(Some((stream, remote))) = until.run_until_cancelled(receiver.recv()).await {

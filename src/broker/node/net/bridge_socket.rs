@@ -1,7 +1,8 @@
 //! The UDP socket of bridges. Unlike quinn's own, it asks the kernel to report only input.
 //!
-//! Linux reports a UDP socket as writable each time that a datagram has left. After a [direct handoff](crate::os::handoff), that
-//! would wake the very thread that the handoff has spared. So a writer that finds the socket full tries again after a pause.
+//! Linux reports a UDP socket as writable each time that a datagram has left. After a
+//! [direct handoff](crate::os::handoff), that would wake the very thread that the handoff has spared. So a writer that
+//! finds the socket full tries again after a pause.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

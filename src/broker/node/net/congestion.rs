@@ -1,7 +1,8 @@
-//! Congestion control for QUIC connections between brokers. It makes [`SendWindow`] quinn's congestion controller, and limits the
-//! writes by it.
+//! Congestion control for QUIC connections between brokers. It makes [`SendWindow`] quinn's congestion controller, and
+//! limits the writes by it.
 //!
-//! quinn owns the controller, so the controller and the writing task share their count of the bytes in flight in [`SharedWindow`].
+//! quinn owns the controller, so the controller and the writing task share their count of the bytes in flight in
+//! [`SharedWindow`].
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,8 +20,8 @@ use tokio::sync::Notify;
 
 use crate::os::random::rand_u64;
 
-/// Time limit for a write that the peer does not read. A correct peer always reads every stream, because its readers wait for
-/// no subscriber.
+/// Time limit for a write that the peer does not read. A correct peer always reads every stream, because its readers
+/// wait for no subscriber.
 const UNREAD: Duration = Duration::from_secs(10);
 
 /// Creates the congestion controllers of bridges that stay on their path.
@@ -35,8 +36,8 @@ impl ControllerFactory for Controllers {
     }
 }
 
-/// Creates the congestion controllers of one connection, whose peer may change its address. quinn gives each new path its own
-/// controller. They share one account, so the connection's [`Window`] follows the path in use.
+/// Creates the congestion controllers of one connection, whose peer may change its address. quinn gives each new path
+/// its own controller. They share one account, so the connection's [`Window`] follows the path in use.
 #[derive(Debug, Default)]
 pub(crate) struct PathControllers(OnceLock<Arc<SharedWindow>>);
 

@@ -1,9 +1,9 @@
-//! Wraps the UDP socket for QUIC clients, so that quinn gets each packet in an allocation of its own. This bounds the memory that a
-//! client can hold.
+//! Wraps the UDP socket for QUIC clients, so that quinn gets each packet in an allocation of its own. This bounds the
+//! memory that a client can hold.
 //!
-//! quinn copies all that one read has brought into one allocation: up to 64 KiB of datagrams (receive offload), each with several
-//! packets (RFC 9000, section 12.2). Data that arrives out of order keeps this allocation, but counts only with the size of its
-//! packet. A client could so hold a thousand times its window.
+//! quinn copies all that one read has brought into one allocation: up to 64 KiB of datagrams (receive offload), each
+//! with several packets (RFC 9000, section 12.2). Data that arrives out of order keeps this allocation, but counts only
+//! with the size of its packet. A client could so hold a thousand times its window.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
@@ -61,7 +61,8 @@ impl Received {
         Poll::Ready(Ok(()))
     }
 
-    /// Copies the next packet to `buffer`. Skips datagrams that do not fit: they exceed the size that the broker has announced.
+    /// Copies the next packet to `buffer`. Skips datagrams that do not fit: they exceed the size that the broker has
+    /// announced.
     fn take(&mut self, buffer: &mut [u8]) -> Option<RecvMeta> {
         loop {
             let (meta, range) = self.waiting.pop_front()?;

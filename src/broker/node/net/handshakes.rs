@@ -1,5 +1,5 @@
-//! Limits the number of unfinished TLS and QUIC handshakes. Each holds a *place* in the pool of [`glocal_core::quota::handshakes`],
-//! and ends if a new connection evicts it.
+//! Limits the number of unfinished TLS and QUIC handshakes. Each holds a *place* in the pool of
+//! [`glocal_core::quota::handshakes`], and ends if a new connection evicts it.
 //!
 //! The pool closes a handshake only while the broker waits for its peer, unless the peer's network holds most places.
 //! Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it has
@@ -50,7 +50,8 @@ impl Handshakes {
         Self { pool: Arc::default(), ended: Arc::default(), clock, memory: None }
     }
 
-    /// Returns a handle of the same pool. Its handshakes set `bytes` aside, and have fewer places while little memory is free.
+    /// Returns a handle of the same pool. Its handshakes set `bytes` aside, and have fewer places while little memory
+    /// is free.
     #[must_use]
     pub fn charged_to(&self, memory: &Arc<Pool>, bytes: usize) -> Self {
         Self { memory: Some((Arc::clone(memory), bytes)), ..self.clone() }
@@ -66,8 +67,8 @@ impl Handshakes {
         self.pool.lock().held()
     }
 
-    /// Takes one of at most `max` places for a connection from `remote`. If all are taken, closes another handshake or returns
-    /// `None`. Waits while too many closed handshakes have not ended yet.
+    /// Takes one of at most `max` places for a connection from `remote`. If all are taken, closes another handshake or
+    /// returns `None`. Waits while too many closed handshakes have not ended yet.
     ///
     /// The place is boxed because several futures pass it on.
     pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<HandshakeSlot>> {
@@ -120,8 +121,8 @@ impl HandshakeSlot {
         self.remote
     }
 
-    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before a new connection
-    /// from a network with equally many places may evict it.
+    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before a new
+    /// connection from a network with equally many places may evict it.
     pub fn on_data(&self) {
         self.peer.has_answered.store(true, Ordering::Relaxed);
     }

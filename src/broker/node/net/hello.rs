@@ -1,6 +1,7 @@
 //! Peeks at a TLS ClientHello to find its ALPN protocols and its server name, without consuming it.
 //!
-//! The bytes stay in the kernel. So a slow hello holds no buffer here, and any thread can begin the handshake afterwards.
+//! The bytes stay in the kernel. So a slow hello holds no buffer here, and any thread can begin the handshake
+//! afterwards.
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;

@@ -1,8 +1,8 @@
 //! Frees a closed QUIC connection before quinn does.
 //!
-//! quinn keeps a closed connection with its buffers for three probe timeouts (RFC 9000, section 10.2), and the peer can stretch
-//! them to most of a minute. quinn has no call to end this time, but it frees a connection whose task is dropped. So endpoints use a
-//! runtime that can drop this task. Later packets of the peer get a stateless reset.
+//! quinn keeps a closed connection with its buffers for three probe timeouts (RFC 9000, section 10.2), and the peer can
+//! stretch them to most of a minute. quinn has no call to end this time, but it frees a connection whose task is
+//! dropped. So endpoints use a runtime that can drop this task. Later packets of the peer get a stateless reset.
 
 use std::future::Future;
 use std::io;
@@ -20,7 +20,8 @@ use super::send_batch::{self, Batching};
 use crate::os::handoff::Handoff;
 
 tokio::task_local! {
-    /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end cancels it.
+    /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end
+    /// cancels it.
     static END: CancellationToken;
 }
 
@@ -37,7 +38,8 @@ impl Driver {
         Self { guard: end.clone().drop_guard(), end }
     }
 
-    /// Performs the handshake of a connection, whose task belongs to this value. `config` replaces that of the endpoint.
+    /// Performs the handshake of a connection, whose task belongs to this value. `config` replaces that of the
+    /// endpoint.
     pub(crate) async fn accept(
         &self,
         incoming: quinn::Incoming,

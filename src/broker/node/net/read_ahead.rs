@@ -1,10 +1,12 @@
-//! A read buffer between a client's socket and TLS. It reads large chunks for a busy client, and uses little memory for any other.
+//! A read buffer between a client's socket and TLS. It reads large chunks for a busy client, and uses little memory for
+//! any other.
 //!
 //! rustls reads 4 KiB at a time from its socket, which means one system call for a dozen small messages. For a client
 //! that sends much, this layer reads more at once. It returns all buffered bytes before it reads the socket again.
 //!
-//! rustls takes up to 32 KiB for an incomplete record, and frees them only between two records. So for any other client, this
-//! layer keeps an incomplete record until its rest has arrived. It only uses memory while it holds bytes, or while its client sends much.
+//! rustls takes up to 32 KiB for an incomplete record, and frees them only between two records. So for any other
+//! client, this layer keeps an incomplete record until its rest has arrived. It only uses memory while it holds bytes,
+//! or while its client sends much.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -22,11 +24,11 @@ use records::Records;
 
 /// Number of bytes to read at once: four full TLS records.
 pub(crate) const AHEAD_BYTES: usize = 64 * 1024;
-/// Number of bytes after which a small buffer pauses at the end of a record. TLS would otherwise read on until its caller's buffer
-/// is full, and keep the last record until the next read.
+/// Number of bytes after which a small buffer pauses at the end of a record. TLS would otherwise read on until its
+/// caller's buffer is full, and keep the last record until the next read.
 const PAUSE_BYTES: usize = 4 * 1024;
-/// Minimum number of bytes in one read for which a large buffer is kept for the next read. The allocator caches no blocks of that
-/// buffer's size.
+/// Minimum number of bytes in one read for which a large buffer is kept for the next read. The allocator caches no
+/// blocks of that buffer's size.
 const BUSY_BYTES: usize = 16 * 1024;
 
 /// Byte stream of a session.
@@ -40,7 +42,8 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
     /// Frees the memory that a small buffer has taken for the last read. The next read does so, too.
     fn rest(&mut self) {}
 
-    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready without input.
+    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready
+    /// without input.
     fn poll_input(&self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
@@ -175,8 +178,8 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         polled.map_ok(drop)
     }
 
-    /// Reads into the caller's buffer, and takes an incomplete record out again if the mode asks for it. Returns the number of
-    /// bytes that are left to the caller.
+    /// Reads into the caller's buffer, and takes an incomplete record out again if the mode asks for it. Returns the
+    /// number of bytes that are left to the caller.
     fn poll_direct(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;

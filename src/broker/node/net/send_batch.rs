@@ -1,8 +1,9 @@
 //! Joins quinn's writes to a UDP socket, so that one system call sends up to 40 datagrams.
 //!
-//! With segmentation offload, the kernel's work depends mostly on the number of calls, at the sender and at the receiver. quinn
-//! puts at most ten datagrams into a call, which is only 14 kB on Ethernet. So [`Batching`] holds a write of ten back, and appends
-//! those that follow it. No datagram waits for a timer: [`drive`] sends the batch before the connection's task sleeps.
+//! With segmentation offload, the kernel's work depends mostly on the number of calls, at the sender and at the
+//! receiver. quinn puts at most ten datagrams into a call, which is only 14 kB on Ethernet. So [`Batching`] holds a
+//! write of ten back, and appends those that follow it. No datagram waits for a timer: [`drive`] sends the batch before
+//! the connection's task sleeps.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -101,7 +102,8 @@ impl Batch {
         self.socket.try_send(&Transmit { contents: &self.contents, ..self.head })
     }
 
-    /// Sends the batch when the socket has room. After any other error, QUIC counts the datagrams as lost and repeats their data.
+    /// Sends the batch when the socket has room. After any other error, QUIC counts the datagrams as lost and repeats
+    /// their data.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match self.send() {

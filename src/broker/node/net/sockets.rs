@@ -14,8 +14,8 @@ use super::quic_driver::Runtime;
 /// Requested size of socket buffers on UDP ports, in bytes: the defaults drop datagrams in bursts.
 const UDP_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Maximum number of connections that wait to be accepted. This is the default of Linux. Above it, a client retries after
-/// a second.
+/// Maximum number of connections that wait to be accepted. This is the default of Linux. Above it, a client retries
+/// after a second.
 const BACKLOG: i32 = 4_096;
 
 /// Opens a TCP port.
@@ -66,7 +66,8 @@ pub(crate) fn endpoint(
     quinn::Endpoint::new(config, server, socket, Arc::new(runtime))
 }
 
-/// Logs only once, because each dial of a dedicated edge opens an endpoint. Most systems grant less by default, so it is no warning.
+/// Logs only once, because each dial of a dedicated edge opens an endpoint. Most systems grant less by default, so it
+/// is no warning.
 fn log_small_buffer(granted: usize) {
     static LOGGED: std::sync::Once = std::sync::Once::new();
     LOGGED.call_once(|| {

@@ -1,7 +1,8 @@
 //! *Tunnels* carry the packets of one QUIC connection between brokers in TLS over TCP, for networks that block UDP.
 //!
-//! Each tunnel has a QUIC endpoint of its own. The endpoint reads the stream, and one task writes it. No packet is dropped while the
-//! stream lasts: if its queue is full, QUIC waits. The connection and the stream end together, whichever ends first.
+//! Each tunnel has a QUIC endpoint of its own. The endpoint reads the stream, and one task writes it. No packet is
+//! dropped while the stream lasts: if its queue is full, QUIC waits. The connection and the stream end together,
+//! whichever ends first.
 
 mod frames;
 mod outer;
@@ -65,7 +66,8 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Starts a tunnel on the current runtime. The accepting side has a `server`. `held` is dropped when the stream is closed.
+    /// Starts a tunnel on the current runtime. The accepting side has a `server`. `held` is dropped when the stream is
+    /// closed.
     pub(crate) fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         ends: Ends,
@@ -96,8 +98,8 @@ impl Tunnel {
         &self.endpoint
     }
 
-    /// Notes the connection after its handshake, so that the end of the stream does not replace its peer's reason for closing.
-    /// Its send window then chooses the congestion control of TCP.
+    /// Notes the connection after its handshake, so that the end of the stream does not replace its peer's reason for
+    /// closing. Its send window then chooses the congestion control of TCP.
     pub(crate) fn established(&self, connection: &quinn::Connection) {
         let _ = self.connection.set(connection.clone());
         if let Some(window) = Window::of(connection) {

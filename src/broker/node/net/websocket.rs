@@ -1,4 +1,5 @@
-//! The server's end of a WebSocket as a stream of bytes, for NATS at a broker and for MQTT at `glocal proxy`. Compression is not supported.
+//! The server's end of a WebSocket as a stream of bytes, for NATS at a broker and for MQTT at `glocal proxy`.
+//! Compression is not supported.
 
 mod frames;
 mod rules;

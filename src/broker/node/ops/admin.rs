@@ -1,5 +1,5 @@
-//! Serves the operators' socket: a Unix socket in `state_dir`, through which commands such as `glocal status` reach the broker.
-//! [`super::protocol`] has its requests and responses.
+//! Serves the operators' socket: a Unix socket in `state_dir`, through which commands such as `glocal status` reach the
+//! broker. [`super::protocol`] has its requests and responses.
 //!
 //! Each user that can open the socket is an operator, but policy still checks every request.
 

@@ -52,7 +52,8 @@ fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreErro
     config::named(&text, file, overrides, config::environment()).map_err(faulty)
 }
 
-/// Embedded store of a broker that does not run. Its threads run as the user who makes the first call. Dropping it closes the files.
+/// Embedded store of a broker that does not run. Its threads run as the user who makes the first call. Dropping it
+/// closes the files.
 #[derive(Debug)]
 pub struct OfflineStore(Local);
 

@@ -1,5 +1,5 @@
-//! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. Loopback by default, read-only, without credentials.
-//! It also serves the [`page`], which needs a key.
+//! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. Loopback by default, read-only, without
+//! credentials. It also serves the [`page`], which needs a key.
 //!
 //! Each connection serves one request within [`OPS_REQUEST_MS_MAX`]. There are at most [`OPS_CONNECTIONS_MAX`]
 //! connections. A further one replaces a silent one, as in [`crate::net::handshakes`].
@@ -90,12 +90,13 @@ async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Res
     }
 }
 
-/// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants whose
-/// newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each other.
-/// A node whose certificate has expired is not ready.
+/// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants
+/// whose newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each
+/// other. A node whose certificate has expired is not ready.
 ///
-/// Nor is a home that refuses the streams of a tenant, or a broker of a cell that could not serve its streams. A standby is ready.
-/// The query `exclude=streams` leaves these checks out, for a readiness probe whose failure would divert all clients from the broker.
+/// Nor is a home that refuses the streams of a tenant, or a broker of a cell that could not serve its streams. A
+/// standby is ready. The query `exclude=streams` leaves these checks out, for a readiness probe whose failure would
+/// divert all clients from the broker.
 async fn ready(State(context): State<Context>, uri: Uri) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();

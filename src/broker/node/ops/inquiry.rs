@@ -1,8 +1,8 @@
-//! Answers *inquiries*: diagnostic requests about a tenant, such as a list of its sessions or a step of `glocal trace`. They come
-//! from the operators' socket, or as messages from clients. [`glocal_engine::inquiry`] makes the decisions.
+//! Answers *inquiries*: diagnostic requests about a tenant, such as a list of its sessions or a step of `glocal trace`.
+//! They come from the operators' socket, or as messages from clients. [`glocal_engine::inquiry`] makes the decisions.
 //!
-//! Work that grows with the number of sessions or filters runs outside the threads of sessions. All tenants together get one thread
-//! for it, in turns, and each pays for its time with its share of the processor.
+//! Work that grows with the number of sessions or filters runs outside the threads of sessions. All tenants together
+//! get one thread for it, in turns, and each pays for its time with its share of the processor.
 
 pub(crate) mod responder;
 pub(crate) mod stored;

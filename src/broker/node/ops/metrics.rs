@@ -1,7 +1,8 @@
 //! Metrics in the OpenMetrics text format. They are rendered from the counters on request, so messages need no lookups.
 //! Labels with tenants appear on the operators' listener only.
 //!
-//! No counter falls while the broker runs. Tenants and edges that were removed keep their counters, but lose their gauges.
+//! No counter falls while the broker runs. Tenants and edges that were removed keep their counters, but lose their
+//! gauges.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -67,8 +68,9 @@ pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<
     Ok(out)
 }
 
-/// Converts a page to the text format of Prometheus, in which a counter is described under its name with `_total`. The descriptions
-/// under the shorter name stay for programs that read them. Parsers drop these, because they have no samples.
+/// Converts a page to the text format of Prometheus, in which a counter is described under its name with `_total`. The
+/// descriptions under the shorter name stay for programs that read them. Parsers drop these, because they have no
+/// samples.
 pub(crate) fn for_prometheus(page: &str) -> String {
     let mut out = String::with_capacity(page.len());
     let mut help = "";
@@ -316,7 +318,8 @@ impl NodeCollector {
         counters(e, "enrolment_requests", "Requests on enroll_port, by result", results.to_vec())
     }
 
-    /// Adds the clients whose certificates end soon. Everybody who reaches the listener can read this, so no label names a client.
+    /// Adds the clients whose certificates end soon. Everybody who reaches the listener can read this, so no label
+    /// names a client.
     fn ending_certificates(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let reports = &self.ending;
         let each = |read: fn(&EndingCertificates) -> usize| -> Samples {

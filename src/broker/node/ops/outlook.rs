@@ -1,5 +1,5 @@
-//! Forecasts how long a *site*, a tenant's further stream store, can work while it is disconnected: until its quotas or its disk are full,
-//! or its bundle or its certificate expire.
+//! Forecasts how long a *site*, a tenant's further stream store, can work while it is disconnected: until its quotas or
+//! its disk are full, or its bundle or its certificate expire.
 
 use std::time::Duration;
 

@@ -7,8 +7,9 @@
 //! | `GET /page/state` | a secret | problems, charts, the map and one table |
 //! | `GET /page/trace` | a secret | this broker's step in the trace of a message |
 //!
-//! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and add it to the
-//! requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin and one tab.
+//! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and
+//! add it to the requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin
+//! and one tab.
 
 mod brokers;
 mod chart;
@@ -91,7 +92,8 @@ pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> R
         _ => {}
     }
     let key = Token::random().ok_or("the system has no random numbers")?;
-    // Browsers do not send the fragment, so the key reaches no proxy's log, and a preview of the link does not use it up.
+    // Browsers do not send the fragment, so the key reaches no proxy's log, and a preview of the link does not use it
+    // up.
     let url = format!("http://{address}/#key={}", key.as_str());
     context.ops.page_keys.issue(key, context.clock.now());
     Ok(Invitation { node, url: Some(url), address: Some(address), valid_s: Some(PAGE_KEY_MS_MAX / 1000) })

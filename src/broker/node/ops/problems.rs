@@ -1,9 +1,9 @@
-//! The one list of a broker's problems. `glocal status`, the web page, the report to the *controller* (the broker that manages the
-//! fabric) and the gauge `glocal_problems` only render it.
+//! The one list of a broker's problems. `glocal status`, the web page, the report to the *controller* (the broker that
+//! manages the fabric) and the gauge `glocal_problems` only render it.
 //!
-//! [`look`] gathers the broker's state as [`Facts`], and [`find`] turns these into problems without I/O. Outcomes come first: a problem
-//! is critical if work that the rules allow fails now, and a warning if that is only near, or if a client suffers from its own limit.
-//! [`glocal_core::outcome`] has the meaning of each refusal and drop.
+//! [`look`] gathers the broker's state as [`Facts`], and [`find`] turns these into problems without I/O. Outcomes come
+//! first: a problem is critical if work that the rules allow fails now, and a warning if that is only near, or if a
+//! client suffers from its own limit. [`glocal_core::outcome`] has the meaning of each refusal and drop.
 
 mod brokers;
 pub(crate) mod copies;

@@ -1,11 +1,12 @@
-//! Protocol of the operators' Unix socket, through which commands reach a broker on the same machine. The broker and the command
-//! line share these types.
+//! Protocol of the operators' Unix socket, through which commands reach a broker on the same machine. The broker and
+//! the command line share these types.
 //!
-//! A connection carries one [`Request`] as a line of text. The broker answers with one line of JSON: the report that the request
-//! names, or a [`Refusal`].
+//! A connection carries one [`Request`] as a line of text. The broker answers with one line of JSON: the report that
+//! the request names, or a [`Refusal`].
 //!
-//! Commands print the broker's JSON for `--json`, so a field is never removed or renamed. A new field needs `#[serde(default)]`,
-//! because commands also read the reports of older brokers. States and reasons are strings, because a later broker may have more.
+//! Commands print the broker's JSON for `--json`, so a field is never removed or renamed. A new field needs
+//! `#[serde(default)]`, because commands also read the reports of older brokers. States and reasons are strings,
+//! because a later broker may have more.
 
 pub mod backup;
 pub mod edges;
@@ -94,7 +95,8 @@ pub struct Invitation {
     pub valid_s: Option<u64>,
 }
 
-/// Returns the JSON of an answer, without a line end. Keys are sorted, so the order of a struct's fields is no part of the protocol.
+/// Returns the JSON of an answer, without a line end. Keys are sorted, so the order of a struct's fields is no part of
+/// the protocol.
 pub(crate) fn encode(answer: &impl Serialize) -> String {
     // Only a map whose keys are not strings can fail, and no report has one.
     serde_json::to_value(answer).unwrap_or_default().to_string()

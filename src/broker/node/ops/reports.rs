@@ -1,5 +1,5 @@
-//! Reports about a node, for `glocal status`, `glocal edges` and `glocal routes`. [`super::protocol`] has their types. A report for
-//! one tenant contains no other tenants.
+//! Reports about a node, for `glocal status`, `glocal edges` and `glocal routes`. [`super::protocol`] has their types.
+//! A report for one tenant contains no other tenants.
 
 mod edges;
 mod lines;
@@ -24,7 +24,8 @@ use crate::context::Context;
 use crate::edges::status::EdgeStatus;
 use crate::ops::protocol::edges::Bridge;
 
-/// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration allow.
+/// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration
+/// allow.
 pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bool + use<> {
     let trust = context.trust();
     let configured = context.config().edges.iter().find(|one| one.name == *edge).map(|one| one.tenants.clone());

@@ -1,8 +1,8 @@
 //! Notifications for a service manager such as systemd, as in sd_notify(3).
 //!
-//! The watchdog gets a notification only after the control task, which runs on the threads of sessions, and the threads of bridges
-//! have both answered. The manager therefore restarts a broker that hangs. Edges and disks do not count, because a restart does not
-//! repair them.
+//! The watchdog gets a notification only after the control task, which runs on the threads of sessions, and the threads
+//! of bridges have both answered. The manager therefore restarts a broker that hangs. Edges and disks do not count,
+//! because a restart does not repair them.
 
 use std::ffi::OsStr;
 use std::io;
@@ -62,10 +62,11 @@ impl ServiceManager {
         }
     }
 
-    /// Tells the manager that the start waits, with the present `status` line. Never returns: drop it when the wait is over.
+    /// Tells the manager that the start waits, with the present `status` line. Never returns: drop it when the wait is
+    /// over.
     ///
-    /// After [`START_PATIENCE`], the service counts as started. The wait has no limit, and neither the boot nor the upgrade of a package
-    /// may depend on it. From then on, a `watchdog` with this time limit runs.
+    /// After [`START_PATIENCE`], the service counts as started. The wait has no limit, and neither the boot nor the
+    /// upgrade of a package may depend on it. From then on, a `watchdog` with this time limit runs.
     pub async fn waiting(&self, status: impl Fn() -> String, watchdog: Option<Duration>) -> std::convert::Infallible {
         self.notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}", START_EXTENSION.as_micros(), status()));
         tokio::time::sleep(START_PATIENCE).await;

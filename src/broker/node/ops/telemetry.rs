@@ -20,7 +20,8 @@ use tracing_subscriber::EnvFilter;
 use self::recent::Recent;
 use crate::config::{Config, LogFormat};
 
-/// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than 500 bytes.
+/// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than
+/// 500 bytes.
 const LOG_LINES_MAX: usize = 8_192;
 /// Longest time that a broker waits at its end for the reader of its log to take the next line, in milliseconds.
 const LOG_STALL_MS_MAX: u64 = 500;
@@ -76,10 +77,12 @@ impl Write for Output {
     }
 }
 
-/// Starts the log with the configured format and level. `GLOCAL_LOG` (syntax of `tracing`) overrides the level. A second
-/// call has no effect on the log. Panics are logged, too. If standard error is a `file` that nobody else rotates, the broker does that.
+/// Starts the log with the configured format and level. `GLOCAL_LOG` (syntax of `tracing`) overrides the level. A
+/// second call has no effect on the log. Panics are logged, too. If standard error is a `file` that nobody else
+/// rotates, the broker does that.
 pub fn start(config: &Config, file: Option<PathBuf>) {
-    // rustls warns of each client that names an IP address as its server, as those of Mosquitto do. Any stranger could fill the log so.
+    // rustls warns of each client that names an IP address as its server, as those of Mosquitto do. Any stranger could
+    // fill the log so.
     let level = config.log_level.to_string().to_lowercase();
     let default = EnvFilter::new(format!("{level},rustls::msgs=error,{}=info", crate::audit::TARGET));
     let filter = std::env::var("GLOCAL_LOG").ok().and_then(|text| EnvFilter::try_new(text).ok()).unwrap_or(default);

@@ -1,6 +1,8 @@
-//! Placeholder for the operators' socket while the broker's start is delayed. It refuses each request with the reason of the delay.
+//! Placeholder for the operators' socket while the broker's start is delayed. It refuses each request with the reason
+//! of the delay.
 //!
-//! Commands find a broker by its socket. Without one, `glocal stop` would miss this broker, and `glocal start` would add a second.
+//! Commands find a broker by its socket. Without one, `glocal stop` would miss this broker, and `glocal start` would
+//! add a second.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -16,7 +18,8 @@ use crate::ops::protocol::{Refusal, RefusalCode, encode};
 use crate::os::state::{self, StateLock};
 use crate::start::StartError;
 
-/// Time limit for one request. Requests are answered one after the other, so it is well below the time for which a command waits.
+/// Time limit for one request. Requests are answered one after the other, so it is well below the time for which a
+/// command waits.
 const DEADLINE: Duration = Duration::from_secs(1);
 
 /// Socket and lock of a state directory. Drop them before the node starts.

@@ -1,4 +1,5 @@
-//! Saves since when brokers with long grace periods are absent. Otherwise a hub that restarts weekly would never miss a ship.
+//! Saves since when brokers with long grace periods are absent. Otherwise a hub that restarts weekly would never miss a
+//! ship.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,16 +1,18 @@
-//! The broker's clock, in monotonic microseconds since its start, and a stopwatch for the processor time of a piece of work.
+//! The broker's clock, in monotonic microseconds since its start, and a stopwatch for the processor time of a piece of
+//! work.
 
 use std::cell::Cell;
 use std::time::Instant;
 
 use glocal_core::time::Time;
 
-/// Minimum length of a turn that is measured by the thread's processor time, in nanoseconds. Reading this time is a system
-/// call, which a single message should not pay.
+/// Minimum length of a turn that is measured by the thread's processor time, in nanoseconds. Reading this time is a
+/// system call, which a single message should not pay.
 const ASK_NANOS_MIN: u64 = 150_000;
 
 thread_local! {
-    /// Processor time of this thread at the last reading, and the time measured by the clock since then, in nanoseconds.
+    /// Processor time of this thread at the last reading, and the time measured by the clock since then, in
+    /// nanoseconds.
     static MEASURED: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
 }
 
@@ -24,7 +26,8 @@ impl Stopwatch {
         Self(Instant::now())
     }
 
-    /// Returns the nanoseconds since the start. In a long turn, time that the host or other processes have used is not included.
+    /// Returns the nanoseconds since the start. In a long turn, time that the host or other processes have used is not
+    /// included.
     pub(crate) fn nanos(&self) -> u64 {
         let elapsed = u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let (asked, since) = MEASURED.get();

@@ -6,7 +6,8 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 /// Assumed number of the broker's own descriptors, for systems that do not list them.
 const OWN: usize = 64;
 
-/// Raises the soft limit of file descriptors to the hard limit. Many service managers set a soft limit of 1,024 for old programs.
+/// Raises the soft limit of file descriptors to the hard limit. Many service managers set a soft limit of 1,024 for old
+/// programs.
 pub fn raise_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -31,7 +32,8 @@ impl OwnDescriptors {
         Self(self.0 + more)
     }
 
-    /// Returns the numbers of client connections that the limit allows now. Operators may change the limit while the broker runs.
+    /// Returns the numbers of client connections that the limit allows now. Operators may change the limit while the
+    /// broker runs.
     pub fn places(self) -> Places {
         let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
         Places::of(limit.unwrap_or(usize::MAX), self.0)

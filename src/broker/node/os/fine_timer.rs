@@ -1,5 +1,6 @@
-//! Timers with a precision of a tenth of a millisecond. The runtime's own timers have a precision of a millisecond. With them, a
-//! rate-limited connection between brokers would either waste a part of its link, or queue data for a millisecond in the link.
+//! Timers with a precision of a tenth of a millisecond. The runtime's own timers have a precision of a millisecond.
+//! With them, a rate-limited connection between brokers would either waste a part of its link, or queue data for a
+//! millisecond in the link.
 //!
 //! On Linux, a timer is a `timerfd` that the runtime polls beside its sockets, so no other thread has to wake. On other
 //! systems, or if the `timerfd` fails, the runtime's timers are used.
@@ -108,8 +109,8 @@ mod tests {
         assert!(clock.now() >= until);
     }
 
-    /// Uses the best of many attempts, because other work may intervene. Timers with a precision of a millisecond need 5
-    /// ms for five waits.
+    /// Uses the best of many attempts, because other work may intervene. Timers with a precision of a millisecond need
+    /// 5 ms for five waits.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn rests_are_finer_than_a_millisecond() {

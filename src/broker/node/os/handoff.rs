@@ -4,12 +4,14 @@
 //! runtime's thread takes longer than the work itself. So a thread that has woken a future of a sleeping runtime polls
 //! that future itself, as soon as its own poll has ended. A request across a bridge saves four thread switches.
 //!
-//! Under load, the runtimes stay isolated. A handoff needs all of the following; otherwise, the wake is an ordinary one:
+//! Under load, the runtimes stay isolated. A handoff needs all of the following; otherwise, the wake is an ordinary
+//! one:
 //!
 //! - Both futures are wrapped in [`Handoff`].
 //! - All threads of the woken future's runtime sleep, so the future overtakes no other work.
 //! - The waking thread has itself slept less than [`AWAKE_MAX`] ago, so it has no backlog.
-//! - The woken future is *brief*. A handoff that takes [`AWAKE_MAX`] ends that, until a poll on the future's own runtime is shorter.
+//! - The woken future is *brief*. A handoff that takes [`AWAKE_MAX`] ends that, until a poll on the future's own
+//!   runtime is shorter.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

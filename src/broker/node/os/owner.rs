@@ -1,5 +1,5 @@
-//! Lets a command that runs as root work as the owner of another user's directory. Otherwise root's files would lock that user out,
-//! and the user could make root write anywhere.
+//! Lets a command that runs as root work as the owner of another user's directory. Otherwise root's files would lock
+//! that user out, and the user could make root write anywhere.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,4 +1,5 @@
-//! Writes a large file, such as an export, and syncs it in small parts. One large sync would stall a stream store on the same disk.
+//! Writes a large file, such as an export, and syncs it in small parts. One large sync would stall a stream store on
+//! the same disk.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,9 +12,11 @@ use rustix::fs::{Advice, fadvise};
 /// Size of a part, in bytes.
 const PART_BYTES: usize = 8 * STORE_STEP_BYTES;
 
-/// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all of it.
+/// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all
+/// of it.
 ///
-/// A thread syncs one part while the next one is written. Call [`Write::flush`] at the end: the system reports a failed sync only once.
+/// A thread syncs one part while the next one is written. Call [`Write::flush`] at the end: the system reports a failed
+/// sync only once.
 #[derive(Debug)]
 pub struct Paced<'f> {
     file: &'f File,

@@ -1,5 +1,5 @@
-//! The *records* that each `glocal proxy` for MQTT keeps beside its broker. The broker's status has their problems, and its backup
-//! their files.
+//! The *records* that each `glocal proxy` for MQTT keeps beside its broker. The broker's status has their problems, and
+//! its backup their files.
 //!
 //! A proxy talks to strangers, so its record is not trusted. It holds the lock of a second file while it runs.
 //! The package's proxies have their own user. The broker's user is in their group, which may read the records.

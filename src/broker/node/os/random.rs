@@ -3,7 +3,8 @@
 /// Returns 64 unpredictable bits.
 pub(crate) fn rand_u64() -> u64 {
     let mut bytes = [0; 8];
-    // If this fails, reply inboxes become predictable, but policy still protects them. Pauses between dials then become regular.
+    // If this fails, reply inboxes become predictable, but policy still protects them. Pauses between dials then become
+    // regular.
     let _ = aws_lc_rs::rand::fill(&mut bytes);
     u64::from_le_bytes(bytes)
 }

@@ -1,8 +1,9 @@
 //! Detects that the wall clock still runs from a saved time, which the package has restored at boot.
 //!
 //! The package then writes a file with one line: the restored time and the machine's uptime at that moment, in seconds.
-//! Wall clock and uptime advance together until somebody sets the clock. So a correction shows in their difference, also
-//! to a broker that was not running then. The broker never sets the clock, and never uses another time than the system's.
+//! Wall clock and uptime advance together until somebody sets the clock. So a correction shows in their difference,
+//! also to a broker that was not running then. The broker never sets the clock, and never uses another time than the
+//! system's.
 
 use std::path::Path;
 

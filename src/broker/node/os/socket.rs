@@ -1,8 +1,8 @@
 //! Opens Unix sockets whose paths have any length.
 //!
-//! The address of a socket holds only [`SOCKET_PATH_BYTES_MAX`] bytes. A longer path is opened as a descriptor without any access
-//! (`O_PATH`), and the address names that descriptor in `/proc/self/fd`. The system still checks the rights to each directory of the
-//! path, and to the socket.
+//! The address of a socket holds only [`SOCKET_PATH_BYTES_MAX`] bytes. A longer path is opened as a descriptor without
+//! any access (`O_PATH`), and the address names that descriptor in `/proc/self/fd`. The system still checks the rights
+//! to each directory of the path, and to the socket.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};

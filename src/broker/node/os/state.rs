@@ -1,5 +1,5 @@
-//! Locks a broker's state directory, and keeps numbers in it across restarts. The *incarnation*, which grows with each start, is stored
-//! before it is used. The version of a bundle is reserved before the bundle is signed.
+//! Locks a broker's state directory, and keeps numbers in it across restarts. The *incarnation*, which grows with each
+//! start, is stored before it is used. The version of a bundle is reserved before the bundle is signed.
 
 use std::fs::{File, TryLockError};
 use std::io::{Error, ErrorKind};
@@ -115,7 +115,8 @@ fn load<T>(path: PathBuf, wrong: &str, parse: impl Fn(&str) -> Option<T>) -> Res
     parsed.map(Some).map_err(|source| StateError { path, what: "cannot be read".to_owned(), source: Some(source) })
 }
 
-/// Stores numbers, also on a full disk. A broker without streams has no reserved disk space, so the file is then overwritten in place.
+/// Stores numbers, also on a full disk. A broker without streams has no reserved disk space, so the file is then
+/// overwritten in place.
 fn store(dir: &Path, name: &str, text: &str) -> Result<(), StateError> {
     let path = dir.join(name);
     let write = || match glocal_files::replace(&path, text.as_bytes(), SECRET) {

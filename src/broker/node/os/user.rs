@@ -8,7 +8,8 @@ const NO_LOGIN: u32 = u32::MAX;
 /// Returns the user who has started this process, such as `user root (uid 0), through sudo by alice (uid 1000)`.
 #[must_use]
 pub fn of_this_process() -> String {
-    // `/proc/self/status` describes the main thread. The calling thread may have switched to the user who owns a directory.
+    // `/proc/self/status` describes the main thread. The calling thread may have switched to the user who owns a
+    // directory.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let first = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
     let uid = first.unwrap_or_else(|| rustix::process::getuid().as_raw());
@@ -40,7 +41,8 @@ fn describe(uid: u32, sudo: Option<(String, u32)>, login: Option<u32>) -> String
     text
 }
 
-/// Names a user from `/etc/passwd`. A static program cannot ask a directory service, so other users appear only by their uid.
+/// Names a user from `/etc/passwd`. A static program cannot ask a directory service, so other users appear only by
+/// their uid.
 fn named(uid: u32) -> String {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));

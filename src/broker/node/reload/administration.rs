@@ -1,9 +1,10 @@
-//! Lets a tenant's administrators change its *section*, the tenant's part of the bundle. The *re-signer*, the broker that holds the signing
-//! key, verifies and signs these changes.
+//! Lets a tenant's administrators change its *section*, the tenant's part of the bundle. The *re-signer*, the broker
+//! that holds the signing key, verifies and signs these changes.
 //!
-//! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes wait here. Once a second,
-//! [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new bundle. So tenants cannot
-//! make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many they are.
+//! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes wait here.
+//! Once a second, [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new
+//! bundle. So tenants cannot make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many
+//! they are.
 
 mod differences;
 pub(super) mod request;
@@ -27,7 +28,8 @@ use crate::reloader::resigner::{Administration, Served, Waiting};
 use crate::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
 
-/// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle first.
+/// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle
+/// first.
 const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
 
 impl Administration {
@@ -82,7 +84,8 @@ impl Reloader {
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
         for Waiting { administrator, change, further, done } in waiting {
-            // The responder and the controller's port can each bring a change of the same section. Only one can replace it.
+            // The responder and the controller's port can each bring a change of the same section. Only one can replace
+            // it.
             if changes.iter().any(|(base, _)| *base == change.base) {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::context::Context;
 use crate::trust::unix_now;
 
-/// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within moments.
+/// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within
+/// moments.
 const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 
 /// Maximum number of tenants in one log line.
@@ -22,7 +23,8 @@ const NAMED: usize = 8;
 pub struct AwaitedSection {
     /// Tenant id.
     pub tenant: String,
-    /// Neighbours that carry the tenant and may forward the section. Any broker can also read it from its own bundle file.
+    /// Neighbours that carry the tenant and may forward the section. Any broker can also read it from its own bundle
+    /// file.
     pub from: Vec<String>,
     /// Time at which the old section ends, in seconds since 1970.
     pub until: i64,

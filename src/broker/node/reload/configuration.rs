@@ -24,7 +24,8 @@ pub struct Report {
     /// Descriptions of refusals that only another file can change. They are not tried again.
     #[serde(skip)]
     outdated: Vec<String>,
-    /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is applied.
+    /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is
+    /// applied.
     pub restart: Vec<String>,
     /// Warnings about the edges of the configuration in force.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -143,7 +144,8 @@ impl Reloader {
         }
     }
 
-    /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files cannot be used.
+    /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files
+    /// cannot be used.
     fn reload_signer(&self, context: &Context, report: &mut Report) -> Result<(), StartError> {
         let Some(resigner) = self.resigner() else { return Ok(()) };
         let trust = context.trust();
@@ -174,7 +176,8 @@ impl Reloader {
     }
 }
 
-/// Configuration keys that are compared together, and a function that returns true if they differ. Reports name the first key.
+/// Configuration keys that are compared together, and a function that returns true if they differ. Reports name the
+/// first key.
 struct Compared(&'static [&'static str], fn(&Config, &Config) -> bool);
 
 /// Keys that cannot change on a running node, beside the ports of listeners.

@@ -1,8 +1,8 @@
-//! Applies new root certificates, and this broker's renewed certificate, while it runs. New handshakes use the certificate at once,
-//! and client sessions stay open.
+//! Applies new root certificates, and this broker's renewed certificate, while it runs. New handshakes use the
+//! certificate at once, and client sessions stay open.
 //!
-//! The certificate also certifies the *link key*, with which this broker signs link state. Connections to other brokers are dialled
-//! again for that.
+//! The certificate also certifies the *link key*, with which this broker signs link state. Connections to other brokers
+//! are dialled again for that.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::start::{self, StartError};
 use crate::trust::{Trust, Usage, successors, unix_now};
 
 impl Reloader {
-    /// Adds the roots that the files have gained. Returns true if there are any. No root is removed: the bundle says which ones count.
+    /// Adds the roots that the files have gained. Returns true if there are any. No root is removed: the bundle says
+    /// which ones count.
     pub(super) async fn reload_roots(&self, context: &Context) -> bool {
         let held = self.held.lock().await;
         let Ok(configured) = start::roots(&held.raw, unix_now()) else { return false };
@@ -49,7 +50,8 @@ impl Reloader {
     }
 }
 
-/// Starts a trust epoch. A new certificate must also certify the link key: the present one, or that of a new incarnation.
+/// Starts a trust epoch. A new certificate must also certify the link key: the present one, or that of a new
+/// incarnation.
 pub(super) fn put_in_force(context: &Context, trust: Trust) {
     let before = context.trust();
     let trust = Arc::new(trust);
@@ -59,8 +61,8 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     if new.len() == old.len() && new.iter().all(|certificate| old.contains(certificate)) {
         return;
     }
-    // Brokers of 0.6.0 ignore a second certificate of a link key, and lose their routes for some seconds when the first one ends. So
-    // only a fabric that has had a rekey relies on it.
+    // Brokers of 0.6.0 ignore a second certificate of a link key, and lose their routes for some seconds when the first
+    // one ends. So only a fabric that has had a rekey relies on it.
     let is_understood = trust.bundle().head().epoch > 1;
     let is_still_known = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
     if is_understood && is_still_known && rank(new) > rank(old) {

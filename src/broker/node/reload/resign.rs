@@ -1,8 +1,9 @@
 //! Signs the bundle again before it expires. Only the broker that the bundle names as its *re-signer* does this.
 //!
-//! `glocal_core::access::bundle::resign` decides the time and the contents. This module ensures that no crash harms the fabric.
-//! It verifies the current bundle again, reserves the next version on disk, and signs it. Then it verifies the result
-//! like a bundle from a peer, and applies it like any newer bundle. A reserved version is therefore signed at most once.
+//! `glocal_core::access::bundle::resign` decides the time and the contents. This module ensures that no crash harms the
+//! fabric. It verifies the current bundle again, reserves the next version on disk, and signs it. Then it verifies the
+//! result like a bundle from a peer, and applies it like any newer bundle. A reserved version is therefore signed at
+//! most once.
 
 use glocal_core::access::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign};
 use glocal_core::time::UnixTime;

@@ -1,5 +1,5 @@
-//! Restores the changes that tenants' administrators have made to their rules, if an operator's newer bundle lacks them. It signs them
-//! again (`glocal_core::access::bundle::TenantChanges`).
+//! Restores the changes that tenants' administrators have made to their rules, if an operator's newer bundle lacks
+//! them. It signs them again (`glocal_core::access::bundle::TenantChanges`).
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use crate::reloader::{Held, Reloader, Resigner};
 use crate::trust::unix_now;
 
 impl Reloader {
-    /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The periodic check repeats a failed attempt.
+    /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The periodic check
+    /// repeats a failed attempt.
     pub(super) async fn restore(&self, context: &Context, held: &mut Held) {
         let Some(resigner) = self.resigner() else { return };
         if held.holding.signed().head.resigner.as_ref() != Some(&held.raw.node) {

@@ -1,5 +1,5 @@
-//! Checks every second whether the broker must update itself: for changed files, for tenants' outdated rules, for a due renewal of
-//! the signature on the fabric's rules (*bundle*), and for changes by tenants.
+//! Checks every second whether the broker must update itself: for changed files, for tenants' outdated rules, for a due
+//! renewal of the signature on the fabric's rules (*bundle*), and for changes by tenants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,8 @@ fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
     *warned = remark;
 }
 
-/// Reloads when the configuration, the bundle or the node's certificate has changed. Repeats refused updates. Runs until
-/// the node ends.
+/// Reloads when the configuration, the bundle or the node's certificate has changed. Repeats refused updates. Runs
+/// until the node ends.
 pub(crate) async fn watch(context: Context) {
     let mut aged = BundleState::Fresh;
     let mut warned = None;

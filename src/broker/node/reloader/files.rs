@@ -44,7 +44,8 @@ struct Stamp {
 }
 
 impl Files {
-    /// Checks the files that the configuration names. Returns true if the contents of any file have changed since the last check.
+    /// Checks the files that the configuration names. Returns true if the contents of any file have changed since the
+    /// last check.
     pub(crate) fn look(&mut self, config: &Config) -> bool {
         let paths = [Some(&*config.file), Some(&config.bundle), Some(&config.node_certificate), config.node_key.path()];
         self.looks = self.looks.wrapping_add(1);

@@ -1,5 +1,5 @@
-//! Tracks failed reloads: refused files, and bundles that could not be stored. The broker retries them, because a missing file may arrive
-//! later.
+//! Tracks failed reloads: refused files, and bundles that could not be stored. The broker retries them, because a
+//! missing file may arrive later.
 
 use glocal_core::backoff::Backoff;
 use glocal_core::time::Time;
@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 
 use crate::limits::RELOAD_RETRY_MS_MAX;
 
-/// Pause before a refused file is read again for the first time, in milliseconds: a file that completes it often follows soon.
+/// Pause before a refused file is read again for the first time, in milliseconds: a file that completes it often
+/// follows soon.
 const RELOAD_RETRY_MS_MIN: u64 = 1_000;
 
 /// Refused files, and the reason why the current bundle is not stored.
@@ -42,7 +43,8 @@ impl Pending {
         self.0.lock().refused.iter().any(|known| known == text)
     }
 
-    /// Removes all refusals, because files have changed or an operator requests a reload. Refusals are then logged again.
+    /// Removes all refusals, because files have changed or an operator requests a reload. Refusals are then logged
+    /// again.
     pub(crate) fn begin_afresh(&self) {
         let mut state = self.0.lock();
         state.refused.clear();

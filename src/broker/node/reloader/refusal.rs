@@ -1,5 +1,5 @@
-//! Reasons why a broker has refused a *bundle*, the fabric's signed rules, or a *section*, one tenant's part of it. Each reason is
-//! counted, and logged at most once a minute.
+//! Reasons why a broker has refused a *bundle*, the fabric's signed rules, or a *section*, one tenant's part of it.
+//! Each reason is counted, and logged at most once a minute.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -194,8 +194,8 @@ impl BundleRefusals {
         }
     }
 
-    /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It does not end
-    /// that of the file, because a renewal does not bring the file's contents into force.
+    /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It
+    /// does not end that of the file, because a renewal does not bring the file's contents into force.
     pub(crate) fn settle(&self, from: &str, is_newer: bool) {
         let Open { by_source, file } = &mut *self.open.lock();
         by_source.retain(|source, _| {

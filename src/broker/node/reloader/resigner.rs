@@ -1,5 +1,5 @@
-//! State of the *re-signer*, the broker that signs the fabric's rules again before they expire: its key, its attempts, and the
-//! changes of tenants that wait for its signature.
+//! State of the *re-signer*, the broker that signs the fabric's rules again before they expire: its key, its attempts,
+//! and the changes of tenants that wait for its signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -92,7 +92,8 @@ impl Resigner {
         tries.next.is_some() || tries.logged.is_some() || self.signed.value() > 0
     }
 
-    /// Returns true during the pause after a failure to restore changes of tenants. Failed renewals cause no such pause.
+    /// Returns true during the pause after a failure to restore changes of tenants. Failed renewals cause no such
+    /// pause.
     pub(crate) fn pauses_restoring(&self, now: Time) -> bool {
         now < *self.restores_from.lock()
     }
@@ -150,7 +151,8 @@ pub(crate) struct Administration {
     pub(crate) responders: Mutex<BTreeSet<TenantId>>,
     pub(crate) served: Mutex<Served>,
     pub(crate) waiting: Mutex<Vec<Waiting>>,
-    /// Rate limit of each tenant's changes. A bucket gains one token a second, and a change costs `TENANT_CHANGE_SECONDS` tokens.
+    /// Rate limit of each tenant's changes. A bucket gains one token a second, and a change costs
+    /// `TENANT_CHANGE_SECONDS` tokens.
     pub(crate) rates: Mutex<BTreeMap<TenantId, TokenBucket>>,
     /// Earliest time of the next bundle with changes.
     pub(crate) not_before: Mutex<Time>,

@@ -1,6 +1,7 @@
 //! The rare events of a session: a timer reports its deadline, and a channel reports a reload or the shutdown.
 //!
-//! A session's task is polled several times for each message. Timer and channel have their own waker, so these polls touch neither.
+//! A session's task is polled several times for each message. Timer and channel have their own waker, so these polls
+//! touch neither.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -34,7 +35,8 @@ struct Signal {
 }
 
 impl Alarms {
-    /// The first poll reports a change, because the bundle may have changed since the handshake, or the shutdown may have begun.
+    /// The first poll reports a change, because the bundle may have changed since the handshake, or the shutdown may
+    /// have begun.
     pub(super) fn new(clock: Clock, mut changes: watch::Receiver<u64>, deadline: Time) -> Self {
         changes.mark_changed();
         Self {

@@ -1,8 +1,9 @@
 //! Runs the connection of an MQTT client.
 //!
-//! It reads like any session, but its output differs: packet ids and the client's Receive Maximum decide which message may leave.
-//! So the MQTT state machine empties the session's queues (*lanes*) itself when the stream is writable, and the pump only writes
-//! the machine's packets. When the connection ends, the same task goes on as the session's [`Remainder`].
+//! It reads like any session, but its output differs: packet ids and the client's Receive Maximum decide which message
+//! may leave. So the MQTT state machine empties the session's queues (*lanes*) itself when the stream is writable, and
+//! the pump only writes the machine's packets. When the connection ends, the same task goes on as the session's
+//! [`Remainder`].
 
 mod remainder;
 
@@ -77,7 +78,8 @@ impl<S: Transport> Device<S> {
         self.session.looks_at = self.session.next_look(self.began);
         let mut alarms = Alarms::new(clock, self.session.context.changes.subscribe(), self.due());
         loop {
-            // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so often.
+            // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so
+            // often.
             alarms.wake_by(self.due());
             let next = poll_fn(|cx| match alarms.poll(cx) {
                 Poll::Ready(event) => Poll::Ready((Some(Ok(event)), false)),
@@ -223,7 +225,8 @@ impl<S: Transport> Device<S> {
         session.advise(now);
     }
 
-    /// Splits the session into a future that closes the connection and frees its session slot, and the state that outlasts the connection.
+    /// Splits the session into a future that closes the connection and frees its session slot, and the state that
+    /// outlasts the connection.
     fn part(
         self,
         end: &End<MqttEnd>,

@@ -1,5 +1,5 @@
-//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots (*places*) until its
-//! session is admitted or refused.
+//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots (*places*)
+//! until its session is admitted or refused.
 
 pub(crate) mod carrier;
 pub(crate) mod http;
@@ -32,8 +32,8 @@ use crate::session;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, require_alpn};
 use crate::trust::{PeerChain, unix_now};
 
-/// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little lies below
-/// the scheduler.
+/// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little
+/// lies below the scheduler.
 const NATIVE_SEND_WINDOW_BYTES: u32 = 256 * 1024;
 
 /// Maximum number of unsent bytes in a client's socket, on systems that can limit them. This is the size of one write.
@@ -62,7 +62,8 @@ impl ConnectionSource {
     }
 }
 
-/// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of its own.
+/// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of
+/// its own.
 async fn accept<H, F>(context: Context, source: ConnectionSource, handshakes: Handshakes, handshake: H)
 where
     H: Fn(Context, TcpStream, Box<HandshakeSlot>) -> F,
@@ -116,8 +117,8 @@ fn refused(context: &Context, place: &HandshakeSlot, reason: Deny) {
     }
 }
 
-/// Performs the TLS handshake within `timeout`, and identifies the client. The negotiated protocol must be `alpn`. Returns
-/// `None` if this fails.
+/// Performs the TLS handshake within `timeout`, and identifies the client. The negotiated protocol must be `alpn`.
+/// Returns `None` if this fails.
 async fn tls_handshake(
     context: &Context,
     acceptor: &TlsAcceptor,

@@ -27,8 +27,9 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many sessions
-    /// or too little memory, if the client's name holds too much of it, or if the last places of the node are reserved for other tenants.
+    /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many
+    /// sessions or too little memory, if the client's name holds too much of it, or if the last places of the node are
+    /// reserved for other tenants.
     pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
         let name = (tenant.key(), principal.name_hash());
@@ -76,7 +77,8 @@ impl Drop for Presence {
     }
 }
 
-/// Lists a session in reports, once its handshake is complete. Its connection has reserved `bytes`. Its [`Listing`] ends the entry.
+/// Lists a session in reports, once its handshake is complete. Its connection has reserved `bytes`. Its [`Listing`]
+/// ends the entry.
 pub(super) fn list(context: &Context, handle: &Arc<SessionHandle>, bytes: usize) {
     turns::meter(handle.meter());
     handle.meter().reserve(bytes);

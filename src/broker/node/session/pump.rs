@@ -113,7 +113,8 @@ pub(super) struct Pump<S> {
     is_large: bool,
 }
 
-/// Bytes that have left the lanes and are still in memory. A frame stays in memory as a whole until its last byte is written.
+/// Bytes that have left the lanes and are still in memory. A frame stays in memory as a whole until its last byte is
+/// written.
 #[derive(Debug, Default)]
 struct Taken {
     /// The last write, and the earlier parts of its first frame.
@@ -229,7 +230,8 @@ impl<S: Transport> Pump<S> {
         self.write(packets);
     }
 
-    /// Returns the number of bytes that such a machine may write next, and lets the stream take as many. It is 0 while the stream is blocked.
+    /// Returns the number of bytes that such a machine may write next, and lets the stream take as many. It is 0 while
+    /// the stream is blocked.
     pub(super) fn room_bytes(&mut self) -> usize {
         let most = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
         if most != self.write_bytes {
@@ -413,8 +415,8 @@ impl<S: Transport> Pump<S> {
         }
     }
 
-    /// Writes the greeting, and waits a moment for the client's first bytes, which go to `learn`. If the broker closes earlier, nats-py
-    /// reports a lost connection, and does not read the reason.
+    /// Writes the greeting, and waits a moment for the client's first bytes, which go to `learn`. If the broker closes
+    /// earlier, nats-py reports a lost connection, and does not read the reason.
     pub(super) async fn await_client(&mut self, learn: impl FnOnce(&[u8])) {
         let exchange = async {
             self.write_out().await?;
@@ -450,7 +452,8 @@ impl<S: Transport> Pump<S> {
             self.write(last);
             self.write_out().await?;
             self.stream.shutdown().await?;
-            // If the client still sends data, the system would reset the connection before the client has read the last frame.
+            // If the client still sends data, the system would reset the connection before the client has read the last
+            // frame.
             let mut rest = vec![0; LINGER_READ_BYTES];
             while let Ok(Ok(1..)) = tokio::time::timeout(LINGER, self.stream.read(&mut rest)).await {}
             Ok::<_, std::io::Error>(())

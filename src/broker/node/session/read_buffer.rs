@@ -14,7 +14,8 @@ use crate::net::read_ahead::AHEAD_BYTES;
 const LARGE_BATCH_BYTES: usize = 64 * 1024;
 /// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
 const RECORD_BYTES: usize = 16 * 1024;
-/// Size of the buffer with which a read begins. Most reads find nothing or one small message, and the allocator caches this size.
+/// Size of the buffer with which a read begins. Most reads find nothing or one small message, and the allocator caches
+/// this size.
 const FIRST_BYTES: usize = 512;
 /// Number of unused bytes that a small buffer at rest may keep. Fewer are not worth a copy.
 const SLACK_BYTES: usize = 2 * 1024;
@@ -31,8 +32,8 @@ pub(super) struct ReadBuffer {
     needs: usize,
     /// Number of bytes to read before processing.
     batch: usize,
-    /// True if batches are large, and the last read brought at least a full TLS record. The next one will probably follow soon, so
-    /// the memory stays. The session has reserved it.
+    /// True if batches are large, and the last read brought at least a full TLS record. The next one will probably
+    /// follow soon, so the memory stays. The session has reserved it.
     is_busy: bool,
 }
 
@@ -63,9 +64,9 @@ impl ReadBuffer {
         }
     }
 
-    /// Returns the size of the buffer, unless one operation needs more. A batch can exceed its size by the data that the
-    /// TLS layer decrypts at once. Without room for it, this data becomes a small batch of its own. In measurements, 80
-    /// KiB for a large batch caused 50 % more wakes.
+    /// Returns the size of the buffer, unless one operation needs more. A batch can exceed its size by the data that
+    /// the TLS layer decrypts at once. Without room for it, this data becomes a small batch of its own. In
+    /// measurements, 80 KiB for a large batch caused 50 % more wakes.
     const fn space(&self) -> usize {
         2 * self.batch
     }
@@ -116,7 +117,8 @@ impl ReadBuffer {
     }
 
     /// Reads until the stream has no more data, a batch is full, or a large first operation is complete. Data that
-    /// arrives together is therefore processed together. An empty buffer holds no memory while it waits, unless its client sends much.
+    /// arrives together is therefore processed together. An empty buffer holds no memory while it waits, unless its
+    /// client sends much.
     pub(super) fn poll_fill<S: AsyncRead + Unpin>(&mut self, cx: &mut TaskContext<'_>, stream: &mut S) -> Poll<Filled> {
         let polled = self.poll_batch(cx, stream);
         match &polled {

@@ -20,8 +20,8 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
     context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
 }
 
-/// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey, or whose site is paused, keeps its
-/// will, so that others learn that it is away.
+/// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey, or whose site
+/// is paused, keeps its will, so that others learn that it is away.
 pub(super) fn end_of_device(context: &Context, chain: &PeerChain, admitted: &Principal) -> DisconnectKind {
     // Only the fabric's own CAs name the controller.
     let of_fabric = chain.certificates().first().filter(|leaf| glocal_pki::controller::of(leaf).is_some());

@@ -156,8 +156,8 @@ fn check_stream_key(config: &Config) -> Result<(), String> {
         .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
 }
 
-/// Checks that the database of streams, if there is one, is a file with contents that the broker may read and write. The
-/// contents are not read, because a running broker changes them.
+/// Checks that the database of streams, if there is one, is a file with contents that the broker may read and write.
+/// The contents are not read, because a running broker changes them.
 fn check_store(config: &Config) -> Result<(), String> {
     const RESTORE: &str =
         "move it away with streams.log and streams.values, and restore backups with 'glocal stream import'";

@@ -1,7 +1,7 @@
 //! Decides if a file with an older bundle than the one in force counts as refused, at the start and at each reload.
 //!
-//! Such a file is normal: one broker, the *re-signer*, renews bundles, and neighbours pass on newer ones. It counts as refused only
-//! if the operator expects contents from it that are not in force.
+//! Such a file is normal: one broker, the *re-signer*, renews bundles, and neighbours pass on newer ones. It counts as
+//! refused only if the operator expects contents from it that are not in force.
 
 use glocal_core::access::bundle::{Holding, Standing};
 use glocal_core::time::UnixTime;
@@ -12,8 +12,8 @@ use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bun
 
 /// Returns the refusal of a file that is older than the bundle in force, and has contents that are not in force.
 ///
-/// A file that `was_accepted` has been replaced by a later bundle of the operator, which is no refusal. But it is refused if one of
-/// its revocations has no effect, or if it was signed after the bundle in force.
+/// A file that `was_accepted` has been replaced by a later bundle of the operator, which is no refusal. But it is
+/// refused if one of its revocations has no effect, or if it was signed after the bundle in force.
 pub(crate) fn refusal_of_older(held: &Holding, file: &BundleFile, was_accepted: bool) -> Option<Refused> {
     let head = &file.signed.head;
     if held.standing(head, &file.signed.digest) != Standing::Older {
@@ -36,8 +36,8 @@ pub(crate) fn refusal_of_older(held: &Holding, file: &BundleFile, was_accepted: 
     Some(Refused::new(BundleRefusal::Older, text))
 }
 
-/// Reads a file that has expired or is below the minimum version, only for a comparison. Returns `None` if the file has another
-/// error, or is not older than the bundle in force.
+/// Reads a file that has expired or is below the minimum version, only for a comparison. Returns `None` if the file has
+/// another error, or is not older than the bundle in force.
 pub(crate) fn read_superseded(
     config: &Config,
     roots: &Roots,

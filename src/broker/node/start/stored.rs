@@ -44,8 +44,8 @@ pub(crate) struct Findings {
 /// Combines the configured file with the bundle in `state_dir`, as if the file had arrived while the node was running.
 ///
 /// # Errors
-/// The error of the configured file. If the file is only too old, or of another root, the stored bundle is used alone. Also fails if a
-/// later release wrote the stored bundle.
+/// The error of the configured file. If the file is only too old, or of another root, the stored bundle is used alone.
+/// Also fails if a later release wrote the stored bundle.
 pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<Holding, BundleLoadError> {
     newest_with_findings(config, roots, now).map(|(holding, _)| holding)
 }
@@ -111,7 +111,8 @@ impl Findings {
         *reloader.tenant_changes.lock() = self.tenant_changes;
     }
 
-    /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to have been.
+    /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to
+    /// have been.
     fn compare(&mut self, held: &Holding, file: &BundleFile) {
         self.refused = refusal_of_older(held, file, true);
         self.accepted = self.refused.is_none().then_some(file.signed.digest);

@@ -1,4 +1,5 @@
-//! Passes the answers of the stores of MQTT sessions to those who have asked them to end sessions, and records these changes.
+//! Passes the answers of the stores of MQTT sessions to those who have asked them to end sessions, and records these
+//! changes.
 
 use std::collections::BTreeMap;
 

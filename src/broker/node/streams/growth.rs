@@ -1,14 +1,16 @@
-//! Measures how fast the data of a *site*, a tenant's further stream store, grows, to forecast when its quotas and its disk will be
-//! full.
+//! Measures how fast the data of a *site*, a tenant's further stream store, grows, to forecast when its quotas and its
+//! disk will be full.
 //!
-//! Only the store's own sizes count, so another program that fills the disk reduces the free space, but does not count as growth.
+//! Only the store's own sizes count, so another program that fills the disk reduces the free space, but does not count
+//! as growth.
 
 use std::collections::BTreeMap;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::time::Time;
 
-/// Time after which a measurement becomes the base of later rates, in milliseconds. A rate spans one to two such periods.
+/// Time after which a measurement becomes the base of later rates, in milliseconds. A rate spans one to two such
+/// periods.
 const PERIOD_MS: u64 = 5 * 60 * 1000;
 /// Shortest time from which a rate is taken, in milliseconds.
 const SPAN_MS_MIN: u64 = 5000;

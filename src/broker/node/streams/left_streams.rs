@@ -1,8 +1,8 @@
-//! Warns of orphaned streams: those still in this broker's store, although the signed rules no longer make it their tenant's *home*
-//! (main store) or *site* (further store).
+//! Warns of orphaned streams: those still in this broker's store, although the signed rules no longer make it their
+//! tenant's *home* (main store) or *site* (further store).
 //!
-//! Nothing deletes these streams, and nothing serves them. Those of a removed site may have messages that no other store has, so the
-//! operator is told until they are erased, closed for a move, or served again.
+//! Nothing deletes these streams, and nothing serves them. Those of a removed site may have messages that no other
+//! store has, so the operator is told until they are erased, closed for a move, or served again.
 
 use std::collections::BTreeSet;
 

@@ -1,15 +1,17 @@
-//! Tracks the tenants whose streams may be lost, because this broker has started without the store that it once had as their *home*
-//! (main store) or *site* (further store).
+//! Tracks the tenants whose streams may be lost, because this broker has started without the store that it once had as
+//! their *home* (main store) or *site* (further store).
 //!
-//! Such a broker has an empty store, and would confirm publishes that no stream stores. There are three signs: the broker is a controller
-//! whose fabric is older than its `state_dir`, its controller knows that it has run before, or the master key is still in `state_dir`.
-//! The file `missing-streams` then lists the tenants, one in each line, until the operator has imported, erased or confirmed each one.
-//! Until then, their publishes fail unless a known stream takes them. An empty file says that no streams are missing.
+//! Such a broker has an empty store, and would confirm publishes that no stream stores. There are three signs: the
+//! broker is a controller whose fabric is older than its `state_dir`, its controller knows that it has run before, or
+//! the master key is still in `state_dir`. The file `missing-streams` then lists the tenants, one in each line, until
+//! the operator has imported, erased or confirmed each one. Until then, their publishes fail unless a known stream
+//! takes them. An empty file says that no streams are missing.
 //!
-//! A first start in a network partition cannot ask the controller. The file `unasked-streams` lists the tenants until the
-//! controller has answered.
+//! A first start in a network partition cannot ask the controller. The file `unasked-streams` lists the tenants until
+//! the controller has answered.
 //!
-//! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home has created.
+//! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home
+//! has created.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -46,7 +48,8 @@ pub fn is_unused(state_dir: &Path) -> bool {
     ["incarnation", STORE_FILE, NO_STORE_FILE].iter().all(|name| !state_dir.join(name).exists())
 }
 
-/// Notes that a broker has run before, by the word of its controller. If its directory is unused, the first start misses its streams.
+/// Notes that a broker has run before, by the word of its controller. If its directory is unused, the first start
+/// misses its streams.
 ///
 /// # Errors
 /// The error of the file system.
@@ -58,7 +61,8 @@ pub fn note_earlier_run(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(NO_STORE_FILE), b"", SECRET)
 }
 
-/// Adds tenants to the list of a broker that does not run, because the backup that it is restored from lacks their streams.
+/// Adds tenants to the list of a broker that does not run, because the backup that it is restored from lacks their
+/// streams.
 ///
 /// # Errors
 /// The error of the file system.
@@ -84,7 +88,8 @@ pub fn is_unasked(state_dir: &Path) -> bool {
     state_dir.join(UNASKED_FILE).exists()
 }
 
-/// Takes the late answer of the controller. If the broker has run before, the streams of its tenants are missing from now on.
+/// Takes the late answer of the controller. If the broker has run before, the streams of its tenants are missing from
+/// now on.
 ///
 /// # Errors
 /// The error of the file system.
@@ -115,7 +120,8 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has_store = has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some();
     let has_orphaned_key = !has_store && has("stream-key");
     if has(FILE) {
-        // An empty list stays only while a master key lacks its store, which the next start would take for a loss again.
+        // An empty list stays only while a master key lacks its store, which the next start would take for a loss
+        // again.
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
         return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }
@@ -179,7 +185,8 @@ impl MissingStreams {
         self.tenants.lock().contains(tenant)
     }
 
-    /// Works as [`Self::has`], and also returns true while the controller has not said if they are missing. It reads a small file.
+    /// Works as [`Self::has`], and also returns true while the controller has not said if they are missing. It reads a
+    /// small file.
     pub(crate) fn is_undecided(&self, tenant: &TenantId) -> bool {
         // The answer of the controller moves a tenant from the file to the list, so the file is read first.
         let unasked = read(&self.file.with_file_name(UNASKED_FILE));

@@ -29,7 +29,8 @@ struct Seen {
 }
 
 impl Recent {
-    /// Takes the counts of a survey. Returns for each the milliseconds since it has grown, if that is within [`PROBLEM_RECENT_MS`].
+    /// Takes the counts of a survey. Returns for each the milliseconds since it has grown, if that is within
+    /// [`PROBLEM_RECENT_MS`].
     pub(crate) fn review(&self, counts: impl Iterator<Item = Count>, now: Time) -> Vec<Option<u64>> {
         let mut all = self.0.lock();
         let before = std::mem::take(&mut *all);

@@ -32,8 +32,8 @@ impl Shortage {
         [Limit::Memory, Limit::Queues, Limit::Retained].into_iter().filter_map(|limit| Self::if_full(limit, store))
     }
 
-    /// Returns the shortage behind a refusal, if clients were above their shares of this store. Full queues drop messages, so only the
-    /// other two limits refuse.
+    /// Returns the shortage behind a refusal, if clients were above their shares of this store. Full queues drop
+    /// messages, so only the other two limits refuse.
     pub(crate) fn of_refusal(refusal: &RefusalReport) -> Option<Self> {
         let limit = match refusal.room {
             _ if refusal.is_within_share || refusal.clients.is_empty() => return None,
@@ -52,7 +52,8 @@ impl Shortage {
         }
     }
 
-    /// Returns the problem, as a sentence without a period. It has no figure, so a broker need not report it again and again.
+    /// Returns the problem, as a sentence without a period. It has no figure, so a broker need not report it again and
+    /// again.
     pub(crate) fn title(&self, tenant: &str) -> String {
         match self {
             Self::Full(limit, None) => {

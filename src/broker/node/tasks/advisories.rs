@@ -1,5 +1,5 @@
-//! Publishes queued advisories (event messages) and messages that streams republish, within each tenant's share of the processor. A
-//! queue has a task only while it has messages.
+//! Publishes queued advisories (event messages) and messages that streams republish, within each tenant's share of the
+//! processor. A queue has a task only while it has messages.
 
 use std::future::poll_fn;
 

@@ -1,8 +1,9 @@
-//! The *control task*: the one task that owns the broker's control plane. It applies changes of subscriptions and topology, and
-//! publishes the routing tables.
+//! The *control task*: the one task that owns the broker's control plane. It applies changes of subscriptions and
+//! topology, and publishes the routing tables.
 //!
-//! It works in short rounds. A round first serves the requests that are not from sessions. Then the tenants take turns with the
-//! requests of their sessions. At the end of a round, the task publishes the tables, sends the answers, and lets other tasks run.
+//! It works in short rounds. A round first serves the requests that are not from sessions. Then the tenants take turns
+//! with the requests of their sessions. At the end of a round, the task publishes the tables, sends the answers, and
+//! lets other tasks run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ const USAGE_FILTERS_MAX: usize = 5;
 
 /// Interval at which records that found no room are sent again, in milliseconds.
 const PUMP_MS: u64 = 20;
-/// Time that edges have to come up after the start, in milliseconds. Until then, the list of subscribers counts as incomplete.
+/// Time that edges have to come up after the start, in milliseconds. Until then, the list of subscribers counts as
+/// incomplete.
 const SETTLE_MS: u64 = 1_500;
 /// Interval of [`Driver::tick`], in milliseconds.
 const SWEEP_MS: u64 = 1_000;

@@ -1,13 +1,15 @@
-//! Gives a running broker a new *incarnation*: the number, normally raised at each start, by which other brokers tell its runs
-//! apart.
+//! Gives a running broker a new *incarnation*: the number, normally raised at each start, by which other brokers tell
+//! its runs apart.
 //!
-//! There are three reasons: the fabric knows a later incarnation of this node, a new certificate must certify its *link key* (which
-//! signs its link state), or neighbours refuse the incarnation because the clock was far ahead when it began.
+//! There are three reasons: the fabric knows a later incarnation of this node, a new certificate must certify its *link
+//! key* (which signs its link state), or neighbours refuse the incarnation because the clock was far ahead when it
+//! began.
 //!
-//! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers consider over.
-//! They then treat all its edges as down. The broker detects this when it receives a record of its own, signed by its own leaf key,
-//! with a later incarnation. It stores a still later one, ends all bridges, switches the control plane, and dials again. Sessions
-//! stay open. `glocal_core::mesh::topology::Incarnations` decides when this happens.
+//! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers
+//! consider over. They then treat all its edges as down. The broker detects this when it receives a record of its own,
+//! signed by its own leaf key, with a later incarnation. It stores a still later one, ends all bridges, switches the
+//! control plane, and dials again. Sessions stay open. `glocal_core::mesh::topology::Incarnations` decides when this
+//! happens.
 
 use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;
@@ -17,8 +19,8 @@ use crate::context::Context;
 use crate::os::state;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
-/// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock, whose correction
-/// wakes no task.
+/// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock,
+/// whose correction wakes no task.
 const LOOK_MS: u64 = 1_000;
 
 /// Starts a new incarnation whenever a report requires one, until the node ends.
@@ -54,7 +56,8 @@ pub(crate) async fn watch(context: Context) {
     }
 }
 
-/// Certifies the link key with the node's new certificate. Bridges reconnect now, and not all at once when the old one ends.
+/// Certifies the link key with the node's new certificate. Bridges reconnect now, and not all at once when the old one
+/// ends.
 async fn certify(context: &Context) {
     let identity = context.trust().identity().clone();
     context.control.apply(vec![Command::Change(Change::Certificate(Box::new(identity)))]).await;

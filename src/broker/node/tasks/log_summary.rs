@@ -1,5 +1,5 @@
-//! Logs the number of suppressed log lines: once per tenant and interval, and once for unknown peers. Also writes the engine's
-//! lines about messages that a tenant's rules have withheld from a subscriber.
+//! Logs the number of suppressed log lines: once per tenant and interval, and once for unknown peers. Also writes the
+//! engine's lines about messages that a tenant's rules have withheld from a subscriber.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Saves the subjects of streams at other brokers in a file. After a restart during a network partition, the broker then still
-//! knows which messages fail to reach a stream.
+//! Saves the subjects of streams at other brokers in a file. After a restart during a network partition, the broker
+//! then still knows which messages fail to reach a stream.
 //!
 //! Each line has the id of a tenant, a colon, and its subjects. For a tenant without a line, every subject counts as
-//! stored. So a file that cannot be read or written is dropped, and publishers are warned too often instead of too rarely.
+//! stored. So a file that cannot be read or written is dropped, and publishers are warned too often instead of too
+//! rarely.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -72,7 +73,8 @@ pub(crate) struct SubjectsFile {
 }
 
 impl SubjectsFile {
-    /// Gives the stored subjects to the control plane. Returns `None` if the file must stay as it is, because a later release wrote it.
+    /// Gives the stored subjects to the control plane. Returns `None` if the file must stay as it is, because a later
+    /// release wrote it.
     pub(crate) fn restore(state_dir: &Path, control: &mut Control) -> Option<Self> {
         let path = state_dir.join(FILE);
         let read = read(&path);
@@ -86,7 +88,8 @@ impl SubjectsFile {
         for (tenant, subjects) in read.iter().flatten() {
             control.restore_stream_subjects(tenant, subjects);
         }
-        // The control plane reports each tenant that it has accepted as a change, so the next write drops all others from the file.
+        // The control plane reports each tenant that it has accepted as a change, so the next write drops all others
+        // from the file.
         Some(Self { path, tenants: Tenants::new(), written: read.ok() })
     }
 

@@ -1,4 +1,5 @@
-//! Cache of verified certificate chains. Handshakes, sessions and reloads do not have to verify the same signatures again.
+//! Cache of verified certificate chains. Handshakes, sessions and reloads do not have to verify the same signatures
+//! again.
 
 use std::sync::Arc;
 
@@ -17,9 +18,9 @@ type ChainKey = ([u8; 32], Usage);
 
 /// Cache of verified chains.
 ///
-/// An entry does not mean that the bundle admits the chain, which is checked every time. An entry is used only while its
-/// root is trusted, or its tenant has the same own CAs, and its certificates are valid. So it can outlive a trust epoch. When
-/// half of the limit is reached, the older half is removed.
+/// An entry does not mean that the bundle admits the chain, which is checked every time. An entry is used only while
+/// its root is trusted, or its tenant has the same own CAs, and its certificates are valid. So it can outlive a trust
+/// epoch. When half of the limit is reached, the older half is removed.
 #[derive(Debug, Default)]
 pub(super) struct ChainCache(Mutex<Generations>);
 

@@ -1,5 +1,5 @@
-//! TLS certificates for a PostgreSQL database: the stream store of a *cell*, or the receiver of a forward. The certificates come
-//! from outside the fabric, and that of the server must name the host, unless a forward waives that.
+//! TLS certificates for a PostgreSQL database: the stream store of a *cell*, or the receiver of a forward. The
+//! certificates come from outside the fabric, and that of the server must name the host, unless a forward waives that.
 
 use std::path::Path;
 
@@ -113,8 +113,9 @@ fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
     listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))
 }
 
-/// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a list can have
-/// entries that are of no use here, so one usable CA is enough. A file without any CA has the certificates of the servers.
+/// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a
+/// list can have entries that are of no use here, so one usable CA is enough. A file without any CA has the
+/// certificates of the servers.
 fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
     let mut listed = listed_in(text)?;
     if !listed.is_empty() && listed.iter().all(|one| certificate_facts(one).is_ok_and(|facts| !facts.authority)) {

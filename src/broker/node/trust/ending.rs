@@ -1,8 +1,9 @@
 //! Tracks the clients whose certificates end soon, have ended, or have not begun.
 //!
-//! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its renewed file. The
-//! open connections are in the session registry. Many devices connect only for a moment, so the broker also remembers the clients
-//! of the last day. Each remembered client has proved its key, so no stranger can put a name here.
+//! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its
+//! renewed file. The open connections are in the session registry. Many devices connect only for a moment, so the
+//! broker also remembers the clients of the last day. Each remembered client has proved its key, so no stranger can put
+//! a name here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::clock::Clock;
 
-/// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices connect once a day.
+/// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices
+/// connect once a day.
 const ENDING_MEMORY_SECONDS: u64 = 25 * 3_600;
-/// Maximum number of these clients that a broker remembers for one tenant. Those with an open connection count in any case.
+/// Maximum number of these clients that a broker remembers for one tenant. Those with an open connection count in any
+/// case.
 const ENDING_REMEMBERED_MAX: usize = 1_024;
 /// Maximum number of these clients that a report names for one tenant.
 const ENDING_NAMES_MAX: usize = 20;
@@ -73,7 +76,8 @@ struct Clients(BTreeMap<String, Seen>);
 struct Seen {
     certificate: Credential,
     remembered_until: Time,
-    /// True if the name has connected with a newer certificate since. The entry stays, so that a copy of the old one is no problem.
+    /// True if the name has connected with a newer certificate since. The entry stays, so that a copy of the old one is
+    /// no problem.
     is_replaced: bool,
 }
 
@@ -93,7 +97,8 @@ impl Default for Ending {
 }
 
 impl Ending {
-    /// Notes a new connection. Returns the end of its certificate if that is soon, unless the client is already known for it.
+    /// Notes a new connection. Returns the end of its certificate if that is soon, unless the client is already known
+    /// for it.
     pub(crate) fn note(&self, client: &Principal, date: UnixTime) -> Option<UnixTime> {
         let ending = client.ending(date);
         if client.named().is_none() {
@@ -161,7 +166,8 @@ fn refused_of(
     (!refused.is_empty()).then(|| (tenant.id().to_string(), refused))
 }
 
-/// Returns the report about the open connections of a tenant, and about its remembered clients with the ends of their certificates.
+/// Returns the report about the open connections of a tenant, and about its remembered clients with the ends of their
+/// certificates.
 fn ending_of(
     shared: &Shared,
     tenant: &Tenant,
@@ -209,7 +215,8 @@ impl Clients {
         }
     }
 
-    /// Returns the clients that need attention. Forgets the certificates that are old or revoked, or that a corrected clock has made good.
+    /// Returns the clients that need attention. Forgets the certificates that are old or revoked, or that a corrected
+    /// clock has made good.
     fn sort(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Sorted {
         self.0.retain(|_, seen| {
             let Credential { leaf, issuer } = &seen.certificate;

@@ -19,7 +19,8 @@ impl PeerChain {
         let Some(identity) = connection.peer_identity() else { return Self(Vec::new()) };
         match identity.downcast::<Vec<CertificateDer<'static>>>() {
             Ok(chain) => Self(*chain),
-            // An identity of another type must not count as a missing certificate. The empty certificate is refused as malformed.
+            // An identity of another type must not count as a missing certificate. The empty certificate is refused as
+            // malformed.
             Err(_) => Self(vec![CertificateDer::from(Vec::new())]),
         }
     }

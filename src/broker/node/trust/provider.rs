@@ -10,8 +10,8 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
-/// Returns the crypto provider. It does not depend on process-wide state. It has only the cipher suites of TLS 1.3, so no
-/// configuration can allow an older version by mistake.
+/// Returns the crypto provider. It does not depend on process-wide state. It has only the cipher suites of TLS 1.3, so
+/// no configuration can allow an older version by mistake.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()

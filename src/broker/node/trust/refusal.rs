@@ -20,7 +20,8 @@ const MARK: &str = "deny:";
 #[derive(Clone, Copy)]
 struct Refused(Deny);
 
-/// rustls prints foreign errors with `Debug`, and quinn sends this text to the peer. It therefore contains only the code.
+/// rustls prints foreign errors with `Debug`, and quinn sends this text to the peer. It therefore contains only the
+/// code.
 impl fmt::Debug for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{MARK}{}", self.0.code())
@@ -133,7 +134,8 @@ impl Refusals {
         self.record_with(reason, port, uid, || None);
     }
 
-    /// Works as [`Self::record`], and adds a remark to the line. `remark` is called only for a line, so it may cost a verification.
+    /// Works as [`Self::record`], and adds a remark to the line. `remark` is called only for a line, so it may cost a
+    /// verification.
     pub(super) fn record_with(
         &self,
         reason: Deny,

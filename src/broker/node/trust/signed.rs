@@ -1,8 +1,8 @@
 //! Verifies and decodes a file with a bundle. A bundle has a *head* for all brokers, and a *section* for each tenant.
 //!
-//! The order is fixed. A root verifies the certificate of the bundle key, and this key the stored bytes of the head. Only
-//! then is the head decoded. A section is decoded after its digest was checked. Except for the envelope, no unsigned data
-//! is decoded.
+//! The order is fixed. A root verifies the certificate of the bundle key, and this key the stored bytes of the head.
+//! Only then is the head decoded. A section is decoded after its digest was checked. Except for the envelope, no
+//! unsigned data is decoded.
 
 use std::io;
 use std::path::Path;
@@ -130,8 +130,8 @@ fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<Piece>, Bund
     sections.into_iter().enumerate().map(piece).collect()
 }
 
-/// Verifies older sections that await their successors. Their head may have expired, because the current one still lists
-/// their ids.
+/// Verifies older sections that await their successors. Their head may have expired, because the current one still
+/// lists their ids.
 fn read_earlier(earlier: EarlierSections, roots: &Roots, now: UnixTime) -> Result<Earlier, BundleFileError> {
     let EarlierSections { until, bundle_key_cert, head, signature, sections } = earlier;
     let unsigned = Unsigned { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };

@@ -1,10 +1,12 @@
-//! Decides which root certificates may certify the signing key of the next bundle: the configured roots that the bundle in force lists.
+//! Decides which root certificates may certify the signing key of the next bundle: the configured roots that the bundle
+//! in force lists.
 //!
-//! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so that list proves nothing.
-//! A fabric changes its root with a bundle that the old root certifies, and that lists both. A broker that has missed this bundle
-//! follows the old root's link instead ([`super::successors`]).
+//! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so that list
+//! proves nothing. A fabric changes its root with a bundle that the old root certifies, and that lists both. A broker
+//! that has missed this bundle follows the old root's link instead ([`super::successors`]).
 //!
-//! Before a start, no bundle is in force, and each file could be a stranger's. The root of the broker's own certificate then decides.
+//! Before a start, no bundle is in force, and each file could be a stranger's. The root of the broker's own certificate
+//! then decides.
 
 use std::path::Path;
 

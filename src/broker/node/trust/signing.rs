@@ -52,8 +52,8 @@ pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
 }
 
 impl BundleSigner {
-    /// Reads the certificate from a PEM file and the key from PEM text. The certificate must be for the fabric and epoch of `head`.
-    /// A later epoch is accepted, too, for a future bundle.
+    /// Reads the certificate from a PEM file and the key from PEM text. The certificate must be for the fabric and
+    /// epoch of `head`. A later epoch is accepted, too, for a future bundle.
     ///
     /// # Errors
     /// The error, with the file name.
@@ -96,7 +96,8 @@ impl BundleSigner {
         self.key.lock().epoch
     }
 
-    /// Takes another certificate of the same key and epoch, or the key of a later epoch. Returns true if anything has changed.
+    /// Takes another certificate of the same key and epoch, or the key of a later epoch. Returns true if anything has
+    /// changed.
     pub(crate) fn follow(&self, other: Self) -> bool {
         let new = other.key.into_inner();
         let mut key = self.key.lock();

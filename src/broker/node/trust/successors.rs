@@ -1,8 +1,8 @@
-//! Reads the file in `state_dir` with the root certificates that have replaced the configured ones, and the *links*, certificates
-//! that prove each replacement.
+//! Reads the file in `state_dir` with the root certificates that have replaced the configured ones, and the *links*,
+//! certificates that prove each replacement.
 //!
-//! Every reader verifies the links again ([`glocal_pki::succession`]), so the file adds no trust of its own. A broker's `fabric_root`
-//! never has to change, and may be read-only.
+//! Every reader verifies the links again ([`glocal_pki::succession`]), so the file adds no trust of its own. A broker's
+//! `fabric_root` never has to change, and may be read-only.
 
 use std::path::Path;
 

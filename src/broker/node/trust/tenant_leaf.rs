@@ -1,9 +1,9 @@
-//! Loads and verifies the certificates that a broker may use for one tenant on a *dedicated edge*: a link between two brokers with
-//! a QUIC connection for each tenant.
+//! Loads and verifies the certificates that a broker may use for one tenant on a *dedicated edge*: a link between two
+//! brokers with a QUIC connection for each tenant.
 //!
-//! Such a certificate contains the name of a broker and has the same issuers as the broker's own, but its `O` is the tenant. It is
-//! valid only for this tenant's connection beside an existing *bridge*, the edge's main connection. It cannot open a bridge or a
-//! session.
+//! Such a certificate contains the name of a broker and has the same issuers as the broker's own, but its `O` is the
+//! tenant. It is valid only for this tenant's connection beside an existing *bridge*, the edge's main connection. It
+//! cannot open a bridge or a session.
 
 use std::sync::Arc;
 
@@ -96,9 +96,9 @@ impl Trust {
     }
 }
 
-/// Certificates that a broker presents on its ports. By default, it presents its own. On the bridge port, some server names
-/// select the certificate for a tenant. Only the other end of a live bridge can know these names. The files are read for
-/// every connection, so renewed ones are used at once.
+/// Certificates that a broker presents on its ports. By default, it presents its own. On the bridge port, some server
+/// names select the certificate for a tenant. Only the other end of a live bridge can know these names. The files are
+/// read for every connection, so renewed ones are used at once.
 #[derive(Debug)]
 pub struct ServerCertificates {
     trust: Live<Trust>,

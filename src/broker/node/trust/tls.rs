@@ -1,12 +1,13 @@
-//! Builds the TLS and QUIC configurations of listeners and diallers. They stay valid when roots or rules change, because their
-//! verifiers always use the current ones.
+//! Builds the TLS and QUIC configurations of listeners and diallers. They stay valid when roots or rules change,
+//! because their verifiers always use the current ones.
 //!
 //! Only TLS 1.3 is used, with one provider that prefers post-quantum key exchange. The only exception is `mqtt_tls12`.
-//! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration of
-//! QUIC are always set explicitly.
+//! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration
+//! of QUIC are always set explicitly.
 //!
-//! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only a new packet
-//! under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC 9000, section 9).
+//! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only
+//! a new packet under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC
+//! 9000, section 9).
 
 pub(crate) mod pace;
 
@@ -45,8 +46,8 @@ use crate::os::live::Live;
 const INCOMING_BYTES_MAX: u64 = 64 * 1024;
 /// The same for all unaccepted connections of a port. Clients send packets again that find no room.
 const INCOMING_TOTAL_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet after 0.3,
-/// 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
+/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet
+/// after 0.3, 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
 const BRIDGE_RTT_MS_INITIAL: u64 = 100;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
@@ -111,8 +112,8 @@ pub(crate) enum OldestTls {
     V12WithoutEms,
 }
 
-/// Configures MQTT sessions. Few MQTT clients name a protocol by ALPN, and those use several names, so it is ignored. For TLS 1.2,
-/// rustls has only suites with ECDHE and AEAD.
+/// Configures MQTT sessions. Few MQTT clients name a protocol by ALPN, and those use several names, so it is ignored.
+/// For TLS 1.2, rustls has only suites with ECDHE and AEAD.
 pub(crate) fn mqtt_server_config(
     trust: &Live<Trust>,
     oldest: OldestTls,
@@ -130,7 +131,8 @@ pub(crate) fn mqtt_server_config(
     Ok(Arc::new(config))
 }
 
-/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA, also with RSA.
+/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA,
+/// also with RSA.
 ///
 /// # Errors
 /// An error if the provider lacks a version of TLS.
@@ -201,7 +203,8 @@ pub(crate) fn tunnel_server_config(trust: &Live<Trust>) -> Result<Arc<rustls::Se
     server_config(ServerCertificates::new(trust), trust, Expected::Neighbour, ALPN_TUNNEL).map(Arc::new)
 }
 
-/// Configures the TLS of a tunnel that this side dials to `expected`. The server name is sent, so that an ingress can route by it.
+/// Configures the TLS of a tunnel that this side dials to `expected`. The server name is sent, so that an ingress can
+/// route by it.
 pub(crate) fn tunnel_client_config(
     trust: &Live<Trust>,
     expected: NodeId,
@@ -229,7 +232,8 @@ pub(crate) fn bridge_endpoint_config() -> quinn::EndpointConfig {
 
 /// Lets an endpoint end the connections of the node's earlier processes with stateless resets (RFC 9000 section 10.3).
 ///
-/// Each `port` needs its own keys. Otherwise one port would answer a copied packet with the reset for a connection of the other.
+/// Each `port` needs its own keys. Otherwise one port would answer a copied packet with the reset for a connection of
+/// the other.
 pub(crate) fn with_lasting_resets(
     mut config: quinn::EndpointConfig,
     identity: &NodeIdentity,
@@ -242,7 +246,8 @@ pub(crate) fn with_lasting_resets(
     config
         .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref())))
         .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)))
-        // The default allows 50 resets a second for all clients together. A reset is smaller than the packet that causes it.
+        // The default allows 50 resets a second for all clients together. A reset is smaller than the packet that
+        // causes it.
         .min_reset_interval(Duration::ZERO);
     config
 }

@@ -1,9 +1,11 @@
 //! Keeps the clients whose certificates have ended, or have not begun, between two steps of their handshakes.
 //!
-//! A certificate is public, so it proves nothing about who has sent it. The verifier therefore lets such a one pass, and refuses the
-//! handshake at its next message, in which the client proves its key. Only then is the client a problem for the operator.
+//! A certificate is public, so it proves nothing about who has sent it. The verifier therefore lets such a one pass,
+//! and refuses the handshake at its next message, in which the client proves its key. Only then is the client a problem
+//! for the operator.
 //!
-//! Admission does not depend on this. If an entry is lost, the listener refuses the client when it identifies it after the handshake.
+//! Admission does not depend on this. If an entry is lost, the listener refuses the client when it identifies it after
+//! the handshake.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,8 @@ const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 pub(super) struct Unproved(Mutex<BTreeMap<[u8; 32], (Principal, Deny)>>);
 
 impl Trust {
-    /// Returns true if only its dates are against a client's certificate. [`Self::note_proof`] must then refuse the handshake.
+    /// Returns true if only its dates are against a client's certificate. [`Self::note_proof`] must then refuse the
+    /// handshake.
     pub(super) fn await_proof(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> bool {
         let Some((leaf, client)) = chain.first().zip(self.untimely_client(chain, reason, now)) else { return false };
         let mut unproved = self.unproved.0.lock();
@@ -56,12 +59,14 @@ impl Trust {
         Err(*reason)
     }
 
-    /// Returns the client of a chain that was refused for its dates, if the present bundle would admit it at the nearest valid time.
+    /// Returns the client of a chain that was refused for its dates, if the present bundle would admit it at the
+    /// nearest valid time.
     fn untimely_client(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> Option<Principal> {
         let verify = |chain, time| verify_client(&self.roots, &self.bundle, chain, time);
         let is_of_dates = matches!(reason, Deny::CertExpired | Deny::CertNotYetValid);
         let claimed = leaf_name(chain.first().filter(|_| is_of_dates)?).ok()?;
-        // Anybody can send a valid leaf with an old CA, and that must not refuse its owner. So the leaf must fail by itself.
+        // Anybody can send a valid leaf with an old CA, and that must not refuse its owner. So the leaf must fail by
+        // itself.
         let nearest = match reason {
             Deny::CertNotYetValid if now < claimed.not_before => claimed.not_before,
             Deny::CertExpired if claimed.not_after < now => claimed.not_after,

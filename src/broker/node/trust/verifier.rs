@@ -1,7 +1,7 @@
 //! Verifies peers' certificates for rustls, with the current [`Trust`].
 //!
-//! The port decides the type of a connection: clients on native ports, and brokers on the bridge port. A dialler accepts
-//! one broker only. Host names are never compared. The URI SAN identifies a broker.
+//! The port decides the type of a connection: clients on native ports, and brokers on the bridge port. A dialler
+//! accepts one broker only. Host names are never compared. The URI SAN identifies a broker.
 
 use std::sync::Arc;
 
@@ -35,14 +35,15 @@ pub(super) enum Expected {
     Client,
     /// Clients on `mqtt_port`, with the same rules.
     Device,
-    /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves that they have its key;
-    /// the handler of each request verifies the chain, and tells the reason for a refusal.
+    /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves that they
+    /// have its key; the handler of each request verifies the chain, and tells the reason for a refusal.
     Applicant,
     /// Brokers that dial the bridge port.
     Dialler,
     /// Brokers that open a tunnel. The certificate of a single tenant is only valid inside it.
     Neighbour,
-    /// The one broker that this side dials. On the connection of a single tenant, it may present a certificate for this tenant.
+    /// The one broker that this side dials. On the connection of a single tenant, it may present a certificate for this
+    /// tenant.
     Broker(NodeId, Option<TenantId>),
     /// The one broker to which this side opens a tunnel. A device on the way may answer in its place.
     Tunnel(NodeId),
@@ -92,7 +93,8 @@ impl PeerVerifier {
         if self.is_for_clients() { self.trust.now().note_proof(leaf, unix_now()).map_err(refuse) } else { Ok(()) }
     }
 
-    /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely mistake.
+    /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely
+    /// mistake.
     fn remark(&self, trust: &Trust, reason: Deny, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
         if self.is_for_clients()
             && matches!(reason, Deny::CertUntrusted | Deny::IssuerBinding)
@@ -148,7 +150,8 @@ impl ClientCertVerifier for PeerVerifier {
         }
     }
 
-    /// Names no CA. A list would reveal the tenants' own CAs to strangers, and clients withhold a certificate whose CA it lacks.
+    /// Names no CA. A list would reveal the tenants' own CAs to strangers, and clients withhold a certificate whose CA
+    /// it lacks.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -60,7 +60,8 @@ fn an_event_during_a_turn_leads_to_another_turn() {
     assert_eq!(poll(&mut task), Poll::Ready(7));
 }
 
-/// Returns the number of turns that the connections of two tenants had, of 1,500 in total. All turns have the same length.
+/// Returns the number of turns that the connections of two tenants had, of 1,500 in total. All turns have the same
+/// length.
 fn shares(connections: [usize; 2], weights: [u32; 2]) -> [usize; 2] {
     const TURN: Duration = Duration::from_micros(200);
     let sections = ["one", "two"].into_iter().zip(weights).map(|(name, weight)| {

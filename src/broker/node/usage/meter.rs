@@ -1,4 +1,5 @@
-//! Moves the counts of a running broker into its record. A failed write loses nothing while the broker runs, because the record is in memory.
+//! Moves the counts of a running broker into its record. A failed write loses nothing while the broker runs, because
+//! the record is in memory.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -22,7 +23,8 @@ use crate::context::Context;
 use crate::os::random::rand_u64;
 use crate::trust::unix_now;
 
-/// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of the record.
+/// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of
+/// the record.
 const APPENDED_BYTES: usize = 256 * 1024;
 /// Interval at which the task looks for a new day or a new bundle.
 const LOOK: Duration = Duration::from_secs(1);

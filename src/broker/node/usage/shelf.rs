@@ -1,8 +1,8 @@
 //! The files with the records of one broker: its own, or their copies at the controller.
 //!
-//! A finished record is `<day>.<id>`, and never changes. The broker appends to `current`, and the controller keeps its copy of that as
-//! `<day>.<id>.open`. A removed broker never finishes its last record. If that is known to be whole, the empty file `closed-<day>-<id>`
-//! says so, which no late upload can undo.
+//! A finished record is `<day>.<id>`, and never changes. The broker appends to `current`, and the controller keeps its
+//! copy of that as `<day>.<id>.open`. A removed broker never finishes its last record. If that is known to be whole,
+//! the empty file `closed-<day>-<id>` says so, which no late upload can undo.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -149,7 +149,8 @@ impl Shelf {
         self.text(SETTLED).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// Notes that the latest unfinished copy is whole, because its broker was removed after it had sent its last counts.
+    /// Notes that the latest unfinished copy is whole, because its broker was removed after it had sent its last
+    /// counts.
     ///
     /// # Errors
     /// The error of the file system.
@@ -173,7 +174,8 @@ impl Shelf {
         glocal_files::replace(file, text.as_bytes(), SECRET)
     }
 
-    /// Deletes all but the records of the latest days. It counts days, and reads no clock, so a wrong one deletes nothing.
+    /// Deletes all but the records of the latest days. It counts days, and reads no clock, so a wrong one deletes
+    /// nothing.
     pub(super) fn keep_latest_days(&self) -> io::Result<()> {
         let all = self.list()?;
         let days: BTreeSet<_> = all.iter().map(|(day, _)| *day).collect();

@@ -1,7 +1,8 @@
-//! Tracks since when other brokers are out of reach, and decides which of them are within their grace periods. It does no I/O.
+//! Tracks since when other brokers are out of reach, and decides which of them are within their grace periods. It does
+//! no I/O.
 //!
-//! Each outage has a whole period, unless the broker keeps returning too briefly to catch up. The outages of such a *series* add up,
-//! less the time between them.
+//! Each outage has a whole period, unless the broker keeps returning too briefly to catch up. The outages of such a
+//! *series* add up, less the time between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -176,7 +177,8 @@ mod tests {
         assert_eq!(left_s(absences, false, 3001, 3001), None, "the alarm ends when the broker has called");
     }
 
-    /// Returns the first second from which a site with a period of a minute is always an alarm, within an hour of this rhythm.
+    /// Returns the first second from which a site with a period of a minute is always an alarm, within an hour of this
+    /// rhythm.
     fn alarm_from_s(down_s: u64, up_s: u64) -> Option<u64> {
         let mut absences = Absences::default();
         let mut from_s = None;

@@ -33,7 +33,8 @@ pub(crate) struct Events {
     counted: u64,
 }
 
-/// Latest incident of each counter that is not zero. These are as many as the series of the same counters in `/metrics`.
+/// Latest incident of each counter that is not zero. These are as many as the series of the same counters in
+/// `/metrics`.
 #[derive(Debug, Default)]
 pub(crate) struct Incidents(BTreeMap<(IncidentKind, Option<TenantKey>), Events>);
 

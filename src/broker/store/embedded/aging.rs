@@ -1,7 +1,8 @@
 //! Decides when a memtable that is not full gets a checkpoint.
 //!
-//! The log already keeps its commits safe, so an early checkpoint only gives the space of deleted rows back. It also writes far more
-//! than a commit, which wears the flash of a quiet site. So the memtable may grow old unless its checkpoint would free much.
+//! The log already keeps its commits safe, so an early checkpoint only gives the space of deleted rows back. It also
+//! writes far more than a commit, which wears the flash of a quiet site. So the memtable may grow old unless its
+//! checkpoint would free much.
 
 use std::time::{Duration, Instant};
 

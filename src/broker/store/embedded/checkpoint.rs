@@ -1,11 +1,12 @@
-//! Runs the checkpoints of the embedded store. Each is one redb transaction that stores the frozen memtable, and so frees its part of
-//! the write-ahead log.
+//! Runs the checkpoints of the embedded store. Each is one redb transaction that stores the frozen memtable, and so
+//! frees its part of the write-ahead log.
 //!
 //! A checkpoint holds the lock of the other files only for work in memory, so commits continue meanwhile.
 //!
-//! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe all the same,
-//! because every transaction has two phases. If the first sync fails, the header does not refer to the lost pages. If the second one
-//! fails, only the header is in doubt, and opening writes and syncs it again. See also [`crate::ordered`].
+//! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe
+//! all the same, because every transaction has two phases. If the first sync fails, the header does not refer to the
+//! lost pages. If the second one fails, only the header is in doubt, and opening writes and syncs it again. See also
+//! [`crate::ordered`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -194,8 +195,8 @@ impl Embedded {
         begun
     }
 
-    /// Shows a stored checkpoint to readers and commits, stamps the log and the segments that have grown, and copies its
-    /// shared pages.
+    /// Shows a stored checkpoint to readers and commits, stamps the log and the segments that have grown, and copies
+    /// its shared pages.
     fn settle(&self, database: &Database, frozen: &Frozen, stored: Stored, counts: &Counts) -> Result<(), StoreError> {
         let tree = self.last_tree()?;
         let tables = Arc::new(self.attempt(|| Tables::open(database, tree))?);

@@ -1,7 +1,8 @@
-//! Writes a commit to the embedded store: normally to the write-ahead log, and otherwise directly to the database as a checkpoint.
+//! Writes a commit to the embedded store: normally to the write-ahead log, and otherwise directly to the database as a
+//! checkpoint.
 //!
-//! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after the running
-//! checkpoint. All other commits then wait for it.
+//! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after
+//! the running checkpoint. All other commits then wait for it.
 
 use std::time::Instant;
 
@@ -17,7 +18,8 @@ use crate::limits::LOGGED_MEMTABLES_MAX;
 use crate::recent_heads::{self, head_row, mark_row};
 
 impl Embedded {
-    /// Stores heads and changes of spaces durably, all or none. If a head replaces a sound one with another space, that space becomes garbage.
+    /// Stores heads and changes of spaces durably, all or none. If a head replaces a sound one with another space, that
+    /// space becomes garbage.
     pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], mut edits: Edits) -> Result<(), StoreError> {
         let mut written = Vec::new();
         // Keys that a head has replaced should leave the database soon.
@@ -61,7 +63,8 @@ impl Embedded {
         Ok(())
     }
 
-    /// Freezes the memtable if it has an old commit. Makes a checkpoint if one has failed, or if the disk needs the space of deleted rows.
+    /// Freezes the memtable if it has an old commit. Makes a checkpoint if one has failed, or if the disk needs the
+    /// space of deleted rows.
     pub(crate) fn checkpoint_if_due(&self) -> Result<(), StoreError> {
         let has_failed = self.with_files(|files| matches!(files.checkpoint, Checkpoint::Failed(_))).unwrap_or(false);
         self.freeze_if_old(Instant::now());

@@ -1,10 +1,12 @@
-//! Reclaims the disk space of deleted messages in *segments*, the files with large values. Empty segments are deleted, and sparse
-//! ones are emptied first. This needs no encryption key.
+//! Reclaims the disk space of deleted messages in *segments*, the files with large values. Empty segments are deleted,
+//! and sparse ones are emptied first. This needs no encryption key.
 //!
-//! A compaction copies the live entries of one segment to a segment of survivors, and commits their new pointers. It never deletes
-//! anything itself: only a count of 0 in the [ledger](crate::ledger) does. So a segment with damage stays.
+//! A compaction copies the live entries of one segment to a segment of survivors, and commits their new pointers. It
+//! never deletes anything itself: only a count of 0 in the [ledger](crate::ledger) does. So a segment with damage
+//! stays.
 //!
-//! Reading, copying and deleting take place beside the commits. A step is the store's writer only to plan and to commit pointers.
+//! Reading, copying and deleting take place beside the commits. A step is the store's writer only to plan and to commit
+//! pointers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +44,8 @@ struct Pass {
 }
 
 impl Embedded {
-    /// Does one step. Returns true if more can follow at once. The caller is the store's writer while it has a guard of `writer`.
+    /// Does one step. Returns true if more can follow at once. The caller is the store's writer while it has a guard of
+    /// `writer`.
     pub(crate) fn reclaim<G>(&self, writer: impl Fn() -> Result<G, StoreError>) -> Result<bool, StoreError> {
         let compactor = &mut *self.compactor.lock();
         let guard = writer()?;
@@ -184,7 +187,8 @@ impl Embedded {
             && !self.quarantine.lock().contains(*space, row.key)
     }
 
-    /// Appends entries to the survivors, and gives their rows the new pointers. Returns the number and length of that segment.
+    /// Appends entries to the survivors, and gives their rows the new pointers. Returns the number and length of that
+    /// segment.
     fn copy<G>(
         &self,
         compactor: &mut Compactor,

@@ -1,7 +1,7 @@
 //! Creates, upgrades and opens the files of the embedded store, and recovers them after a crash.
 //!
-//! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a kill or a failed
-//! sync is either on stable storage afterwards, or was never seen.
+//! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a
+//! kill or a failed sync is either on stable storage afterwards, or was never seen.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -94,7 +94,8 @@ impl Embedded {
     }
 
     fn open_files(&self, slot: &mut Option<Database>) -> Result<(), StoreError> {
-        // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it first.
+        // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it
+        // first.
         let closed_version = version::of_file(&self.path, &self.copies);
         if let Some(version) = closed_version {
             version::check(&self.path, version)?;
@@ -198,7 +199,8 @@ impl Embedded {
         self.checkpoint_now(database, &Changes::default())
     }
 
-    /// Creates the other files, and then changes the version. Until that commit, the older release can still use the database.
+    /// Creates the other files, and then changes the version. Until that commit, the older release can still use the
+    /// database.
     fn upgrade(&self, database: &Database, pages: &Verified, from: u64) -> Result<(), StoreError> {
         // The upgraded database would take existing segments for dead, and delete them.
         if self.has_segments()? {

@@ -1,5 +1,5 @@
-//! Notices files that are deleted or replaced while the store is open. Writes to such a file still succeed, so nothing else would show
-//! the loss before the next start.
+//! Notices files that are deleted or replaced while the store is open. Writes to such a file still succeed, so nothing
+//! else would show the loss before the next start.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;

@@ -1,8 +1,9 @@
-//! Reads a consistent snapshot of the embedded store. A read merges the changes in memory (the *memtable*) with redb's tables, and
-//! follows pointers into the files with large values (*segments*). This module sees only encrypted values.
+//! Reads a consistent snapshot of the embedded store. A read merges the changes in memory (the *memtable*) with redb's
+//! tables, and follows pointers into the files with large values (*segments*). This module sees only encrypted values.
 //!
-//! If redb meets a damaged page, the read is repeated by a [walk](crate::tree). That read ends before the first key that the page may
-//! have held and that the memtable does not replace. So a damaged page fails no read that does not need it.
+//! If redb meets a damaged page, the read is repeated by a [walk](crate::tree). That read ends before the first key
+//! that the page may have held and that the memtable does not replace. So a damaged page fails no read that does not
+//! need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -238,8 +239,8 @@ impl Reader<'_> {
         Ok(Merged { rows: Rows { rows: self.rows, rest: Vec::new() }, lost: None })
     }
 
-    /// Takes the rows of a range from the tables and the memtable, in its direction. Returns the rest of the range if the read has
-    /// reached its size, or a damaged page. In the second case, it also returns the lost keys.
+    /// Takes the rows of a range from the tables and the memtable, in its direction. Returns the rest of the range if
+    /// the read has reached its size, or a damaged page. In the second case, it also returns the lost keys.
     fn read_range(
         &mut self,
         mut rest: KeyRange,
@@ -296,7 +297,8 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    /// Returns the first keys of a damaged page for which the memtable has no row, beginning with one that may have had a row.
+    /// Returns the first keys of a damaged page for which the memtable has no row, beginning with one that may have had
+    /// a row.
     fn first_unknown(&self, mut lost: KeyRange) -> Option<KeyRange> {
         loop {
             lost.start = lost.start.first_possible();

@@ -1,5 +1,5 @@
-//! Checks that the write-ahead log and the files with large values (*segments*) belong to the database, before opening changes any of
-//! them. See [`crate::stamp`].
+//! Checks that the write-ahead log and the files with large values (*segments*) belong to the database, before opening
+//! changes any of them. See [`crate::stamp`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -51,8 +51,8 @@ impl Embedded {
 }
 
 impl Found {
-    /// Returns the segments of an earlier release that neither the last checkpoint nor the changes since then know. A crash can leave
-    /// such a segment, but so can a database from a backup.
+    /// Returns the segments of an earlier release that neither the last checkpoint nor the changes since then know. A
+    /// crash can leave such a segment, but so can a database from a backup.
     pub(super) fn strays(&self, next_segment: u64, changes: &[(u64, Edit)]) -> Vec<u64> {
         let mut strays: BTreeSet<_> = self.unstamped.iter().copied().filter(|number| *number >= next_segment).collect();
         for (space, edit) in changes {

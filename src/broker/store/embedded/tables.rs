@@ -1,4 +1,5 @@
-//! Writes changed rows and tenants' metadata to redb's tables, within the transaction of a [checkpoint](super::checkpoint).
+//! Writes changed rows and tenants' metadata to redb's tables, within the transaction of a
+//! [checkpoint](super::checkpoint).
 
 use std::ops::Bound;
 
@@ -21,7 +22,8 @@ use crate::version::SIZES;
 
 type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
-/// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the whole log.
+/// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the
+/// whole log.
 const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
 /// Checksum and encoding of the [held changes](crate::quarantine), if there are any.
 const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
@@ -80,7 +82,8 @@ pub(super) fn write_heads(transaction: &WriteTransaction, rows: &[Row]) -> Resul
     if rows.is_empty() { Ok(()) } else { recent_heads::store(&mut HeadsMut::open(transaction)?, rows) }
 }
 
-/// Changes the table of rows. After an error or a panic, `culprit` has the space and the keys of the change that caused it.
+/// Changes the table of rows. After an error or a panic, `culprit` has the space and the keys of the change that caused
+/// it.
 ///
 /// `may_append` must be false beside a damaged page, because [`append`] reads the neighbours of a leaf.
 pub(super) fn write_rows(
@@ -124,7 +127,8 @@ pub(super) fn write_rows(
     Ok(size_change)
 }
 
-/// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other rows.
+/// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other
+/// rows.
 ///
 /// This builds each page once. Single inserts would search and shift it for each row.
 fn append<'r>(

@@ -1,5 +1,5 @@
-//! Writes large values to [segments](crate::segment), the files beside the database. This does not take the writer's lock, and holds
-//! the lock of the files only to borrow a segment and to give it back.
+//! Writes large values to [segments](crate::segment), the files beside the database. This does not take the writer's
+//! lock, and holds the lock of the files only to borrow a segment and to give it back.
 
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use crate::StoreError;
 use crate::edit::Edits;
 use crate::segment::Appender;
 
-/// Values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while this exists.
+/// Values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while this
+/// exists.
 #[derive(Debug)]
 pub(crate) struct UnlinkedValues<'s> {
     store: &'s Embedded,
@@ -48,7 +49,8 @@ impl Embedded {
         self.append(&mut rows, |files| &mut files.appender)
     }
 
-    /// Moves the large values of a checkpoint to a segment. It is another one than that of the commits, so they do not wait.
+    /// Moves the large values of a checkpoint to a segment. It is another one than that of the commits, so they do not
+    /// wait.
     pub(super) fn spill(&self, edits: &mut Edits) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let mut rows = self.large_rows(edits);
         if rows.is_empty() { Ok(None) } else { self.append(&mut rows, |files| &mut files.spill) }

@@ -1,5 +1,5 @@
-//! Implements the store's part of `glocal backup` and `glocal restore`: it lists the stored tenants, and restores them into a new
-//! store.
+//! Implements the store's part of `glocal backup` and `glocal restore`: it lists the stored tenants, and restores them
+//! into a new store.
 
 use std::io::Read;
 
@@ -37,7 +37,8 @@ pub fn verify_export(tenant: &TenantId, key: &Keys, input: &mut dyn Read) -> Res
 }
 
 impl EncryptedStore {
-    /// Returns all tenants that have a head. One with a damaged head counts as having rows, so that its export names the damage.
+    /// Returns all tenants that have a head. One with a damaged head counts as having rows, so that its export names
+    /// the damage.
     ///
     /// # Errors
     /// The database does not open.
@@ -50,7 +51,8 @@ impl EncryptedStore {
         Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, standing(entry))).collect())
     }
 
-    /// Imports an export from a backup, in the generation that it had. It does nothing if an interrupted restore has done so.
+    /// Imports an export from a backup, in the generation that it had. It does nothing if an interrupted restore has
+    /// done so.
     ///
     /// # Errors
     /// As for [`Self::import`].
@@ -68,8 +70,8 @@ impl EncryptedStore {
         self.import(tenant, Import { place, replaces: true, key: Some(key) }, input)
     }
 
-    /// Gives a tenant the rest of its state, after [`Self::restore_rows`]. A tenant that was closed must not serve a second history,
-    /// and one that was erased after a move must not wait for an import.
+    /// Gives a tenant the rest of its state, after [`Self::restore_rows`]. A tenant that was closed must not serve a
+    /// second history, and one that was erased after a move must not wait for an import.
     ///
     /// # Errors
     /// The master key or the database is not usable.

@@ -22,7 +22,8 @@ pub struct Inspection {
     pub rows: u64,
     /// Number of damaged places.
     pub damaged: u64,
-    /// The first of them, each with the stored name of its tenant. The name is empty for a missing head and for a repaired page.
+    /// The first of them, each with the stored name of its tenant. The name is empty for a missing head and for a
+    /// repaired page.
     pub findings: Vec<(String, Finding)>,
 }
 
@@ -41,8 +42,8 @@ impl Inspection {
 }
 
 impl EncryptedStore {
-    /// Reads and decrypts all rows of one tenant or of all, while the home runs. It changes no row. `progress` gets the number of rows
-    /// so far, and ends the check with its error.
+    /// Reads and decrypts all rows of one tenant or of all, while the home runs. It changes no row. `progress` gets the
+    /// number of rows so far, and ends the check with its error.
     ///
     /// # Errors
     /// The tenant has no rows here, or the master key or the database is not usable.
@@ -213,7 +214,8 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// Reads the first encrypted rows of some ranges. If these begin with the keys of a damaged page, it passes and returns those instead.
+    /// Reads the first encrypted rows of some ranges. If these begin with the keys of a damaged page, it passes and
+    /// returns those instead.
     pub(super) fn step(
         &self,
         snapshot: &Snapshot<'_>,

@@ -1,7 +1,8 @@
 //! Commits batches of tenants' changes to the encrypted store.
 //!
-//! A commit encrypts its values and writes the large ones before it takes the writer's lock, so this work does not block the other
-//! running commit. Under the lock, it checks that this broker still owns each tenant, and encrypts again if the keys have changed.
+//! A commit encrypts its values and writes the large ones before it takes the writer's lock, so this work does not
+//! block the other running commit. Under the lock, it checks that this broker still owns each tenant, and encrypts
+//! again if the keys have changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ impl EncryptedStore {
         result
     }
 
-    /// Encrypts the changes of all tenants, and stores their large values. Returns nothing if a tenant has no usable head yet.
+    /// Encrypts the changes of all tenants, and stores their large values. Returns nothing if a tenant has no usable
+    /// head yet.
     fn prepare(&self, changes: &[TenantChanges]) -> Result<(Vec<Sealed>, Option<UnlinkedValues<'_>>), StoreError> {
         let Some(heads) = self.heads_of(changes) else { return Ok(Default::default()) };
         let edits = heads.iter().zip(changes).map(|(head, change)| Ok((head.space, self.seal_changes(head, change)?)));
@@ -75,7 +77,8 @@ impl EncryptedStore {
         for change in changes {
             let tenant = &change.tenant;
             let sealed = prepared.next();
-            // The term is read under the same lock that marks the tenant as writing, so no new term can begin unnoticed.
+            // The term is read under the same lock that marks the tenant as writing, so no new term can begin
+            // unnoticed.
             let state = *self.tenants.lock().begin_write(tenant);
             let stored = match snapshot.head(tenant) {
                 Err(StoreError::DamagedHead(..)) => {

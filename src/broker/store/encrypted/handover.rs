@@ -1,5 +1,5 @@
-//! Hands the store over to another broker of its *cell*, the brokers that share one PostgreSQL database. After a takeover, it
-//! discards the state in memory.
+//! Hands the store over to another broker of its *cell*, the brokers that share one PostgreSQL database. After a
+//! takeover, it discards the state in memory.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -54,7 +54,8 @@ impl EncryptedStore {
         self.tables.cell().is_some_and(|cell| cell.fencing_token().is_err())
     }
 
-    /// Ends all terms and imports after a takeover. Another broker may have changed any row, and swept or reused any space.
+    /// Ends all terms and imports after a takeover. Another broker may have changed any row, and swept or reused any
+    /// space.
     pub(super) fn forget(&self, writer: &mut Writer) {
         writer.imports.clear();
         for tenant in self.tenants.lock().all.values_mut() {

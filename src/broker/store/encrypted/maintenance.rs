@@ -1,5 +1,5 @@
-//! Rotates encryption keys, and erases tenants. Each takes effect with one commit. A maintenance job does the rest, in small steps
-//! between commits.
+//! Rotates encryption keys, and erases tenants. Each takes effect with one commit. A maintenance job does the rest, in
+//! small steps between commits.
 //!
 //! These jobs follow from the stored heads and garbage, so they continue after a restart.
 
@@ -57,10 +57,12 @@ impl EncryptedStore {
         if self.tables.is_full() { Err(StoreError::Full) } else { Ok(true) }
     }
 
-    /// Encrypts the data keys of all tenants with the last key of the key file, in one commit. Returns the number of tenants.
+    /// Encrypts the data keys of all tenants with the last key of the key file, in one commit. Returns the number of
+    /// tenants.
     ///
     /// # Errors
-    /// The file has no new key or lacks the key of a tenant, a head is damaged or missing, or the database is not usable.
+    /// The file has no new key or lacks the key of a tenant, a head is damaged or missing, or the database is not
+    /// usable.
     pub fn rotate_master(&self) -> Result<usize, StoreError> {
         let writer = self.writer()?;
         let master = self.master.newest(&self.tables)?;
@@ -95,9 +97,11 @@ impl EncryptedStore {
         Ok(heads.len())
     }
 
-    /// Deletes the data keys of a tenant and ends its term. Its rows are deleted in the background. This needs no master key.
+    /// Deletes the data keys of a tenant and ends its term. Its rows are deleted in the background. This needs no
+    /// master key.
     ///
-    /// `generation` is `None` if this broker is not the tenant's home. A home starts empty afterwards, unless it was closed.
+    /// `generation` is `None` if this broker is not the tenant's home. A home starts empty afterwards, unless it was
+    /// closed.
     ///
     /// # Errors
     /// The tenant is unknown here, or the database is not usable.
@@ -117,8 +121,8 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Opens a failed database again, looks at the disk, and does one step of a maintenance job and one of a compaction. Returns true if more
-    /// steps can follow at once.
+    /// Opens a failed database again, looks at the disk, and does one step of a maintenance job and one of a
+    /// compaction. Returns true if more steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
         let has_maintenance = self.run_maintenance_job();
         // The home's throttle does not slow maintenance.

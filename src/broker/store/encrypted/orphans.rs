@@ -1,8 +1,8 @@
-//! Finds *orphans*, and deletes them at an operator's request. An orphan is a tenant's range of rows (a *space*) that nothing names:
-//! no tenant's metadata record (*head*), no running import, and no entry in the list of garbage.
+//! Finds *orphans*, and deletes them at an operator's request. An orphan is a tenant's range of rows (a *space*) that
+//! nothing names: no tenant's metadata record (*head*), no running import, and no entry in the list of garbage.
 //!
-//! Their head is missing, and only a head tells the tenant. It may come back from a backup of the database, so the rows and the master
-//! key stay until an operator gives them up.
+//! Their head is missing, and only a head tells the tenant. It may come back from a backup of the database, so the rows
+//! and the master key stay until an operator gives them up.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

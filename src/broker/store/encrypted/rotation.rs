@@ -1,8 +1,8 @@
-//! Carries out a key rotation in small steps: it encrypts a tenant's rows again with the newest data key, and then deletes the old
-//! keys.
+//! Carries out a key rotation in small steps: it encrypts a tenant's rows again with the newest data key, and then
+//! deletes the old keys.
 //!
-//! A row that cannot be read today may be back tomorrow, as when an operator has moved a file with large values away. So the old keys
-//! stay if any row is unreadable or missing.
+//! A row that cannot be read today may be back tomorrow, as when an operator has moved a file with large values away.
+//! So the old keys stay if any row is unreadable or missing.
 
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;

@@ -1,7 +1,8 @@
 //! Exports and imports the streams of one tenant while the broker runs.
 //!
-//! An export holds no long snapshot, because the file would grow with every commit meanwhile. It copies the rows in steps, and after
-//! each step the changes that were committed since the step before. Applied in this order, they give the state at the export's end.
+//! An export holds no long snapshot, because the file would grow with every commit meanwhile. It copies the rows in
+//! steps, and after each step the changes that were committed since the step before. Applied in this order, they give
+//! the state at the export's end.
 //!
 //! An import fills a new space in steps. Its last commit gives this space to the tenant.
 
@@ -96,7 +97,8 @@ impl Reading {
 impl EncryptedStore {
     /// Ends the term of a tenant for a move. This store refuses the tenant from now on, but can still export it.
     ///
-    /// `generation` is `None` if this broker is not the tenant's home. A home also closes a tenant that has no rows yet.
+    /// `generation` is `None` if this broker is not the tenant's home. A home also closes a tenant that has no rows
+    /// yet.
     ///
     /// # Errors
     /// The tenant has no rows here, or the master key or the database is not usable.
@@ -119,16 +121,18 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the damaged and missing rows.
+    /// Writes a consistent copy of a tenant's rows, encrypted with `key` or else with the master key. Returns the
+    /// damaged and missing rows.
     ///
     /// # Errors
-    /// As for [`Self::close`]; the catalog is damaged or incomplete; `out` fails or is too slow. No import accepts the bytes written so far.
+    /// As for [`Self::close`]; the catalog is damaged or incomplete; `out` fails or is too slow. No import accepts the
+    /// bytes written so far.
     pub fn export(&self, tenant: &TenantId, key: Option<&Keys>, out: &mut dyn Write) -> Result<Inspection, StoreError> {
         self.export_of(tenant, |_| Some(SiteName::HOME), key, out)
     }
 
-    /// Works as [`Self::export`], which is for a home. `store_of` gets the generation of the rows, and returns the name of their
-    /// store, if that is known.
+    /// Works as [`Self::export`], which is for a home. `store_of` gets the generation of the rows, and returns the name
+    /// of their store, if that is known.
     ///
     /// # Errors
     /// As for [`Self::export`].
@@ -215,8 +219,8 @@ impl EncryptedStore {
     /// Stores all rows of an export under a new data key, or none, and ends the tenant's term.
     ///
     /// # Errors
-    /// The export is incomplete, damaged, or belongs to another tenant, store, key or a later generation; the tenant has rows; the master
-    /// key or the database is not usable.
+    /// The export is incomplete, damaged, or belongs to another tenant, store, key or a later generation; the tenant
+    /// has rows; the master key or the database is not usable.
     pub fn import(&self, tenant: &TenantId, import: Import, input: &mut dyn Read) -> Result<(), StoreError> {
         let mut writer = self.writer()?;
         self.replaced(&writer, tenant, import)?;

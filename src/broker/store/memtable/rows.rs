@@ -1,7 +1,8 @@
-//! Implements the sorted map for the rows of a *memtable*, the changes in memory since the last checkpoint. The order is by *space*
-//! (the number for a tenant's rows), and then by key.
+//! Implements the sorted map for the rows of a *memtable*, the changes in memory since the last checkpoint. The order
+//! is by *space* (the number for a tenant's rows), and then by key.
 //!
-//! Messages arrive in sequence. So neighbours share one entry of the tree, a *bucket*, and a commit searches the tree once for each.
+//! Messages arrive in sequence. So neighbours share one entry of the tree, a *bucket*, and a commit searches the tree
+//! once for each.
 
 use std::collections::BTreeMap;
 

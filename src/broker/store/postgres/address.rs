@@ -39,7 +39,8 @@ pub(super) struct GuestSettings {
     pub(super) application_name: Option<String>,
 }
 
-/// Mistake in the URL of a database. Its text is the rest of a sentence, and never repeats the URL, which may contain a password.
+/// Mistake in the URL of a database. Its text is the rest of a sentence, and never repeats the URL, which may contain a
+/// password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// It has another scheme.
@@ -140,7 +141,8 @@ pub(super) fn split<'t>(text: &'t str, wording: &'static Wording) -> Result<(&'t
     Ok((front, parameters.split('&').filter(|parameter| !parameter.is_empty()).collect()))
 }
 
-/// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed list.
+/// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed
+/// list.
 pub(super) fn check_parameter(parameter: &str, wording: &'static Wording) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     let name_it_in = |setting: &str| format!("remove it, and name the file in {setting}");
@@ -206,7 +208,8 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
-    /// Returns the means to connect with a URL that [uses no TLS](DatabaseUrl::uses_tls). Any other URL fails to connect.
+    /// Returns the means to connect with a URL that [uses no TLS](DatabaseUrl::uses_tls). Any other URL fails to
+    /// connect.
     #[must_use]
     pub fn without_tls(url: DatabaseUrl, password_file: Option<PathBuf>, wording: &'static Wording) -> Self {
         Self { url, password_file, tls: Arc::new(move || Err(format!("TLS needs {}", wording.ca))), wording }

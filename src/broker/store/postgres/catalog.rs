@@ -1,5 +1,5 @@
-//! Keeps the store's metadata in PostgreSQL: each tenant's record (its *head*), and the list of key ranges (*spaces*) that are to be
-//! deleted. They are rows in space 0, and the active broker has them all in memory.
+//! Keeps the store's metadata in PostgreSQL: each tenant's record (its *head*), and the list of key ranges (*spaces*)
+//! that are to be deleted. They are rows in space 0, and the active broker has them all in memory.
 //!
 //! ```text
 //! 0 u64 · 'g' · space u64   →   complement of the space u64

@@ -1,10 +1,11 @@
 //! Runs the checkpoints in PostgreSQL, which move the changes from the memtable into the table of rows.
 //!
-//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It uses up no commit number, so no
-//! [`FencingToken`] would reveal that the database has lost it. Therefore readers keep the frozen memtable until the next commit has
-//! found the move stored.
+//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It uses up no commit
+//! number, so no [`FencingToken`] would reveal that the database has lost it. Therefore readers keep the frozen
+//! memtable until the next commit has found the move stored.
 //!
-//! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room for it.
+//! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room
+//! for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const FUNCTIONS: &str = include_str!("moving.sql");
 const HAS_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc \
      WHERE proname = 'glocal_move' AND pronamespace = $1::pg_catalog.regnamespace)";
 
-/// State of the checkpoint that runs beside the commits. Each number is that of the first commit after the frozen memtable.
+/// State of the checkpoint that runs beside the commits. Each number is that of the first commit after the frozen
+/// memtable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Move {
     Idle,
@@ -116,7 +118,8 @@ impl Postgres {
         }
     }
 
-    /// Stores both memtables and then `changes`, as one commit. The caller must be the writer, and must hold the lock of moves.
+    /// Stores both memtables and then `changes`, as one commit. The caller must be the writer, and must hold the lock
+    /// of moves.
     pub(super) fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
         let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable).freeze());
         memtable.apply(changes.edits);
@@ -146,7 +149,8 @@ impl Postgres {
         let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
         let old_view = self.state.lock().view.as_mut().map(|current| std::mem::replace(current, view));
         drop(old_view);
-        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for damage.
+        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for
+        // damage.
         while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -1,7 +1,8 @@
 //! Opens one connection to PostgreSQL, and runs statements on it. Each call blocks its thread.
 //!
 //! Each step of connecting has a time limit of its own, so a silent address takes no time from the next one.
-//! A statement is never cancelled, because that would end its wait for a synchronous standby. Its connection is dropped instead.
+//! A statement is never cancelled, because that would end its wait for a synchronous standby. Its connection is dropped
+//! instead.
 
 use std::cell::Cell;
 use std::error::Error as _;
@@ -119,7 +120,8 @@ impl<'p, T: TlsConnect<Socket, Future: 'p>> TlsConnect<Socket> for Watched<'p, T
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) client: Client,
-    /// True if the server has confirmed a commit without its synchronous standby, because somebody has cancelled the wait.
+    /// True if the server has confirmed a commit without its synchronous standby, because somebody has cancelled the
+    /// wait.
     has_skipped_standby: Arc<AtomicBool>,
     driver: Driver,
 }

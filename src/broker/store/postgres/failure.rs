@@ -1,4 +1,5 @@
-//! Classifies the failures of PostgreSQL statements and connections, and adds advice for the operator to their messages.
+//! Classifies the failures of PostgreSQL statements and connections, and adds advice for the operator to their
+//! messages.
 
 use glocal_stream::store::report;
 use tokio_postgres::Row;

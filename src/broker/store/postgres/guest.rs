@@ -1,5 +1,5 @@
-//! Parses the URL of a forward's database. That database belongs to somebody else, so more of libpq's forms are accepted
-//! than for a cell. No URL weakens a connection that leaves this machine.
+//! Parses the URL of a forward's database. That database belongs to somebody else, so more of libpq's forms are
+//! accepted than for a cell. No URL weakens a connection that leaves this machine.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Runs the thread that takes and renews the [lease](super::lease), which makes one of the brokers that share a PostgreSQL database
-//! the active one. It also reports their state to operators.
+//! Runs the thread that takes and renews the [lease](super::lease), which makes one of the brokers that share a
+//! PostgreSQL database the active one. It also reports their state to operators.
 //!
 //! The thread has a connection of its own, so neither a long statement nor the loading of the store delays a renewal.
 

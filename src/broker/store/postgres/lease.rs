@@ -1,14 +1,15 @@
-//! Elects the active broker among those that share a PostgreSQL database, by a lease that a standby takes over when it has expired.
-//! This module has no I/O and no clock.
+//! Elects the active broker among those that share a PostgreSQL database, by a lease that a standby takes over when it
+//! has expired. This module has no I/O and no clock.
 //!
-//! Each write of the active broker raises the *beat* in the owner row. The broker may answer for [`LEASE_MS`] after it *sent* its last
-//! successful write. A standby takes over if it has seen the same beat for [`TAKEOVER_MS`], and only if the row still has that beat. It
-//! saw the beat after the write was sent, so the lease has ended by then. The clocks need not agree; their speeds may differ by a sixth.
+//! Each write of the active broker raises the *beat* in the owner row. The broker may answer for [`LEASE_MS`] after it
+//! *sent* its last successful write. A standby takes over if it has seen the same beat for [`TAKEOVER_MS`], and only if
+//! the row still has that beat. It saw the beat after the write was sent, so the lease has ended by then. The clocks
+//! need not agree; their speeds may differ by a sixth.
 //!
 //! Writes need no lease: the database refuses those of an ended term.
 //!
-//! A *spare* is a broker that no tenant names as its home. It takes an idle store only for the commands of operators, and never answers
-//! clients. So any other broker may take the store from it at once.
+//! A *spare* is a broker that no tenant names as its home. It takes an idle store only for the commands of operators,
+//! and never answers clients. So any other broker may take the store from it at once.
 
 use glocal_core::time::Time;
 

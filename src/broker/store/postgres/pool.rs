@@ -1,5 +1,5 @@
-//! Pools the connections to PostgreSQL, and retries statements after transient failures. Safety needs no session state, so an
-//! external pooler may stand in between.
+//! Pools the connections to PostgreSQL, and retries statements after transient failures. Safety needs no session state,
+//! so an external pooler may stand in between.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 pub(super) struct RetryPolicy<'a> {
     /// Time in which failed attempts are repeated.
     pub(super) retries: Duration,
-    /// Gets the age of a statement, and returns false to give it up. Between statements and while connecting, it gets 0.
+    /// Gets the age of a statement, and returns false to give it up. Between statements and while connecting, it
+    /// gets 0.
     pub(super) waits: &'a dyn Fn(Duration) -> bool,
 }
 

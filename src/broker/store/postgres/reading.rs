@@ -1,7 +1,8 @@
 //! Reads rows from PostgreSQL, and merges them with the *memtable*, the changes in memory since the last checkpoint.
 //!
-//! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some moment of the read.
-//! The data keys in the snapshot's head decrypt every such row, because the change of a head waits for the older snapshots.
+//! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some
+//! moment of the read. The data keys in the snapshot's head decrypt every such row, because the change of a head waits
+//! for the older snapshots.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -79,7 +80,8 @@ impl Snapshot<'_> {
         Ok(Rows { rows, rest: unread.into() })
     }
 
-    /// Returns the spaces with rows that are not in `named`. It reads only between the named ones, so most stores need one statement.
+    /// Returns the spaces with rows that are not in `named`. It reads only between the named ones, so most stores need
+    /// one statement.
     pub(crate) fn spaces_except(&self, named: &BTreeSet<u64>) -> Result<BTreeSet<u64>, StoreError> {
         let mut found: BTreeSet<_> = self.view.memtable.spaces().filter(|space| !named.contains(space)).collect();
         // Space 0 has the catalog.
@@ -111,7 +113,8 @@ impl Snapshot<'_> {
         Ok(found)
     }
 
-    /// Returns the first ranges, each with its stored rows that the memtable does not hide. The last range may be shortened.
+    /// Returns the first ranges, each with its stored rows that the memtable does not hide. The last range may be
+    /// shortened.
     fn stored(
         &self,
         space: u64,

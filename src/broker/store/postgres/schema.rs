@@ -1,6 +1,7 @@
 //! Finds the PostgreSQL schema that has the store's tables.
 //!
-//! The role's `search_path` can change at any time. If it alone chose the tables, two brokers could each be active in a set of their own.
+//! The role's `search_path` can change at any time. If it alone chose the tables, two brokers could each be active in a
+//! set of their own.
 
 use tokio_postgres::Row;
 

@@ -97,11 +97,12 @@ pub struct Setup {
 }
 
 impl Database {
-    /// Creates the tables of a cell, and the master key if its file is missing. If the tables exist, it only checks that a broker could
-    /// use them. It blocks its thread.
+    /// Creates the tables of a cell, and the master key if its file is missing. If the tables exist, it only checks
+    /// that a broker could use them. It blocks its thread.
     ///
     /// # Errors
-    /// The database cannot be reached or used, or it belongs to another master key, or it has tables outside the role's `search_path`.
+    /// The database cannot be reached or used, or it belongs to another master key, or it has tables outside the role's
+    /// `search_path`.
     pub fn init(&self, key_file: &Path) -> Result<Setup, StoreError> {
         let pool = Pool::new(self.clone());
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| age.as_millis() < STATEMENT_MS_MAX.into() };

@@ -1,12 +1,13 @@
 //! Builds the SQL statements that call the store's functions in PostgreSQL, with the session settings that they pin.
 //!
-//! A role, a database or another client of a pooler can change any setting of a session. So each statement sets those on which safety
-//! depends, for its own transaction. They last until its commit has waited for the standby.
+//! A role, a database or another client of a pooler can change any setting of a session. So each statement sets those
+//! on which safety depends, for its own transaction. They last until its commit has waited for the standby.
 
 /// Calls of `set_config` for every transaction.
 ///
 /// - `client_min_messages`: the only sign of a cancelled wait for the standby is a warning.
-/// - `synchronous_commit`: `local` does not wait for the standby, and `remote_write` not for its disk. The functions refuse `off`.
+/// - `synchronous_commit`: `local` does not wait for the standby, and `remote_write` not for its disk. The functions
+///   refuse `off`.
 /// - `exit_on_error`: an error that ends the session would leave the outcome in doubt.
 /// - `enable_indexscan`: the functions forbid all other scans.
 pub(super) const PINS: &str = "pg_catalog.set_config('client_min_messages', 'warning', true), \
@@ -15,10 +16,12 @@ pub(super) const PINS: &str = "pg_catalog.set_config('client_min_messages', 'war
      pg_catalog.set_config('exit_on_error', 'off', true), \
      pg_catalog.set_config('enable_indexscan', 'on', true)";
 
-/// First statement of a connection, with the address and the port that were dialled. Its result is `on` if the server accepts no writes.
+/// First statement of a connection, with the address and the port that were dialled. Its result is `on` if the server
+/// accepts no writes.
 ///
-/// It also sets what a statement cannot change for itself. No such setting can lose a commit, but each can fail every long checkpoint.
-/// Behind a pooler, the server has another address or port, and nothing is set, because the session is shared with other clients.
+/// It also sets what a statement cannot change for itself. No such setting can lose a commit, but each can fail every
+/// long checkpoint. Behind a pooler, the server has another address or port, and nothing is set, because the session is
+/// shared with other clients.
 pub(super) const GREETING: &str = "SELECT pg_catalog.current_setting('transaction_read_only'), \
      CASE WHEN pg_catalog.inet_server_addr() = $1 AND pg_catalog.inet_server_port() = $2 THEN pg_catalog.concat(\
        pg_catalog.set_config('statement_timeout', '0', false), \
@@ -40,7 +43,8 @@ impl Call {
         Self { function, columns: "true" }
     }
 
-    /// Returns the statement for a quoted schema. Its parameters are the arguments of the function, and then the [`search_path`].
+    /// Returns the statement for a quoted schema. Its parameters are the arguments of the function, and then the
+    /// [`search_path`].
     pub(super) fn text(self, schema: &str, arguments: usize) -> String {
         let Self { function, columns } = self;
         let numbers: Vec<_> = (1..=arguments).map(|number| format!("${number}")).collect();

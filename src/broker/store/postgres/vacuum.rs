@@ -1,8 +1,9 @@
 //! Runs the thread that vacuums the store's PostgreSQL tables, so that new rows reuse the space of dead ones.
 //!
-//! Autovacuum visits a database once a minute at most, and may be off. Until then, a busy queue would grow the tables by all that passes
-//! through it. So the active broker runs `VACUUM` when it has written a quarter of a table's size. The tables then stay within a small
-//! multiple of the most that was live at once, and the work stays in proportion to the writes.
+//! Autovacuum visits a database once a minute at most, and may be off. Until then, a busy queue would grow the tables
+//! by all that passes through it. So the active broker runs `VACUUM` when it has written a quarter of a table's size.
+//! The tables then stay within a small multiple of the most that was live at once, and the work stays in proportion to
+//! the writes.
 
 use std::time::Duration;
 

@@ -166,7 +166,8 @@ impl Original {
     }
 }
 
-/// Tries harms, half of them without the copies of shared pages. `GLOCAL_FLIPS` sets their number, and `GLOCAL_FLIPS_SEED` chooses them.
+/// Tries harms, half of them without the copies of shared pages. `GLOCAL_FLIPS` sets their number, and
+/// `GLOCAL_FLIPS_SEED` chooses them.
 fn try_harms(word: &str, choose: fn(&Original, &mut Random) -> Vec<Harm>) {
     let count = std::env::var("GLOCAL_FLIPS").map_or(16, |text| text.parse().unwrap());
     let mut random = Random(std::env::var("GLOCAL_FLIPS_SEED").map_or(2, |text| text.parse().unwrap()));

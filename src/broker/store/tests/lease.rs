@@ -1,4 +1,5 @@
-//! The lease in a world of values: brokers with drifting clocks, an owner row, and a network that delays and loses statements.
+//! The lease in a world of values: brokers with drifting clocks, an owner row, and a network that delays and loses
+//! statements.
 
 use glocal_core::time::Time;
 

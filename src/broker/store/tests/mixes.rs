@@ -1,4 +1,5 @@
-//! Files that do not belong together: from another moment, from another store, or from a copy that has gone on by itself.
+//! Files that do not belong together: from another moment, from another store, or from a copy that has gone on by
+//! itself.
 
 use std::path::Path;
 

@@ -65,8 +65,8 @@ impl History {
         self.pages().chain([0]).map(|page| Harm { page, content: vec![0; PAGE_BYTES] }).collect()
     }
 
-    /// Returns for each page what its place has had before, as after a lost write. Also returns the most similar earlier page from any
-    /// place: its keys are in order, and its values decrypt.
+    /// Returns for each page what its place has had before, as after a lost write. Also returns the most similar
+    /// earlier page from any place: its keys are in order, and its values decrypt.
     pub(super) fn outdated(&self) -> Vec<Harm> {
         let mut harms = Vec::new();
         for page in self.pages() {
@@ -145,7 +145,8 @@ fn survives(site: Site) -> bool {
     !harmed.is_empty()
 }
 
-/// Tries one page of each kind of rows. With `GLOCAL_FLIPS`, it tries up to 40 of all pages, which `GLOCAL_FLIPS_SEED` chooses.
+/// Tries one page of each kind of rows. With `GLOCAL_FLIPS`, it tries up to 40 of all pages, which `GLOCAL_FLIPS_SEED`
+/// chooses.
 fn try_pages(word: &str, harms: fn(&History) -> Vec<Harm>) {
     let history = history();
     let mut harms = harms(&history);

@@ -1,5 +1,5 @@
-//! Power cuts, failed syncs and full disks: in commits, checkpoints, commands, creation, upgrade, replay and compaction.
-//! `GLOCAL_POWER_SEEDS` sets the number of histories.
+//! Power cuts, failed syncs and full disks: in commits, checkpoints, commands, creation, upgrade, replay and
+//! compaction. `GLOCAL_POWER_SEEDS` sets the number of histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,7 +178,8 @@ fn with_fault(site: &Site, fault: fn(u64) -> Fault, good_syncs: u64, work: impl 
     site.syncs() > failing
 }
 
-/// Repeats work that changes no row: with cuts in all syncs, and with each fault at each sync. Returns the number of syncs.
+/// Repeats work that changes no row: with cuts in all syncs, and with each fault at each sync. Returns the number of
+/// syncs.
 fn fail_each_sync(moment: &'static str, image: &Image, state: &State, work: impl Fn(&Site)) -> u64 {
     let mut trial = Trial::default();
     let mut syncs = 0;

@@ -1,8 +1,8 @@
 //! Disk that records writes, and builds the files that a power cut could leave.
 //!
-//! The real files stand for the kernel's cache. Blocks written since the last sync can each be old, new, zero or noise; a file can
-//! have any length that it had since then. Only the first sector is never torn, as disks guarantee. A segment that was created or
-//! deleted since the last sync of its directory may exist or not.
+//! The real files stand for the kernel's cache. Blocks written since the last sync can each be old, new, zero or noise;
+//! a file can have any length that it had since then. Only the first sector is never torn, as disks guarantee. A
+//! segment that was created or deleted since the last sync of its directory may exist or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};

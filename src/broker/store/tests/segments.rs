@@ -224,7 +224,8 @@ fn no_flipped_bit_in_a_segment_hurts_more_than_one_message_even_in_a_compaction(
     for flip in 0..flips {
         let mut image = image.clone();
         let file = image.file("streams.values/1");
-        // The first entry lives. Bits are taken in turn from its header, its value, the whole file, and the stamp before it.
+        // The first entry lives. Bits are taken in turn from its header, its value, the whole file, and the stamp
+        // before it.
         let (start, length) = [(4096, 34), (4096, 10_000), (0, file.len() as u64), (0, 40)][flip % 4];
         let bit = 8 * start + random.below(8 * length);
         file[usize::try_from(bit / 8).unwrap()] ^= 1 << (bit % 8);

@@ -11,7 +11,8 @@ use super::{key, refused, row, tenant, writes};
 use crate::limits::{Limits, VACUUM_BYTES_MIN};
 use crate::{Database, Setup, StoreError};
 
-/// Settings of a role or database that touch commits, notices, names and time limits, each with its least welcome value.
+/// Settings of a role or database that touch commits, notices, names and time limits, each with its least welcome
+/// value.
 const SETTINGS: [&str; 19] = [
     "synchronous_commit = local",
     "default_transaction_isolation = serializable",

@@ -1,5 +1,5 @@
-//! Gives new keys to the saved client identities (*contexts*) on the controller's machine during `glocal fabric rekey`. Their keys
-//! were stored beside the fabric's, so they are replaced, too.
+//! Gives new keys to the saved client identities (*contexts*) on the controller's machine during `glocal fabric rekey`.
+//! Their keys were stored beside the fabric's, so they are replaced, too.
 
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};

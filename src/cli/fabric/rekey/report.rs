@@ -1,4 +1,5 @@
-//! Reports the progress of `glocal fabric rekey`, as text and as JSON: which brokers and clients still depend on the old keys.
+//! Reports the progress of `glocal fabric rekey`, as text and as JSON: which brokers and clients still depend on the
+//! old keys.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -107,7 +107,8 @@ fn list_lost(directory: &Directory, new: &Plan) -> anyhow::Result<Vec<String>> {
     Ok(lost)
 }
 
-/// Warns of side effects, and asks unless the user has confirmed them. Returns true if the apply repairs a restored directory.
+/// Warns of side effects, and asks unless the user has confirmed them. Returns true if the apply repairs a restored
+/// directory.
 fn caution(control: &Control, new: &Plan, above: &Above, lost: &[String], is_confirmed: bool) -> anyhow::Result<bool> {
     let further = match above {
         Above::Bundle(file) => Some(file.as_path()),

@@ -1,7 +1,8 @@
 //! Lets the homes take the last messages of sites that are about to be removed.
 //!
-//! A site that still has clients is never empty for certain. So the sites are first *paused*: their brokers admit no client of the
-//! tenant, and serve their other tenants as before. The removal ends the pause. If the command fails or is killed, the pause ends, too.
+//! A site that still has clients is never empty for certain. So the sites are first *paused*: their brokers admit no
+//! client of the tenant, and serve their other tenants as before. The removal ends the pause. If the command fails or
+//! is killed, the pause ends, too.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,8 @@ use crate::fabric::caution::status_of_home;
 use crate::failure::with_hint;
 use crate::output::{complain, counted, note};
 
-/// Time for which the sites must have nothing left. It exceeds the time for which a site on a metered edge holds messages back.
+/// Time for which the sites must have nothing left. It exceeds the time for which a site on a metered edge holds
+/// messages back.
 const QUIET: Duration = Duration::from_secs(5);
 /// Longest wait for a backlog, before the pause unless `--wait` is given, and again within it.
 const BACKLOG_PATIENCE: Duration = Duration::from_secs(30);
@@ -50,8 +52,8 @@ struct Obstacles {
 }
 
 impl<'d> Drain<'d> {
-    /// Finds the sites that the `new` plan lacks. One that is only moved or renamed takes its streams along, and one whose broker has
-    /// never joined has none.
+    /// Finds the sites that the `new` plan lacks. One that is only moved or renamed takes its streams along, and one
+    /// whose broker has never joined has none.
     pub(super) fn between(control: &'d Control, old: &'d Plan, new: &Plan, is_forced: bool) -> anyhow::Result<Self> {
         let mut sites = Vec::new();
         for tenant in &old.tenants {
@@ -108,7 +110,8 @@ impl<'d> Drain<'d> {
         result
     }
 
-    /// Fails unless the brokers have learned of the removal. Otherwise they store again after the pause, and nobody collects that.
+    /// Fails unless the brokers have learned of the removal. Otherwise they store again after the pause, and nobody
+    /// collects that.
     pub(super) fn confirm(&self, changed: &Changed) -> anyhow::Result<()> {
         for Leaving { tenant, site, broker } in &self.sites {
             let (name, id, broker) = (&site.name, &tenant.id, &broker.id);

@@ -1,4 +1,5 @@
-//! Gets the last counts of usage from the brokers of a region that closes. After its removal, a broker can send nothing.
+//! Gets the last counts of usage from the brokers of a region that closes. After its removal, a broker can send
+//! nothing.
 
 use std::time::{Duration, Instant};
 

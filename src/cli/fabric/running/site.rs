@@ -1,4 +1,5 @@
-//! `glocal fabric add site`: gives a tenant a *site*, a further stream store on one broker, or changes the site's quotas.
+//! `glocal fabric add site`: gives a tenant a *site*, a further stream store on one broker, or changes the site's
+//! quotas.
 
 use std::process::ExitCode;
 

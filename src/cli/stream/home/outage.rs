@@ -1,5 +1,5 @@
-//! Lets a command wait while its broker or the tenant's stream store (*home*) is unreachable. It tells the user once about each
-//! change.
+//! Lets a command wait while its broker or the tenant's stream store (*home*) is unreachable. It tells the user once
+//! about each change.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -51,8 +51,8 @@ impl Download {
         &self.info
     }
 
-    /// Reads only a range of the bytes, for example to resume a download. Call it instead of [`Self::next`]. A part cannot be
-    /// compared with the SHA-256 of the object, so compare the assembled bytes with [`ObjectInfo::sha256`].
+    /// Reads only a range of the bytes, for example to resume a download. Call it instead of [`Self::next`]. A part
+    /// cannot be compared with the SHA-256 of the object, so compare the assembled bytes with [`ObjectInfo::sha256`].
     #[must_use]
     pub fn into_part(self, range: Range<u64>) -> Part {
         Part::new(self.store, self.info, range)

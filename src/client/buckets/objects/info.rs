@@ -1,5 +1,5 @@
-//! The metadata (*description*) of an object in a bucket, and its JSON. Any client of the tenant can write a description, so it is checked
-//! like all input.
+//! The metadata (*description*) of an object in a bucket, and its JSON. Any client of the tenant can write a
+//! description, so it is checked like all input.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -188,7 +188,8 @@ fn name_of(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
 }
 
-/// Returns the bytes under which nats.js stores a name. Returns `None` if there are none, or if they are a name in UTF-8.
+/// Returns the bytes under which nats.js stores a name. Returns `None` if there are none, or if they are a name in
+/// UTF-8.
 pub(super) fn latin_1(name: &str) -> Option<Vec<u8>> {
     let bytes: Vec<u8> = name.chars().map(|letter| u8::try_from(letter).ok()).collect::<Option<_>>()?;
     str::from_utf8(&bytes).is_err().then_some(bytes)

@@ -1,8 +1,9 @@
 //! Reads a range of an object's bytes.
 //!
-//! Writers choose the sizes of their chunks, so the reader finds the first chunk by adding up the sizes of those before it,
-//! without fetching their payloads. The SHA-256 of the object says nothing about a part. Instead, the reader checks at its end
-//! that the bucket still has all chunks. Chunks are only ever deleted, so then none was missing, and all positions were right.
+//! Writers choose the sizes of their chunks, so the reader finds the first chunk by adding up the sizes of those before
+//! it, without fetching their payloads. The SHA-256 of the object says nothing about a part. Instead, the reader checks
+//! at its end that the bucket still has all chunks. Chunks are only ever deleted, so then none was missing, and all
+//! positions were right.
 
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
-//! Types and checks of the *bundle*, the signed rules that all brokers enforce. It consists of a *head*, which every broker holds,
-//! and one *section* for each tenant.
+//! Types and checks of the *bundle*, the signed rules that all brokers enforce. It consists of a *head*, which every
+//! broker holds, and one *section* for each tenant.
 //!
-//! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue which leaves,
-//! which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.
+//! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue
+//! which leaves, which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.
 
 use crate::access::identity::KeyId;
 use crate::limits::MAX_PAYLOAD_BYTES_DEFAULT;
@@ -75,8 +75,8 @@ pub use versions::{is_operator_version, operator_version};
 /// SHA-256 of one section's bytes.
 pub type SectionDigest = [u8; 32];
 
-/// Id of a tenant's section. It is the same in every version with the same critical extensions, and looks random to brokers that
-/// do not hold the section.
+/// Id of a tenant's section. It is the same in every version with the same critical extensions, and looks random to
+/// brokers that do not hold the section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SectionId(pub [u8; 16]);
 
@@ -99,7 +99,8 @@ pub enum TenantIdForm {
     Opaque,
 }
 
-/// Contents of a head, which every broker of the fabric holds. It names no tenants except superusers and the brokers' own.
+/// Contents of a head, which every broker of the fabric holds. It names no tenants except superusers and the brokers'
+/// own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The fabric's name.
@@ -224,14 +225,14 @@ pub struct EdgeEntry {
 
 /// Contents of one tenant's section.
 ///
-/// The functions that compare it, show it and turn it back into a plan destructure it without `..`. So the compiler names each of them
-/// when a field is added.
+/// The functions that compare it, show it and turn it back into a plan destructure it without `..`. So the compiler
+/// names each of them when a field is added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Section {
     /// The tenant.
     pub tenant: TenantId,
-    /// Random bytes, the same in every version with the same critical extensions. The first 16 are the section's id in the head.
-    /// The rest is secret, so that tenant names cannot be guessed by comparing digests.
+    /// Random bytes, the same in every version with the same critical extensions. The first 16 are the section's id in
+    /// the head. The rest is secret, so that tenant names cannot be guessed by comparing digests.
     pub nonce: [u8; 32],
     /// CAs that may issue this tenant's agents, with their regions.
     pub issuers: Vec<IssuerEntry>,
@@ -305,7 +306,8 @@ pub struct IssuerEntry {
     pub regions: Vec<Label>,
 }
 
-/// Grant: clients of `tenant` may subscribe to `filter` in the section's tenant, publish to it, do both, or send requests.
+/// Grant: clients of `tenant` may subscribe to `filter` in the section's tenant, publish to it, do both, or send
+/// requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The grant's name, for logs.
@@ -345,15 +347,15 @@ pub enum Revocation {
         /// Its serial number, big-endian, without leading zeros.
         serial: Vec<u8>,
     },
-    /// All certificates of one agent or of a whole region that were issued before a date. It also covers certificates that a
-    /// thief has renewed.
+    /// All certificates of one agent or of a whole region that were issued before a date. It also covers certificates
+    /// that a thief has renewed.
     IssuedBefore {
         /// The region.
         region: Label,
         /// The agent; `None` for all.
         agent: Option<Label>,
-        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes, but
-        /// must not date a replacement back beyond this time.
+        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes,
+        /// but must not date a replacement back beyond this time.
         before: UnixTime,
     },
 }

@@ -28,7 +28,8 @@ pub use leaf::{CertificateFacts, LeafName, certificate_facts, leaf_name, put_lea
 pub struct KeyId(pub [u8; 32]);
 
 impl KeyId {
-    /// Returns the ids for which this one stands. One that ends in zeros is only the beginning of an id, as brokers announce it.
+    /// Returns the ids for which this one stands. One that ends in zeros is only the beginning of an id, as brokers
+    /// announce it.
     #[must_use]
     pub(crate) fn candidates(self) -> RangeInclusive<Self> {
         let mut last = self;
@@ -67,8 +68,8 @@ macro_rules! hex_impls {
 }
 hex_impls!(KeyId, Fingerprint);
 
-/// Returns true in the last quarter of a certificate's life, but at most [`ENDING_SECONDS_MAX`] before its end. A client that renews
-/// by itself has a new certificate by then.
+/// Returns true in the last quarter of a certificate's life, but at most [`ENDING_SECONDS_MAX`] before its end. A
+/// client that renews by itself has a new certificate by then.
 #[must_use]
 pub fn ends_soon(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> bool {
     let quarter = not_after.0.saturating_sub(not_before.0) / 4;
@@ -164,7 +165,8 @@ impl Principal {
         Self::without_leaf(tenant, Role::Tenant)
     }
 
-    /// Returns the principal of a sender that its own broker has identified. It is a TENANT, the role with the fewest rights.
+    /// Returns the principal of a sender that its own broker has identified. It is a TENANT, the role with the fewest
+    /// rights.
     #[must_use]
     pub fn announced(tenant: TenantId, region: Option<Label>, agent: Option<Label>) -> Self {
         Self { region, agent, ..Self::anonymous(tenant) }
@@ -176,7 +178,8 @@ impl Principal {
         Self { role, ..self }
     }
 
-    /// Returns the principal of the operator. It may use the node's own socket and can see the whole state of this node.
+    /// Returns the principal of the operator. It may use the node's own socket and can see the whole state of this
+    /// node.
     #[must_use]
     pub const fn operator(tenant: TenantId) -> Self {
         Self::without_leaf(tenant, Role::Superuser)

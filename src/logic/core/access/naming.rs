@@ -1,8 +1,8 @@
-//! Translates alternative forms of subjects into Glocal's own: the flat names of Cresco (Glocal's predecessor), names without a
-//! message class, and names that all tenants share.
+//! Translates alternative forms of subjects into Glocal's own: the flat names of Cresco (Glocal's predecessor), names
+//! without a message class, and names that all tenants share.
 //!
-//! `Naming::translate` turns them into ordinary names before anything else looks at them. So policy decides about qualified
-//! names only, and every broker uses the same name for a message, in whatever mode it runs.
+//! `Naming::translate` turns them into ordinary names before anything else looks at them. So policy decides about
+//! qualified names only, and every broker uses the same name for a message, in whatever mode it runs.
 //!
 //! Cresco's inbox of an agent is `<region>_<agent>`, and in namespaced fabrics `T.<tenant>.<region>_<agent>`. The
 //! regions for the mapping are those of the brokers in the bundle's head, which is the same at all brokers. Each
@@ -60,8 +60,8 @@ pub struct Naming {
 
 /// Returns the raw part of a name as a client wrote it, without checking the name.
 ///
-/// Rate limits and windows apply before a name is resolved, and must recognise the names of streams in each spelling. For an accepted
-/// name under `$JS.`, the result is the raw name that policy sees, in every mode.
+/// Rate limits and windows apply before a name is resolved, and must recognise the names of streams in each spelling.
+/// For an accepted name under `$JS.`, the result is the raw name that policy sees, in every mode.
 #[inline]
 #[must_use]
 pub fn written_raw(text: &[u8]) -> &[u8] {
@@ -118,8 +118,8 @@ impl Naming {
         Self { mode, shared: shared.into_iter().collect(), regions: regions.into_iter().collect() }
     }
 
-    /// Removes shared names that belong to a tenant or are the inbox of an agent, and returns them. They would open the flat names of
-    /// this tenant or agent to all tenants.
+    /// Removes shared names that belong to a tenant or are the inbox of an agent, and returns them. They would open the
+    /// flat names of this tenant or agent to all tenants.
     pub fn close(&mut self, is_tenant: impl Fn(&str) -> bool) -> Vec<String> {
         let names = std::mem::take(&mut self.shared);
         let is_owned = |name: &String| {
@@ -143,10 +143,12 @@ impl Naming {
         self.mode != NamingMode::Namespaced
     }
 
-    /// Translates a name or filter as a client wrote it. `class` is the token for a name without a class: a class, or `*`.
+    /// Translates a name or filter as a client wrote it. `class` is the token for a name without a class: a class, or
+    /// `*`.
     ///
     /// # Errors
-    /// [`Deny::FlatName`] for a flat name in strict mode, [`Deny::AmbiguousFlatName`] if it could be the inbox of two agents.
+    /// [`Deny::FlatName`] for a flat name in strict mode, [`Deny::AmbiguousFlatName`] if it could be the inbox of two
+    /// agents.
     pub(crate) fn translate<'t>(&self, text: &'t [u8], class: &str) -> Result<Translated<'t>, Deny> {
         if self.mode == NamingMode::Namespaced && self.shared.is_empty() {
             return Ok(Translated::unchanged(text, None));
@@ -204,8 +206,8 @@ impl Naming {
         }
     }
 
-    /// Checks a name or filter that a client wrote without a tenant, by Cresco's rules for flat fabrics. In other modes all names
-    /// pass.
+    /// Checks a name or filter that a client wrote without a tenant, by Cresco's rules for flat fabrics. In other modes
+    /// all names pass.
     ///
     /// # Errors
     /// [`Deny::InboxOwner`] for reading the inbox of another agent in the region, otherwise [`Deny::OutsideTenant`].

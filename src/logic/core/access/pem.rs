@@ -1,8 +1,8 @@
 //! Checks for PEM files (RFC 7468) that explain why a parser would not read them.
 //!
 //! Parsers silently skip text outside of a block. So a certificate gets lost if a byte order mark precedes it, or if
-//! its first line is joined to the last line of another block. [`certificates`] and [`private_key`] return a text without
-//! byte order marks for the parser, and report the other cases.
+//! its first line is joined to the last line of another block. [`certificates`] and [`private_key`] return a text
+//! without byte order marks for the parser, and report the other cases.
 
 use crate::text::decode;
 
@@ -14,8 +14,8 @@ pub const fn is_open_to_everybody(mode: u32) -> bool {
     mode & 0o006 != 0
 }
 
-/// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the lines between
-/// the marks of PEM. Such a text must not appear in an error.
+/// Returns true if a text that should be a path looks like the contents of a key file: PEM, PEM in base64, or the lines
+/// between the marks of PEM. Such a text must not appear in an error.
 #[must_use]
 pub fn looks_like_key(text: &str) -> bool {
     /// Length of the shortest key in base64, one for Ed25519.

@@ -1,8 +1,8 @@
-//! Updates the routing state of a running broker when a newer bundle arrives, or when an *edge* (a connection to another broker) may carry
-//! other tenants.
+//! Updates the routing state of a running broker when a newer bundle arrives, or when an *edge* (a connection to
+//! another broker) may carry other tenants.
 //!
-//! Removed rights end in the same commit: afterwards nothing is routed, sent or accepted by the older bundle. New rights take
-//! effect edge by edge, when both ends have agreed. Unchanged tenants keep their lanes and tables.
+//! Removed rights end in the same commit: afterwards nothing is routed, sent or accepted by the older bundle. New
+//! rights take effect edge by edge, when both ends have agreed. Unchanged tenants keep their lanes and tables.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,9 +41,9 @@ pub struct Narrowed {
 }
 
 impl Control {
-    /// Adopts a newer bundle: its head, its brokers and tenants, and this node's current edges. `policy` has the same tenants.
-    /// Every live edge is narrowed to the tenants that the bundle allows. Policy checks existing subscriptions again. Sessions
-    /// get their tenant's new class weights.
+    /// Adopts a newer bundle: its head, its brokers and tenants, and this node's current edges. `policy` has the same
+    /// tenants. Every live edge is narrowed to the tenants that the bundle allows. Policy checks existing subscriptions
+    /// again. Sessions get their tenant's new class weights.
     pub fn renew(
         &mut self,
         head: &Head,
@@ -86,8 +86,8 @@ impl Control {
         (refused, narrowed)
     }
 
-    /// Changes the tenants of a live edge. The peer is known to accept `sends`; both ends allow `accepts`. Returns the tenants
-    /// that are no longer sent.
+    /// Changes the tenants of a live edge. The peer is known to accept `sends`; both ends allow `accepts`. Returns the
+    /// tenants that are no longer sent.
     pub fn edge_change(&mut self, edge: EdgeKey, sends: TenantSet, accepts: TenantSet, now: Time) -> Vec<Narrowed> {
         let Some(handle) = self.mesh.live(edge).map(|state| Arc::clone(&state.edge)) else { return Vec::new() };
         let accepts = self.mesh.allowed(&handle, &accepts);
@@ -134,8 +134,8 @@ impl Control {
         }
     }
 
-    /// Returns the tenants whose routes confine a region that their new section does not. Paths through that region open,
-    /// as with a new edge.
+    /// Returns the tenants whose routes confine a region that their new section does not. Paths through that region
+    /// open, as with a new edge.
     fn released_tenants(&self) -> Vec<TenantKey> {
         let mut released = Vec::new();
         for tenant in self.mesh.tables.tenants.iter() {

@@ -1,8 +1,9 @@
-//! Matches the deliver subjects of JetStream push consumers with the subscriptions on this broker to exactly these subjects.
+//! Matches the deliver subjects of JetStream push consumers with the subscriptions on this broker to exactly these
+//! subjects.
 //!
-//! A store announces its deliver subjects as interest of a reserved queue group. They attract no messages, so they are in no table.
-//! When a subject and a subscription meet, in either order, the session gets a [listener](crate::queue::listeners) for
-//! that store.
+//! A store announces its deliver subjects as interest of a reserved queue group. They attract no messages, so they are
+//! in no table. When a subject and a subscription meet, in either order, the session gets a
+//! [listener](crate::queue::listeners) for that store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

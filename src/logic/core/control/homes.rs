@@ -22,8 +22,8 @@ pub(super) fn remote_sites(mesh: &Mesh, tenant: TenantKey) -> Vec<BrokerIndex> {
     brokers.filter(|broker| *broker != mesh.topology.own()).collect()
 }
 
-/// Returns true if the tenant has sites, and a broker does not belong to its home. A new site may announce a deliver subject before
-/// its name is known here, so the list of sites does not decide.
+/// Returns true if the tenant has sites, and a broker does not belong to its home. A new site may announce a deliver
+/// subject before its name is known here, so the list of sites does not decide.
 pub(super) fn may_be_site(mesh: &Mesh, tenant: TenantKey, broker: BrokerIndex) -> bool {
     let Some(section) = mesh.tables.tenants.by_key(tenant).map(|tenant| tenant.section()) else { return false };
     let Some(terms) = section.streams.as_ref().filter(|_| !section.sites().is_empty()) else { return false };

@@ -1,4 +1,5 @@
-//! Announces the [reply inboxes](crate::mesh::inboxes) of this broker's clients. Those that are likely to end soon wait first.
+//! Announces the [reply inboxes](crate::mesh::inboxes) of this broker's clients. Those that are likely to end soon wait
+//! first.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +67,8 @@ impl Control {
         }
     }
 
-    /// Notes that a publisher of `tenant` replies to an inbox that is not here. It must wait until [`Self::knows_inboxes`].
+    /// Notes that a publisher of `tenant` replies to an inbox that is not here. It must wait until
+    /// [`Self::knows_inboxes`].
     pub fn reply_from(&mut self, tenant: TenantKey) {
         self.interest.reply_from(&mut self.mesh, &self.presence, tenant);
     }

@@ -1,17 +1,19 @@
-//! Exchanges *interest*, the filters of a tenant's subscribers, with other brokers. A broker with a publisher of the tenant
-//! *follows* each *origin*, a broker with subscribers: it requests the list of that broker, and then gets its changes.
+//! Exchanges *interest*, the filters of a tenant's subscribers, with other brokers. A broker with a publisher of the
+//! tenant *follows* each *origin*, a broker with subscribers: it requests the list of that broker, and then gets its
+//! changes.
 //!
-//! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has sent its
-//! list. An origin with an incomplete list here receives all messages and filters them itself.
+//! The view of a tenant is complete if all neighbours have sent their known presence, and every reachable origin has
+//! sent its list. An origin with an incomplete list here receives all messages and filters them itself.
 //!
-//! A broker without a publisher follows only the tenant's home and sites, while a subscription may listen to a push consumer. So it
-//! learns the deliver subjects.
+//! A broker without a publisher follows only the tenant's home and sites, while a subscription may listen to a push
+//! consumer. So it learns the deliver subjects.
 //!
-//! It also follows the home after each presence record of the home ([`survey`]), and keeps the lists of brokers that are cut off.
+//! It also follows the home after each presence record of the home ([`survey`]), and keeps the lists of brokers that
+//! are cut off.
 //!
-//! If the home is a cell, all its brokers are followed. When one of them takes over (begins a *term*), its list is requested again.
-//! The news of the term may overtake the subjects of its streams, and until these have arrived, nobody may be told that there are no
-//! responders.
+//! If the home is a cell, all its brokers are followed. When one of them takes over (begins a *term*), its list is
+//! requested again. The news of the term may overtake the subjects of its streams, and until these have arrived, nobody
+//! may be told that there are no responders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,10 +98,12 @@ struct Following {
     /// True if all present brokers are followed, and false if only the home is.
     is_whole: bool,
     since: Time,
-    /// Time of the first reply for another broker. From then on, brokers without presence are followed for their inboxes.
+    /// Time of the first reply for another broker. From then on, brokers without presence are followed for their
+    /// inboxes.
     replies_since: Option<Time>,
     publishers: BTreeSet<u64>,
-    /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an origin.
+    /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an
+    /// origin.
     idle: Time,
     origins: BTreeMap<BrokerIndex, Followed>,
     /// Broker of the home at the last refresh.
@@ -170,7 +174,8 @@ impl Followed {
         self.in_reach && matches!(self.purpose, Purpose::Subscribers)
     }
 
-    /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of reach.
+    /// Returns true if its list decides which messages it wants. No better list can come from a broker that is out of
+    /// reach.
     const fn is_known(&self) -> bool {
         if self.in_reach {
             matches!(self.pulled.trust(), Trust::Current | Trust::Unconfirmed)
@@ -261,8 +266,8 @@ impl Interests {
         }
     }
 
-    /// Adds an observer of all tenants. Brokers that follow a tenant learn of it in that tenant's lanes. Returns true if it is
-    /// the first one: then the caller must announce to all brokers that this one observes.
+    /// Adds an observer of all tenants. Brokers that follow a tenant learn of it in that tenant's lanes. Returns true
+    /// if it is the first one: then the caller must announce to all brokers that this one observes.
     pub(super) fn observe(&mut self, interest: &Interest) -> bool {
         let was_none = self.observers.sum().count == 0;
         if self.observers.add(interest.clone()).is_some() {
@@ -493,7 +498,8 @@ impl Interests {
             following.follow_home_broker(home_broker);
             let observing: BTreeSet<BrokerIndex> = mesh.topology.observing().filter(is_related).collect();
             let present: BTreeSet<BrokerIndex> = if following.is_whole {
-                // The home is followed even without subscriptions, so that it knows which brokers must learn of the first stream.
+                // The home is followed even without subscriptions, so that it knows which brokers must learn of the
+                // first stream.
                 unsynced.extend(absent_homes);
                 unsynced.sort_unstable();
                 unsynced.iter().chain(&observing).copied().chain(following.inbox_origins(mesh, tenant)).collect()
@@ -513,7 +519,8 @@ impl Interests {
             });
 
             let account = || mesh.tables.tenants.by_key(tenant).map(|tenant| Arc::clone(tenant.memory()));
-            // Publishers have gone ahead without a broker that appears only now, so all its subscriptions are new to them.
+            // Publishers have gone ahead without a broker that appears only now, so all its subscriptions are new to
+            // them.
             let is_publishing = following.is_whole && mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS);
             for origin in present {
                 let followed = following.origins.entry(origin).or_insert_with(|| {
@@ -674,8 +681,8 @@ impl Interests {
         self.routed.is_empty() && self.tenants.values().all(is_quiet)
     }
 
-    /// Returns true if all neighbours have sent their known presence, and all reachable brokers with subscribers have sent their
-    /// lists.
+    /// Returns true if all neighbours have sent their known presence, and all reachable brokers with subscribers have
+    /// sent their lists.
     fn is_view_complete(&self, mesh: &Mesh, tenant: TenantKey) -> bool {
         let is_known = |f: &Following| f.is_whole && f.origins.values().all(|o| !o.counts() || o.pulled.is_complete());
         mesh.is_presence_complete(tenant) && self.following(tenant).is_some_and(is_known)

@@ -1,5 +1,5 @@
-//! State that all parts of the control plane read: this broker's *edges* (connections to other brokers), the topology, the routing
-//! tables and the current time.
+//! State that all parts of the control plane read: this broker's *edges* (connections to other brokers), the topology,
+//! the routing tables and the current time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -129,7 +129,8 @@ impl Mesh {
         self.edges.get_mut(&edge).filter(|state| state.up)
     }
 
-    /// Returns the metered edges to a broker. Only such an edge shows that the broker knows the long intervals of metered edges.
+    /// Returns the metered edges to a broker. Only such an edge shows that the broker knows the long intervals of
+    /// metered edges.
     pub(super) fn metered_edges(&self, broker: BrokerIndex) -> impl Iterator<Item = &EdgeState> {
         let name = self.topology.brokers().name(broker);
         self.edges.values().filter(move |state| state.edge.is_metered() && Some(state.edge.peer()) == name)

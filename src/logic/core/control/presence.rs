@@ -1,5 +1,5 @@
-//! Exchanges *presence* with neighbouring brokers: for each tenant, which brokers have subscribers, and which connections between
-//! brokers exclude the tenant. The records travel in the tenant's own queues (*lanes*).
+//! Exchanges *presence* with neighbouring brokers: for each tenant, which brokers have subscribers, and which
+//! connections between brokers exclude the tenant. The records travel in the tenant's own queues (*lanes*).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,8 +38,8 @@ struct TenantPresence {
     announced_at: Time,
     /// Statements of other brokers, and of this one about its edges.
     view: View,
-    /// Early statements. Each names an incarnation that its broker is not yet known to be in. Only the last one about each
-    /// subject is kept, with the edge over which it arrived. The bundle limits the number of subjects.
+    /// Early statements. Each names an incarnation that its broker is not yet known to be in. Only the last one about
+    /// each subject is kept, with the edge over which it arrived. The bundle limits the number of subjects.
     early: BTreeMap<Subject, (EdgeKey, Presence)>,
 }
 
@@ -125,8 +125,8 @@ impl Presences {
         self.flood(mesh, tenant, &Subject::Subscribers(mesh.topology.own()), presence, None);
     }
 
-    /// Announces tenants that have had no subscriber for [`PRESENCE_END_MS`]. So a subscriber that soon returns causes no
-    /// messages.
+    /// Announces tenants that have had no subscriber for [`PRESENCE_END_MS`]. So a subscriber that soon returns causes
+    /// no messages.
     pub(super) fn announce_unsubscribed(&mut self, mesh: &Mesh) {
         while let Some(tenant) = self.deserted.pop(mesh.now) {
             if self.tenants.get(&tenant).is_some_and(|state| state.holders == 0 && state.is_announced) {
@@ -166,7 +166,8 @@ impl Presences {
         std::mem::take(&mut self.outgoing)
     }
 
-    /// Forgets a tenant that has left the bundle. The numbers of its statements continue if it returns in the same incarnation.
+    /// Forgets a tenant that has left the bundle. The numbers of its statements continue if it returns in the same
+    /// incarnation.
     pub(super) fn forget_tenant(&mut self, tenant: TenantKey) {
         if let Some(state) = self.tenants.change(tenant) {
             *state = TenantPresence { seq: state.seq, ..TenantPresence::default() };
@@ -183,8 +184,8 @@ impl Presences {
         }
     }
 
-    /// Sends a statement over one edge. Leaves it out if the statement's broker can be reached only through this edge: the
-    /// brokers there have it already, and would refuse it.
+    /// Sends a statement over one edge. Leaves it out if the statement's broker can be reached only through this edge:
+    /// the brokers there have it already, and would refuse it.
     fn send(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, subject: &Subject, presence: Presence) {
         let origin = subject.broker();
         if origin == mesh.topology.own() || mesh.tables.routes(tenant).may_announce(edge, origin) {
@@ -200,8 +201,8 @@ impl Presences {
         self.outgoing.push(Outgoing { edge, tenant, origin, incarnation, record });
     }
 
-    /// Sends all known statements of a tenant over an edge. Returns false and sends nothing if there are none and the peer does
-    /// not wait for them.
+    /// Sends all known statements of a tenant over an edge. Returns false and sends nothing if there are none and the
+    /// peer does not wait for them.
     pub(super) fn send_lists(&mut self, mesh: &Mesh, edge: EdgeKey, tenant: TenantKey, awaited: bool) -> bool {
         let own = mesh.topology.own();
         let incarnation = mesh.topology.incarnation();

@@ -1,5 +1,5 @@
-//! Keeps every tenant's routes to other brokers up to date as the topology changes. Tenants that may use the same connections share
-//! their routes.
+//! Keeps every tenant's routes to other brokers up to date as the topology changes. Tenants that may use the same
+//! connections share their routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::mesh::routes::{Behind, BrokerIndex, Confined, PlannedEdge, RouteEdge,
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
-/// Edges that decide a tenant's routes: those of the bundle, without excluded ones; and of this node's own edges those that
-/// carry the tenant now.
+/// Edges that decide a tenant's routes: those of the bundle, without excluded ones; and of this node's own edges those
+/// that carry the tenant now.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Usable {
     allowed: usize,
@@ -58,8 +58,8 @@ impl Routing {
         self.regroup(mesh, |_| true)
     }
 
-    /// Updates the routes in which a broker has been unreachable for so long that messages are no longer kept or counted as lost for
-    /// it. Must be called about once a second.
+    /// Updates the routes in which a broker has been unreachable for so long that messages are no longer kept or
+    /// counted as lost for it. Must be called about once a second.
     pub(super) fn stop_missing(&mut self, mesh: &mut Mesh) -> Vec<TenantKey> {
         let now = mesh.now;
         self.regroup(mesh, |group| group.routes.is_outdated(now))
@@ -184,7 +184,8 @@ fn routes_over(mesh: &Mesh, usable: &Usable, group: &Group, incarnations: &Arc<V
         .with_cuts(mesh.topology.own(), planned(mesh, usable, &group.allowed))
 }
 
-/// Returns the edges that would carry the tenants if they were up. An edge that a configuration closes for them is no fault.
+/// Returns the edges that would carry the tenants if they were up. An edge that a configuration closes for them is no
+/// fault.
 fn planned<'m>(
     mesh: &'m Mesh,
     usable: &'m Usable,
@@ -199,8 +200,8 @@ fn planned<'m>(
     mesh.topology.edges().filter(move |(name, ..)| is_open(name)).map(|(name, ends, _)| (name, ends))
 }
 
-/// Returns the brokers from which messages can arrive over each edge of this node. Edges that are down or excluded count, too,
-/// because they may have been in use when a message was sent.
+/// Returns the brokers from which messages can arrive over each edge of this node. Edges that are down or excluded
+/// count, too, because they may have been in use when a message was sent.
 fn behind_edges(
     mesh: &Mesh,
     allowed: &BTreeSet<Label>,

@@ -1,11 +1,11 @@
-//! Remembers the subjects of streams that other brokers store. During a network partition (a *cut*), they show whether a publish
-//! has missed a stream.
+//! Remembers the subjects of streams that other brokers store. During a network partition (a *cut*), they show whether
+//! a publish has missed a stream.
 //!
-//! The interest of a home ends with the last publisher here, and with a restart. The subjects of its streams must outlast both:
-//! only they tell a publisher in a cut that its message has missed a stream. The node keeps them on disk.
+//! The interest of a home ends with the last publisher here, and with a restart. The subjects of its streams must
+//! outlast both: only they tell a publisher in a cut that its message has missed a stream. The node keeps them on disk.
 //!
-//! A tenant's subjects are *unknown* before this broker has reached its home for the first time, and from each new presence record
-//! of the home until its list has arrived. Every subject then counts as stored.
+//! A tenant's subjects are *unknown* before this broker has reached its home for the first time, and from each new
+//! presence record of the home until its list has arrived. Every subject then counts as stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -83,7 +83,8 @@ impl StreamSubjects {
         }
     }
 
-    /// Replaces the subjects of a tenant by `subjects`, which are in order. If there is no room for them, they become unknown.
+    /// Replaces the subjects of a tenant by `subjects`, which are in order. If there is no room for them, they become
+    /// unknown.
     pub(super) fn replace<'s>(
         &mut self,
         tables: &mut Tables,

@@ -32,11 +32,12 @@ impl SubRecord {
         }
     }
 
-    /// Returns the entries for the list of a tenant. Two kinds of subscription are marked by two entries that divide the classes
-    /// between them. Brokers of earlier releases take the two for an ordinary subscription.
+    /// Returns the entries for the list of a tenant. Two kinds of subscription are marked by two entries that divide
+    /// the classes between them. Brokers of earlier releases take the two for an ordinary subscription.
     ///
     /// - A lossy subscription has one entry for [`ClassSet::RELIABLE`].
-    /// - A subscription that only looks like a reply inbox must reach all brokers. Only an entry for all classes is an inbox.
+    /// - A subscription that only looks like a reply inbox must reach all brokers. Only an entry for all classes is an
+    ///   inbox.
     pub(super) fn entries(&self) -> impl Iterator<Item = Interest> + use<> {
         let mut interest = self.interest();
         let split_off = if interest.is_inbox() {
@@ -131,13 +132,13 @@ impl Subscriptions {
     /// Adds a subscription.
     ///
     /// # Errors
-    /// [`Deny::Limit`] if the session has too many, or already one with this number; [`Deny::Memory`] if its tenant has no
-    /// memory left.
+    /// [`Deny::Limit`] if the session has too many, or already one with this number; [`Deny::Memory`] if its tenant has
+    /// no memory left.
     pub(super) fn add(&mut self, mut sub: Subscription, reach: Reach, tenants: &Tenants) -> Result<SubRecord, Deny> {
         let session = Arc::clone(sub.session());
         let subs = self.sessions.entry(session.id()).or_default();
-        // The broker's own sessions are exempt: a home ignores refusals, and would lose a stream's subject for good. The tenant's
-        // quotas limit its subscriptions.
+        // The broker's own sessions are exempt: a home ignores refusals, and would lose a stream's subject for good.
+        // The tenant's quotas limit its subscriptions.
         let is_full = subs.len() >= SESSION_SUBSCRIPTIONS_MAX && session.principal().role() != Role::Internal;
         if is_full || subs.contains_key(&sub.sid()) {
             return Err(Deny::Limit);
@@ -190,8 +191,9 @@ impl Subscriptions {
         self.sessions.values().map(BTreeMap::len).sum()
     }
 
-    /// Asks policy again for every subscription, and removes those that it refuses. Returns the changed subscriptions as
-    /// they were, each with its new reach or with the reason of the refusal. Sessions get the weights that their tenant has now.
+    /// Asks policy again for every subscription, and removes those that it refuses. Returns the changed subscriptions
+    /// as they were, each with its new reach or with the reason of the refusal. Sessions get the weights that their
+    /// tenant has now.
     pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<Reach, Deny>)> {
         let mut changed = Vec::new();
         for subs in self.sessions.values_mut() {

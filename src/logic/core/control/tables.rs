@@ -35,8 +35,9 @@ pub(super) struct Tables {
     pub(super) tenants: Arc<Tenants>,
     /// Changed tables that are not published yet.
     pending: BTreeMap<TenantKey, Table>,
-    /// Void lists of interest whose entries are still in the tables, in the order of their removal. A list can have a million
-    /// filters, so they are removed in pieces. Searches pass over them: a table knows the number of each origin's current list.
+    /// Void lists of interest whose entries are still in the tables, in the order of their removal. A list can have a
+    /// million filters, so they are removed in pieces. Searches pass over them: a table knows the number of each
+    /// origin's current list.
     void: VecDeque<(ListId, List)>,
     pub(super) deliver_subjects: DeliverSubjects,
 }
@@ -54,8 +55,8 @@ impl Tables {
         Some(table)
     }
 
-    /// Returns the table of a tenant, for changes that leave the results of all searches the same. Then the table keeps its
-    /// generation.
+    /// Returns the table of a tenant, for changes that leave the results of all searches the same. Then the table keeps
+    /// its generation.
     fn change_unseen(&mut self, key: TenantKey) -> Option<&mut Table> {
         let tenant = self.tenants.by_key(key)?;
         Some(self.pending.entry(key).or_insert_with(|| Table::clone(&tenant.table())))
@@ -176,8 +177,8 @@ impl Tables {
         self.read(tenant, |table| table.list(origin)).unwrap_or_default()
     }
 
-    /// Removes up to [`VOID_REMOVED_MAX`] entries of a void list. Searches pass over them, so no search has another result
-    /// afterwards, and the table keeps its generation.
+    /// Removes up to [`VOID_REMOVED_MAX`] entries of a void list. Searches pass over them, so no search has another
+    /// result afterwards, and the table keeps its generation.
     fn remove_void(&mut self) {
         let Some((id, mut list)) = self.void.pop_front() else { return };
         for (interest, members) in std::iter::from_fn(|| list.pop()).take(VOID_REMOVED_MAX) {

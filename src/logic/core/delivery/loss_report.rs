@@ -1,4 +1,5 @@
-//! Counts the messages that are lost between two brokers, end to end, in the classes without acknowledgements: `live` and `tele`.
+//! Counts the messages that are lost between two brokers, end to end, in the classes without acknowledgements: `live`
+//! and `tele`.
 //!
 //! A broker that crashes, or a bridge that fails, loses the messages that it holds, and a crashed broker also loses its
 //! counters. So the broker at which messages entered counts the copies in its lanes for each other broker. From time to
@@ -6,8 +7,8 @@
 //! in two answers in a row are lost. They are counted once, wherever they were lost. [`Sent`] is the side that asks,
 //! [`Counts`] the other one.
 //!
-//! A copy that its target drops as late has not arrived. A stalled bridge can hold it for longer than its origin waits, so
-//! only this rule makes the count independent of timing.
+//! A copy that its target drops as late has not arrived. A stalled bridge can hold it for longer than its origin waits,
+//! so only this rule makes the count independent of timing.
 //!
 //! A question can wait for hours in a slow lane. So a missing answer proves a loss only if the target is out of reach.
 //!
@@ -98,8 +99,8 @@ impl Sent {
         self.copies
     }
 
-    /// Takes the answer of the target in `incarnation`: `received` copies have arrived, of the `copies` that were sent before the
-    /// question. Returns the number of newly lost copies, or `None` if the answer is impossible.
+    /// Takes the answer of the target in `incarnation`: `received` copies have arrived, of the `copies` that were sent
+    /// before the question. Returns the number of newly lost copies, or `None` if the answer is impossible.
     pub fn answer(&mut self, incarnation: u64, copies: u64, received: u64) -> Option<u64> {
         if copies > self.copies || received > self.copies {
             return None;
@@ -343,8 +344,8 @@ mod tests {
     }
 
     proptest! {
-            /// Copies go in batches. Some are lost, and some batches take a slower path. In the end every copy has arrived
-            /// or is counted as lost, once.
+            /// Copies go in batches. Some are lost, and some batches take a slower path. In the end every copy has
+            /// arrived or is counted as lost, once.
             #[test]
             fn every_copy_is_accounted_for_once(steps in proptest::collection::vec((0u64..20, 0u64..20, any::<bool>()), 1..40)) {
                 let mut sent = Sent::default();

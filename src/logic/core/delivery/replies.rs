@@ -1,8 +1,8 @@
-//! Remembers, by reply subject, the route back to requesters at other brokers. The number of these routes is limited, and unused
-//! ones expire.
+//! Remembers, by reply subject, the route back to requesters at other brokers. The number of these routes is limited,
+//! and unused ones expire.
 //!
-//! A client may forward a request, by publishing another one with the same reply subject. That request *inherits* the route: it
-//! names the broker of the first requester, and the reply goes to both brokers.
+//! A client may forward a request, by publishing another one with the same reply subject. That request *inherits* the
+//! route: it names the broker of the first requester, and the reply goes to both brokers.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -52,7 +52,8 @@ impl ReplyRoute {
     }
 }
 
-/// Reply routes of one tenant, by reply subject. Their number is limited, and each expires some time after its last use.
+/// Reply routes of one tenant, by reply subject. Their number is limited, and each expires some time after its last
+/// use.
 #[derive(Debug, Default)]
 pub struct ReplyRoutes {
     len: AtomicUsize,
@@ -96,8 +97,8 @@ impl Held {
         let _ = self.reserve(0);
     }
 
-    /// Removes at least a quarter of the routes, so that one walk makes room for many new ones. Unwanted routes go first. Then the
-    /// brokers with the most routes lose those that were not used for the longest time.
+    /// Removes at least a quarter of the routes, so that one walk makes room for many new ones. Unwanted routes go
+    /// first. Then the brokers with the most routes lose those that were not used for the longest time.
     fn evict(&mut self, now: Time) {
         let kept_max = self.routes.len() * 3 / 4;
         let mut uses: HashMap<BrokerIndex, Vec<Time>> = HashMap::new();
@@ -128,7 +129,8 @@ impl Held {
     }
 }
 
-/// Returns the largest limit for each of `counts` with which their sum is at most `total`. This is their max-min fair share.
+/// Returns the largest limit for each of `counts` with which their sum is at most `total`. This is their max-min fair
+/// share.
 fn fair_part(mut counts: Vec<usize>, mut total: usize) -> usize {
     counts.sort_unstable();
     let mut left = counts.len();
@@ -155,8 +157,8 @@ impl ReplyRoutes {
         Self { len: AtomicUsize::new(0), held: Mutex::new(held) }
     }
 
-    /// Stores the route of replies to `subject`, until it was unused for `lifetime_ms`. A full map first evicts other routes.
-    /// Returns false if the tenant still has no memory for it.
+    /// Stores the route of replies to `subject`, until it was unused for `lifetime_ms`. A full map first evicts other
+    /// routes. Returns false if the tenant still has no memory for it.
     pub fn remember(&self, subject: &str, route: ReplyRoute, lifetime_ms: u64, now: Time) -> bool {
         let mut held = self.held.lock();
         if !held.routes.contains_key(subject) {

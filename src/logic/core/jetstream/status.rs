@@ -1,5 +1,5 @@
-//! Status lines with which the broker ends or refuses a JetStream pull request. Most share the code 409, so only their texts tell
-//! them apart.
+//! Status lines with which the broker ends or refuses a JetStream pull request. Most share the code 409, so only their
+//! texts tell them apart.
 
 macro_rules! status_lines {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $text:literal;)*) => {

@@ -1,16 +1,18 @@
-//! Limits for enrolment, in which a broker or client gets its certificate with a token, and for the renewal of certificates.
+//! Limits for enrolment, in which a broker or client gets its certificate with a token, and for the renewal of
+//! certificates.
 
 /// Longest validity of a token, in seconds. A token is a password that people paste into chats and scripts.
 pub const TOKEN_SECONDS_MAX: i64 = 30 * 86_400;
-/// Longest time for which the controller holds back its answer to a broker that has the newest bundle, in seconds. Proxies close
-/// silent connections after a minute.
+/// Longest time for which the controller holds back its answer to a broker that has the newest bundle, in seconds.
+/// Proxies close silent connections after a minute.
 pub const FETCH_WAIT_SECONDS: u64 = 50;
-/// Largest lead of a certificate's start over an agent's clock that needs no renewal, in seconds. Brokers judge the certificate by
-/// their own clocks, and that of a device may be off by an hour of daylight saving time.
+/// Largest lead of a certificate's start over an agent's clock that needs no renewal, in seconds. Brokers judge the
+/// certificate by their own clocks, and that of a device may be off by an hour of daylight saving time.
 pub const CERTIFICATE_AHEAD_SECONDS_MAX: i64 = 2 * 3_600;
 /// Longest stem of a name that a command makes, in bytes. It leaves room for a number within the 63 bytes of a name.
 pub const NAME_STEM_BYTES_MAX: usize = 56;
-/// Maximum number of keys of one agent that the controller gives to senders of sealed messages. Each use of a token adds one.
+/// Maximum number of keys of one agent that the controller gives to senders of sealed messages. Each use of a token
+/// adds one.
 pub const AGENT_KEYS_MAX: usize = 8;
 /// Longest life of a client's certificate that a plan can allow, in days. A region CA lasts one day more.
 pub const LONG_LIFE_DAYS_MAX: u32 = 1_825;

@@ -1,5 +1,5 @@
-//! Limits of the JetStream traffic between clients and their *home*, the broker that stores their tenant's streams. They bound
-//! queued requests and responses, pull requests, and subscriptions to push consumers (*listeners*).
+//! Limits of the JetStream traffic between clients and their *home*, the broker that stores their tenant's streams.
+//! They bound queued requests and responses, pull requests, and subscriptions to push consumers (*listeners*).
 
 /// Memory of a message for or from a home besides its names, headers and payload, in bytes.
 pub const HOME_MESSAGE_OVERHEAD_BYTES: usize = 256;
@@ -9,25 +9,32 @@ pub const TRANSIT_WAIT_MS_MAX: u64 = 600_000;
 pub const HOME_COPIES_MAX: usize = 8;
 /// Maximum number of reply subjects whose pulls a broker counts for one session. Further pulls end only at the home.
 pub const SESSION_INBOXES_MAX: usize = 4096;
-/// Memory of the pulls of one reply subject besides the subject, in bytes. It includes the names of stream and consumer.
+/// Memory of the pulls of one reply subject besides the subject, in bytes. It includes the names of stream and
+/// consumer.
 pub const PULL_RESERVED_BYTES: usize = 768;
-/// Time after its expiry and its last delivery at which the session's broker ends a pull that the home has not ended, in milliseconds.
+/// Time after its expiry and its last delivery at which the session's broker ends a pull that the home has not ended,
+/// in milliseconds.
 pub const PULL_OVERDUE_MS: u64 = 5_000;
-/// Size of the deliveries after which a session's broker gives the home credit, in bytes. It is lower for a small window.
+/// Size of the deliveries after which a session's broker gives the home credit, in bytes. It is lower for a small
+/// window.
 pub const CREDIT_BYTES_MAX: u64 = 256 * 1024;
 /// Interval at which a session's broker tells the home again of the session's listeners, in milliseconds.
 pub const LISTEN_REPEAT_MS: u64 = 5_000;
-/// Maximum number of subscriptions to one deliver subject that listen on one broker: the control task visits all in one step.
+/// Maximum number of subscriptions to one deliver subject that listen on one broker: the control task visits all in one
+/// step.
 pub const SUBJECT_LISTENERS_MAX: usize = 4096;
 /// Maximum number of listeners of a tenant: the home searches them when a client has gone.
 pub const TENANT_LISTENERS_MAX: usize = 16_384;
-/// Rate of the notices about a tenant's listeners on one broker, per second: more than twice the repetitions of a full home.
+/// Rate of the notices about a tenant's listeners on one broker, per second: more than twice the repetitions of a full
+/// home.
 pub const TENANT_NOTICES_PER_S: u64 = 8192;
 /// Burst of these notices: all listeners of a full home.
 pub const TENANT_NOTICES_BURST: u64 = TENANT_LISTENERS_MAX as u64;
-/// Number of acknowledgements for each delivery that do not count as messages: one that prolongs the lease, and the last one.
+/// Number of acknowledgements for each delivery that do not count as messages: one that prolongs the lease, and the
+/// last one.
 pub const FREE_ACKS_PER_DELIVERY: u32 = 2;
-/// Number of such acknowledgements with which a tenant begins on a broker. Its workers may have got their jobs elsewhere.
+/// Number of such acknowledgements with which a tenant begins on a broker. Its workers may have got their jobs
+/// elsewhere.
 pub const FREE_ACKS_MIN: u32 = 1000;
 /// Maximum number of such acknowledgements that a tenant saves up on a broker: those of four full consumers.
 pub const FREE_ACKS_MAX: u32 = 131_072;

@@ -1,5 +1,5 @@
-//! Limits of the stores that keep persistent MQTT sessions and retained messages, and of the *peer sessions* that pass messages
-//! between these stores.
+//! Limits of the stores that keep persistent MQTT sessions and retained messages, and of the *peer sessions* that pass
+//! messages between these stores.
 
 /// Default of the longest time for which a stored session outlives its connection, in seconds: 30 days.
 pub const MQTT_SESSION_SECONDS_DEFAULT: u32 = 30 * 86_400;

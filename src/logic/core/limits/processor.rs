@@ -1,5 +1,5 @@
-//! Limits of *turns*, the time slices in which a broker works for one tenant, and the estimated CPU cost of each operation in units
-//! of work.
+//! Limits of *turns*, the time slices in which a broker works for one tenant, and the estimated CPU cost of each
+//! operation in units of work.
 
 /// Budget of one turn on the processor, in units of about 10 ns ([`crate::quota::work`]): 200 µs.
 pub const TURN_WORK: u32 = 20_000;

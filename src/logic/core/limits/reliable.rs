@@ -1,4 +1,5 @@
-//! Limits of reliable delivery between brokers: congestion windows, retransmission time-outs, and memory for unacknowledged messages.
+//! Limits of reliable delivery between brokers: congestion windows, retransmission time-outs, and memory for
+//! unacknowledged messages.
 
 use super::EDGE_LANE_BYTES_MAX;
 
@@ -24,22 +25,23 @@ pub const RELIABLE_EARLY_MESSAGES_MAX: usize = 65_536;
 pub const RELIABLE_NODE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Maximum number of origins per tenant and class whose sequence a target remembers. Idle ones are forgotten first.
 pub const RELIABLE_FLOWS_MAX: usize = 4_096;
-/// Idle time after which a target forgets an origin's sequence, in milliseconds: longer than the origin waits in silence.
+/// Idle time after which a target forgets an origin's sequence, in milliseconds: longer than the origin waits in
+/// silence.
 pub const RELIABLE_IDLE_MS: u64 = 600_000;
 /// Shortest wait for an acknowledgement before a probe, in milliseconds.
 pub const RELIABLE_TIMEOUT_MS_MIN: u64 = 200;
 /// Longest such wait to which jitter and repeated losses lead, in milliseconds.
 pub const RELIABLE_BACKOFF_MS_MAX: u64 = 2_000;
-/// Longest such wait on an idle path, in milliseconds. Only a long path reaches it, whose bridges need several round trips to repair a
-/// lost packet.
+/// Longest such wait on an idle path, in milliseconds. Only a long path reaches it, whose bridges need several round
+/// trips to repair a lost packet.
 pub const RELIABLE_TIMEOUT_MS_MAX: u64 = 5_000;
 /// That wait before any round trip was measured, in milliseconds (RFC 6298 section 2.1).
 pub const RELIABLE_TIMEOUT_MS_FIRST: u64 = 1_000;
-/// Time without any acknowledgement after which the messages for a reachable target are given up, in milliseconds. A target that has
-/// forgotten the sequence would deliver a later retransmission twice.
+/// Time without any acknowledgement after which the messages for a reachable target are given up, in milliseconds. A
+/// target that has forgotten the sequence would deliver a later retransmission twice.
 pub const RELIABLE_SILENT_MS_MAX: u64 = RELIABLE_IDLE_MS - 60_000;
-/// Time for which a target may be unreachable, or lose every retransmission, before its messages are given up, in milliseconds: longer
-/// than any failover and most restarts of a link.
+/// Time for which a target may be unreachable, or lose every retransmission, before its messages are given up, in
+/// milliseconds: longer than any failover and most restarts of a link.
 pub const RELIABLE_GIVE_UP_MS: u64 = 30_000;
 /// Longest time that a publisher waits for a full window, in milliseconds. Then its publish is refused.
 pub const RELIABLE_WAIT_MS_MAX: u64 = 5_000;

@@ -1,9 +1,9 @@
 //! Defines the *cost* of an edge. A route is the path with the least sum of costs.
 //!
-//! One unit stands for [`LINK_COST_MICROS`] of round trip. The two ends of an edge each propose a *metric*: the sum of what the
-//! operator has stated, and of the [penalties](penalty) for loss and flapping. The lesser end adds the higher of the two metrics to
-//! the measured distance, and signs the result. All brokers route by that one number, so routes have no loops, and a broker need
-//! not know the parts.
+//! One unit stands for [`LINK_COST_MICROS`] of round trip. The two ends of an edge each propose a *metric*: the sum of
+//! what the operator has stated, and of the [penalties](penalty) for loss and flapping. The lesser end adds the higher
+//! of the two metrics to the measured distance, and signs the result. All brokers route by that one number, so routes
+//! have no loops, and a broker need not know the parts.
 
 use crate::access::bundle::lines::lower;
 use crate::access::bundle::{StatedLines, TrafficByEnd};
@@ -77,7 +77,8 @@ pub struct PathReport {
     pub lost_packets: u64,
 }
 
-/// Explanation of an edge's cost, as one of its ends sees it. Without the 1 for the hop, the additions sum up to the cost.
+/// Explanation of an edge's cost, as one of its ends sees it. Without the 1 for the hop, the additions sum up to the
+/// cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CostParts {
     /// Addition for the round trip.

@@ -1,9 +1,9 @@
 //! Edges: configured connections to other brokers, each with the tenants that it may carry.
 //!
-//! An edge carries the tenants that are in this side's configuration, in the peer's configuration and in the bundle. The sender
-//! checks this set before it queues a message, and the receiver before it routes one. Each side has its own copy. The copies
-//! differ for a moment when the bundle changes on a live bridge. Meanwhile a side accepts the tenants that both ends allow, and
-//! sends only those that the peer is known to accept.
+//! An edge carries the tenants that are in this side's configuration, in the peer's configuration and in the bundle.
+//! The sender checks this set before it queues a message, and the receiver before it routes one. Each side has its own
+//! copy. The copies differ for a moment when the bundle changes on a live bridge. Meanwhile a side accepts the tenants
+//! that both ends allow, and sends only those that the peer is known to accept.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -24,7 +24,8 @@ pub enum Pace {
     /// Routes leave a lost bridge after a second.
     #[default]
     Fast,
-    /// An edge without a detour, or on a thin line. Messages leave as soon as on a fast one, but idle exchanges are rarer.
+    /// An edge without a detour, or on a thin line. Messages leave as soon as on a fast one, but idle exchanges are
+    /// rarer.
     Calm,
     /// The link is paid by the byte.
     Metered,
@@ -177,8 +178,8 @@ impl Edge {
         self.stated_cost.store(Arc::new(stated));
     }
 
-    /// Returns true if this side's configuration gives each tenant its own connection. After a change, the bridge is closed and
-    /// opened again.
+    /// Returns true if this side's configuration gives each tenant its own connection. After a change, the bridge is
+    /// closed and opened again.
     pub fn is_dedicated(&self) -> bool {
         self.dedicated.load(Ordering::Acquire)
     }
@@ -229,8 +230,8 @@ impl Edge {
         self.effective.load_full()
     }
 
-    /// Returns the number of lanes that the peer can need: for each accepted tenant and class, one for the tenant's own messages
-    /// and one for granted messages.
+    /// Returns the number of lanes that the peer can need: for each accepted tenant and class, one for the tenant's own
+    /// messages and one for granted messages.
     pub fn lanes_needed(&self) -> usize {
         2 * Class::ALL.len() * self.accepted().len()
     }
@@ -258,8 +259,8 @@ impl Edge {
         self.accepted.load_full()
     }
 
-    /// Returns true if the two ends may have different bundles. Frames of refused tenants are then skipped and counted, but are
-    /// no protocol error.
+    /// Returns true if the two ends may have different bundles. Frames of refused tenants are then skipped and counted,
+    /// but are no protocol error.
     #[must_use]
     pub fn is_excused(&self, now: Time) -> bool {
         now.0 < self.excused_until.load(Ordering::Relaxed)
@@ -280,8 +281,8 @@ impl Edge {
         self.retired.store(retired, Ordering::Release);
     }
 
-    /// Returns the version of the sets of tenants. Earlier results of [`Self::may_send`] and [`Self::may_receive`] are valid
-    /// while it stays the same. A change stores the sets first, then the version.
+    /// Returns the version of the sets of tenants. Earlier results of [`Self::may_send`] and [`Self::may_receive`] are
+    /// valid while it stays the same. A change stores the sets first, then the version.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
@@ -300,8 +301,8 @@ impl Edge {
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Changes the tenants that a live bridge carries. Only the control half calls this. Messages of removed tenants may still
-    /// arrive.
+    /// Changes the tenants that a live bridge carries. Only the control half calls this. Messages of removed tenants
+    /// may still arrive.
     pub(crate) fn change(&self, sends: TenantSet, accepts: TenantSet, now: Time) {
         // This must come before the sets shrink, so that the peer is not blamed for messages in flight.
         self.excuse(now);

@@ -22,7 +22,8 @@ pub struct Exposure {
 }
 
 impl Exposure {
-    /// Returns the unconfined brokers among the `chosen` ones. A tenant without `confine_sites` or without a home has none.
+    /// Returns the unconfined brokers among the `chosen` ones. A tenant without `confine_sites` or without a home has
+    /// none.
     pub fn of(head: &Head, section: &Section, is_chosen: impl Fn(&NodeId) -> bool) -> Self {
         let mut exposure = Self { tenant: section.tenant.clone(), leaves: BTreeSet::new(), relays: BTreeSet::new() };
         let Some(terms) = section.streams.as_ref().filter(|_| section.confines_sites()) else { return exposure };

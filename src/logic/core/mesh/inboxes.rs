@@ -1,10 +1,12 @@
 //! Decides which brokers learn of each other's *reply inboxes*, the subscriptions on which clients wait for replies.
 //!
-//! A reply first follows the [route](crate::delivery::replies) of its request. That route is missing or wrong if a client has
-//! reconnected elsewhere, or has passed its inbox on in a payload. So inboxes are also announced as interest.
+//! A reply first follows the [route](crate::delivery::replies) of its request. That route is missing or wrong if a
+//! client has reconnected elsewhere, or has passed its inbox on in a payload. So inboxes are also announced as
+//! interest.
 //!
-//! Inboxes come and go with connections, and a fabric can have a thousand sites on paid links. So brokers are of two kinds.
-//! A *thin* broker gets only the inboxes of its own region. A *full* broker gets all inboxes, except those of confined regions.
+//! Inboxes come and go with connections, and a fabric can have a thousand sites on paid links. So brokers are of two
+//! kinds. A *thin* broker gets only the inboxes of its own region. A *full* broker gets all inboxes, except those of
+//! confined regions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +25,8 @@ pub fn is_inbox(text: &str) -> bool {
     !is_wide && !is_answer(text)
 }
 
-/// The brokers with which this one exchanges the inboxes of one tenant. All brokers derive it from the same signed section.
+/// The brokers with which this one exchanges the inboxes of one tenant. All brokers derive it from the same signed
+/// section.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct InboxScope {
     /// True if this broker is thin.

@@ -1,5 +1,5 @@
-//! Tracks *interest*: the subject filters that a tenant's subscribers have at each broker. The broker with the subscribers is the
-//! *origin* of its list of filters.
+//! Tracks *interest*: the subject filters that a tenant's subscribers have at each broker. The broker with the
+//! subscribers is the *origin* of its list of filters.
 //!
 //! Local filters are reference-counted, so ten thousand equal subscriptions are one entry. Other brokers receive the
 //! list only on request: a broker with a publisher of the tenant pulls the list of each origin, and then receives its
@@ -11,17 +11,18 @@
 //! - If a whole list is sent again, the old one stays in use until the new one is complete. Both are in the table, each
 //!   entry has the number of its list, and searches ignore all lists but the current one. So one list replaces the
 //!   other at once, however long they are. The old entries are removed later, a few in each turn.
-//! - A broker without a publisher pulls the list of the tenant's home alone, if a subscriber may listen to a push consumer.
-//! - A reply inbox is an entry of the list, but causes no presence. A broker whose clients reply to other brokers also pulls
-//!   the lists of the brokers without presence whose [inboxes](super::inboxes) it may get.
-//! - Each new presence record of a home makes all brokers of the tenant pull its list for a minute. They remember the subjects of
-//!   its streams, so that they can tell publishers in a cut.
+//! - A broker without a publisher pulls the list of the tenant's home alone, if a subscriber may listen to a push
+//!   consumer.
+//! - A reply inbox is an entry of the list, but causes no presence. A broker whose clients reply to other brokers also
+//!   pulls the lists of the brokers without presence whose [inboxes](super::inboxes) it may get.
+//! - Each new presence record of a home makes all brokers of the tenant pull its list for a minute. They remember the
+//!   subjects of its streams, so that they can tell publishers in a cut.
 //! - The list of an origin that is cut off stays for a day, also without a publisher.
 //! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
 //!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
 //!   publisher here.
-//! - An unsynced origin is only *outdated* if its list lacks nothing but new subscriptions, as after an outage. Messages
-//!   that match no entry are then *speculative*, and their amount is limited.
+//! - An unsynced origin is only *outdated* if its list lacks nothing but new subscriptions, as after an outage.
+//!   Messages that match no entry are then *speculative*, and their amount is limited.
 //! - A late renewal never makes an origin unsynced, because more traffic would delay the response further.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
-//! Limits how often a neighbouring broker gets digests of routing state over a *metered edge*, a connection that is paid by the
-//! byte. It gets a digest only if that has changed, or after [`METERED_REST_MS`].
+//! Limits how often a neighbouring broker gets digests of routing state over a *metered edge*, a connection that is
+//! paid by the byte. It gets a digest only if that has changed, or after [`METERED_REST_MS`].
 
 use crate::limits::METERED_REST_MS;
 use crate::time::Time;

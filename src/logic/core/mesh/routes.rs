@@ -1,9 +1,10 @@
-//! Computes shortest-path routes: the next hop towards every broker, over a given set of *edges* (connections between brokers).
+//! Computes shortest-path routes: the next hop towards every broker, over a given set of *edges* (connections between
+//! brokers).
 //!
-//! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their costs. Routes
-//! are computed once for each distinct set of usable edges, and shared by all tenants with that set. Every edge costs at least 1,
-//! so each hop is nearer to the target. There are no loops once all brokers know the same topology. Until then, the hop
-//! limit ends loops.
+//! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their
+//! costs. Routes are computed once for each distinct set of usable edges, and shared by all tenants with that set.
+//! Every edge costs at least 1, so each hop is nearer to the target. There are no loops once all brokers know the same
+//! topology. Until then, the hop limit ends loops.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -28,8 +29,8 @@ pub(crate) use cuts::PlannedEdge;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BrokerIndex(pub u32);
 
-/// Numbers of the fabric's brokers. Those of the first bundle are numbered in the order of their names, and later ones get the
-/// next numbers. The number of a removed broker is not used again.
+/// Numbers of the fabric's brokers. Those of the first bundle are numbered in the order of their names, and later ones
+/// get the next numbers. The number of a removed broker is not used again.
 #[derive(Debug, Default)]
 pub struct Brokers {
     /// Every broker since the node's start, in the order of their numbers.
@@ -50,8 +51,8 @@ impl Brokers {
         Self { own: numbers.get(own).copied(), names, numbers }
     }
 
-    /// Returns the brokers of a newer bundle. Known brokers keep their numbers, even if they were removed in between. Returns
-    /// `None` if this node is not among them, or if there are no numbers left.
+    /// Returns the brokers of a newer bundle. Known brokers keep their numbers, even if they were removed in between.
+    /// Returns `None` if this node is not among them, or if there are no numbers left.
     #[must_use]
     pub fn renew(&self, names: impl IntoIterator<Item = NodeId>) -> Option<Self> {
         let ever: BTreeMap<&NodeId, BrokerIndex> = self.names.iter().zip((0..).map(BrokerIndex)).collect();
@@ -123,8 +124,8 @@ impl Hop {
         self.crosses_metered || self.edge.is_metered()
     }
 
-    /// Returns an upper bound for the round trip of the idle path, in milliseconds. It is the cost, so metrics and penalties can
-    /// make it far too high.
+    /// Returns an upper bound for the round trip of the idle path, in milliseconds. It is the cost, so metrics and
+    /// penalties can make it far too high.
     #[must_use]
     pub fn round_trip_ms_max(&self) -> u64 {
         u64::from(self.cost.saturating_sub(1)) * LINK_COST_MICROS / 1000
@@ -140,8 +141,8 @@ pub struct EdgeTargets {
     pub brokers: Vec<BrokerIndex>,
 }
 
-/// Possible origins of the messages that arrive over each of this node's edges, for one set of edges of the bundle. Edges that
-/// are down count as well: a message may have crossed an edge before it failed.
+/// Possible origins of the messages that arrive over each of this node's edges, for one set of edges of the bundle.
+/// Edges that are down count as well: a message may have crossed an edge before it failed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Behind {
     /// Brokers that the peer of an edge can reach without this node.
@@ -236,8 +237,8 @@ impl Routes {
         self.confined.as_ref()?.region_of(broker)
     }
 
-    /// Returns false if a broker is confined, and its subscribers must not get a name. No subscriber draws a reply out of a confined
-    /// region either: it goes only to its requester.
+    /// Returns false if a broker is confined, and its subscribers must not get a name. No subscriber draws a reply out
+    /// of a confined region either: it goes only to its requester.
     #[inline]
     #[must_use]
     pub fn may_read(&self, broker: BrokerIndex, name: RawName<'_>) -> bool {
@@ -265,8 +266,8 @@ impl Routes {
         self.terms.get(&broker).copied()
     }
 
-    /// Takes over missed brokers from the routes `before`. A broker that has become unreachable counts as *missed* (expected back
-    /// soon) for [`MISSED_MS_MAX`].
+    /// Takes over missed brokers from the routes `before`. A broker that has become unreachable counts as *missed*
+    /// (expected back soon) for [`MISSED_MS_MAX`].
     #[must_use]
     pub fn after(mut self, before: &Self, now: Time) -> Self {
         // Brokers that were missed before come first, so that they keep the time of their loss.
@@ -284,7 +285,8 @@ impl Routes {
         self
     }
 
-    /// Returns true if `broker` became unreachable a short time ago. Acknowledged messages are kept for it, since it may return.
+    /// Returns true if `broker` became unreachable a short time ago. Acknowledged messages are kept for it, since it
+    /// may return.
     #[must_use]
     pub fn is_missed(&self, broker: BrokerIndex) -> bool {
         self.missed.contains_key(&broker)
@@ -296,7 +298,8 @@ impl Routes {
         !self.missed.is_empty()
     }
 
-    /// Returns true if `broker` has a next hop, or is [missed](Self::is_missed). New acknowledged messages are kept for it.
+    /// Returns true if `broker` has a next hop, or is [missed](Self::is_missed). New acknowledged messages are kept for
+    /// it.
     #[must_use]
     pub fn is_routed_or_missed(&self, broker: BrokerIndex) -> bool {
         self.hop(broker).is_some() || self.is_missed(broker)
@@ -360,8 +363,8 @@ impl Routes {
         contains(&self.behind.from, edge, origin)
     }
 
-    /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it pass the presence records of
-    /// `origin` on to that peer. The peer checks the same with [`Self::is_behind`].
+    /// Returns true if this node can reach `origin` without the peer of `edge`. Only then may it pass the presence
+    /// records of `origin` on to that peer. The peer checks the same with [`Self::is_behind`].
     #[must_use]
     pub(crate) fn may_announce(&self, edge: EdgeKey, origin: BrokerIndex) -> bool {
         contains(&self.behind.without, edge, origin)
@@ -451,8 +454,9 @@ struct Path {
     is_metered: bool,
 }
 
-/// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question. Among paths
-/// of equal cost, the one whose first edge has the lesser name wins. No path leads through a confined region.
+/// Computes the next hops from `own`. `links` holds only edges that are up and allowed for the tenants in question.
+/// Among paths of equal cost, the one whose first edge has the lesser name wins. No path leads through a confined
+/// region.
 #[must_use]
 pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Vec<Option<Hop>> {
     let adjacency = Adjacency::new(brokers, links);

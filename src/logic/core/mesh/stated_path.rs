@@ -1,7 +1,7 @@
 //! Derives the timing of a bridge from what the plan states about the network below its edge.
 //!
-//! Keep-alives, probes and acknowledgements are no burden on one ordinary link. They fill a thin line that many edges share, and
-//! the slow direction of a very asymmetric link.
+//! Keep-alives, probes and acknowledgements are no burden on one ordinary link. They fill a thin line that many edges
+//! share, and the slow direction of a very asymmetric link.
 
 use crate::access::bundle::LineRate;
 use crate::access::bundle::lines::lower;
@@ -40,8 +40,8 @@ pub struct StatedPath {
 }
 
 impl StatedPath {
-    /// Returns true if the bridge should be [calm](super::edge::Pace::Calm). That holds on a thin line, and between a hub and a
-    /// broker without another edge. No route could use the news of a fault there.
+    /// Returns true if the bridge should be [calm](super::edge::Pace::Calm). That holds on a thin line, and between a
+    /// hub and a broker without another edge. No route could use the news of a fault there.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let Self { own, peer } = self;
@@ -61,8 +61,8 @@ impl StatedPath {
         self.rates().is_some_and(|[sent, received]| sent.max(received) > ASYMMETRY_MIN * sent.min(received))
     }
 
-    /// Returns the time that the peer's acknowledgements may lose on a slow return path, in microseconds. They are rare there,
-    /// and queue behind two of the peer's own packets.
+    /// Returns the time that the peer's acknowledgements may lose on a slow return path, in microseconds. They are rare
+    /// there, and queue behind two of the peer's own packets.
     #[must_use]
     pub fn return_micros(&self, packet_bytes: u64) -> u64 {
         match self.rates() {

@@ -1,11 +1,13 @@
-//! Link-state protocol between brokers. It tracks whether each *edge* (a connection between two brokers) is up, and its cost.
+//! Link-state protocol between brokers. It tracks whether each *edge* (a connection between two brokers) is up, and its
+//! cost.
 //!
-//! The bundle defines the edges. The two brokers of an edge announce its state in signed records, which flood over the control
-//! streams of bridges and name no tenant. A broker accepts a state if both signatures are good, and passes it on once. A broker
-//! that receives a false state of one of its own edges contradicts it. Routes are computed from the accepted states.
+//! The bundle defines the edges. The two brokers of an edge announce its state in signed records, which flood over the
+//! control streams of bridges and name no tenant. A broker accepts a state if both signatures are good, and passes it
+//! on once. A broker that receives a false state of one of its own edges contradicts it. Routes are computed from the
+//! accepted states.
 //!
-//! Cost: a new state of one edge is one record, which each of the E edges carries at most once in each direction. So a change of
-//! an edge costs at most 2·E records, and the failure of a broker at most 2·E for each of its edges.
+//! Cost: a new state of one edge is one record, which each of the E edges carries at most once in each direction. So a
+//! change of an edge costs at most 2·E records, and the failure of a broker at most 2·E for each of its edges.
 //!
 //! The queue for a neighbour contains edges, not records, so a newer state replaces an older one that was not sent yet.
 //! The bundle limits the number of edges, and therefore the memory. This module defines the signed bytes and makes all
@@ -79,8 +81,8 @@ pub enum LinkError {
     /// A signature is wrong.
     #[error("a signature is wrong")]
     Signature,
-    /// An incarnation or epoch is dated more than [`crate::limits::INCARNATION_AHEAD_MS_MAX`] ahead of this broker's clock. Contains its
-    /// date in milliseconds since 1970.
+    /// An incarnation or epoch is dated more than [`crate::limits::INCARNATION_AHEAD_MS_MAX`] ahead of this broker's
+    /// clock. Contains its date in milliseconds since 1970.
     #[error("it is dated {}, too far ahead of this broker's clock", UnixTime::of_millis(*.0))]
     Ahead(u64),
     /// A number is out of the range that a broker sends.
@@ -89,8 +91,8 @@ pub enum LinkError {
     /// Another broker uses this broker's name.
     #[error("another broker uses the name of this broker")]
     OwnName,
-    /// There is a key of a later incarnation of this broker, with this broker's own certificate. So its clock or its disk has
-    /// gone back.
+    /// There is a key of a later incarnation of this broker, with this broker's own certificate. So its clock or its
+    /// disk has gone back.
     #[error("a later incarnation of this broker exists: {0}")]
     LaterIncarnation(u64),
 }
@@ -304,8 +306,8 @@ impl Topology {
         &self.brokers
     }
 
-    /// Begins a new incarnation of this broker, for which `crypto` signs. Its edges must be down. Records of the previous
-    /// incarnation are void, as after a restart.
+    /// Begins a new incarnation of this broker, for which `crypto` signs. Its edges must be down. Records of the
+    /// previous incarnation are void, as after a restart.
     pub fn begin_incarnation(&mut self, incarnation: u64, crypto: Box<dyn LinkCrypto>) {
         self.incarnation = incarnation;
         self.crypto = crypto;

@@ -4,7 +4,8 @@
 
 use crate::limits::MQTT_EXPIRY_SLACK_MS;
 
-/// Returns true if a message of this age has expired. An interval of 0 counts as a second, or no subscriber could get the message.
+/// Returns true if a message of this age has expired. An interval of 0 counts as a second, or no subscriber could get
+/// the message.
 #[must_use]
 pub fn has_expired(interval_seconds: u64, age_ms: u64) -> bool {
     age_ms / 1000 >= interval_seconds.max(1)

@@ -1,5 +1,5 @@
-//! Encodes the messages that are queued for stored MQTT sessions. It also marks the directly routed (*live*) copy of such a
-//! message, so that sessions which get it from the store ignore that copy.
+//! Encodes the messages that are queued for stored MQTT sessions. It also marks the directly routed (*live*) copy of
+//! such a message, so that sessions which get it from the store ignore that copy.
 //!
 //! The encoding is stored, and travels between stores. All numbers are big-endian.
 
@@ -164,7 +164,8 @@ pub enum Takers {
 pub struct Mark {
     /// Sessions that must ignore the copy.
     pub takers: Takers,
-    /// Session of the publisher, or 0 for a store. So the mark has no effect if a subscriber publishes the same headers again.
+    /// Session of the publisher, or 0 for a store. So the mark has no effect if a subscriber publishes the same headers
+    /// again.
     pub session: u64,
     /// Number that the queued copy has, too, or 0.
     pub id: u64,

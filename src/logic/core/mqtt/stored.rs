@@ -1,7 +1,7 @@
 //! Requests and events between an MQTT connection and the session store of its own broker.
 //!
-//! A *session store* is the part of a tenant's store that keeps persistent sessions, their queues and the retained messages. Both
-//! ends are in one process, so no client and no other broker can make a [`Request`].
+//! A *session store* is the part of a tenant's store that keeps persistent sessions, their queues and the retained
+//! messages. Both ends are in one process, so no client and no other broker can make a [`Request`].
 
 use std::sync::Arc;
 
@@ -89,8 +89,8 @@ pub struct Attachment {
 pub struct Subscription {
     /// Filter as the client wrote it.
     pub text: Box<str>,
-    /// Filters of the names that it matches and that the client may read. One with a leading wildcard is last, if there is any. A
-    /// shared subscription has none: it stays live.
+    /// Filters of the names that it matches and that the client may read. One with a leading wildcard is last, if there
+    /// is any. A shared subscription has none: it stays live.
     pub filters: Box<[RawFilter]>,
     /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
     pub options: u8,
@@ -155,7 +155,8 @@ pub struct Open {
     pub expiry_seconds: u32,
     /// Will, which the store publishes if the broker is killed.
     pub will: Option<Will>,
-    /// Time until which the session takes the live copies from other brokers, so that the store must not queue these for it.
+    /// Time until which the session takes the live copies from other brokers, so that the store must not queue these
+    /// for it.
     pub live_until: Time,
 }
 
@@ -181,14 +182,15 @@ pub struct Publish {
     pub elsewhere: Takers,
     /// Key of the publisher's session, if it speaks MQTT.
     pub key: Option<Arc<str>>,
-    /// Present if the message has QoS 2 and the session is persistent. The store knows its repeat until the release of the id.
+    /// Present if the message has QoS 2 and the session is persistent. The store knows its repeat until the release of
+    /// the id.
     pub packet_id: Option<OpenId>,
     /// True if it is a live copy from another broker.
     pub is_arrival: bool,
     /// Time of the request.
     pub sent_at: Time,
-    /// Time of the publisher's oldest unanswered message before this one. If the store may have failed to queue that one, it
-    /// refuses this one, too, so that their repeats keep their order.
+    /// Time of the publisher's oldest unanswered message before this one. If the store may have failed to queue that
+    /// one, it refuses this one, too, so that their repeats keep their order.
     pub follows_since: Option<Time>,
 }
 
@@ -255,8 +257,8 @@ pub enum Request {
         /// [`Open::connection`] of the connection.
         connection: u32,
     },
-    /// Queues a message for its receivers, and retains it if it asks for that. The answer is [`Enqueued`]. A refusal goes to
-    /// the reply subject, as that of any other request does.
+    /// Queues a message for its receivers, and retains it if it asks for that. The answer is [`Enqueued`]. A refusal
+    /// goes to the reply subject, as that of any other request does.
     Publish(Publish),
     /// The same for the will of a connection, whose stored will ends in the same commit. The store never refuses it:
     /// without room, it answers at once and queues the will later. A retained will without receivers here has reached

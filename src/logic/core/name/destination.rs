@@ -104,7 +104,8 @@ pub struct ClassSet(u8);
 impl ClassSet {
     /// All four classes.
     pub const ALL: Self = Self(0b1111);
-    /// The acknowledged classes. A filter has one class or all, so between brokers this set marks subscribers that may lose messages.
+    /// The acknowledged classes. A filter has one class or all, so between brokers this set marks subscribers that may
+    /// lose messages.
     pub const RELIABLE: Self = Self(Self::one(Class::Ctrl).0 | Self::one(Class::Bulk).0);
 
     /// Returns the other classes. The set must not have all of them.
@@ -145,8 +146,9 @@ pub const INBOX_TOKEN: &str = "inbox";
 /// First token of reply subjects.
 pub const REPLY_TOKEN: &str = "_INBOX";
 
-/// Returns true if the first token of a name or filter has a meaning for the broker: it begins with `$`, or is that of replies,
-/// inboxes or advisories. In the subjects of streams and in rules with placeholders, a leading `*` does not match such a token.
+/// Returns true if the first token of a name or filter has a meaning for the broker: it begins with `$`, or is that of
+/// replies, inboxes or advisories. In the subjects of streams and in rules with placeholders, a leading `*` does not
+/// match such a token.
 #[must_use]
 pub fn is_special(text: &str) -> bool {
     text.starts_with('$') || matches!(super::split_token(text).0, REPLY_TOKEN | INBOX_TOKEN | ADVISORY_TOKEN)

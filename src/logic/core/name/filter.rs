@@ -1,4 +1,5 @@
-//! Parses and compares the subject filters of subscriptions, in which `*` matches one token and a final `>` one or more.
+//! Parses and compares the subject filters of subscriptions, in which `*` matches one token and a final `>` one or
+//! more.
 
 use std::fmt;
 use std::sync::Arc;
@@ -68,7 +69,8 @@ impl RawFilter {
         tokens::overlaps(self.tokens(), other.tokens())
     }
 
-    /// Returns the filter of the names that both filters match. Returns `None` if there are none, or if it would be too long.
+    /// Returns the filter of the names that both filters match. Returns `None` if there are none, or if it would be too
+    /// long.
     #[must_use]
     pub fn common(&self, other: &Self) -> Option<Self> {
         if !self.overlaps(other) {

@@ -1,5 +1,5 @@
-//! Finds dots and invalid bytes in subjects, eight bytes at a time (SWAR). Subjects are too short for the vector searches of
-//! `memchr` and [`str`] to pay off.
+//! Finds dots and invalid bytes in subjects, eight bytes at a time (SWAR). Subjects are too short for the vector
+//! searches of `memchr` and [`str`] to pay off.
 //!
 //! A *mask* is a word in which only the highest bits of the bytes can be set.
 

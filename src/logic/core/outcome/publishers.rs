@@ -1,5 +1,5 @@
-//! Remembers the clients whose messages go nowhere: nobody receives them, or the rules refuse them all. Both usually mean a
-//! mistyped topic.
+//! Remembers the clients whose messages go nowhere: nobody receives them, or the rules refuse them all. Both usually
+//! mean a mistyped topic.
 //!
 //! Entries belong to client identities and not to sessions, because MQTT 3.1.1 ends the connection with each refusal.
 
@@ -18,7 +18,8 @@ const REFUSALS_MIN: u32 = 3;
 const WORKING_MS: u64 = 5 * 60 * 1000;
 /// Time for which refusals add up, in milliseconds. Some devices publish only once an hour.
 const COUNTED_MS: u64 = 24 * 60 * 60 * 1000;
-/// Time after which another subject replaces an example that has not recurred, in milliseconds. Each change costs a report.
+/// Time after which another subject replaces an example that has not recurred, in milliseconds. Each change costs a
+/// report.
 const EXAMPLE_MS: u64 = 5 * 60 * 1000;
 
 /// A client whose messages go nowhere.
@@ -32,7 +33,8 @@ pub struct FailingPublisher {
     pub at: Time,
 }
 
-/// The failing publishers of one tenant, by the hashes of their identities. Each list has at most [`REFUSED_CLIENTS_MAX`].
+/// The failing publishers of one tenant, by the hashes of their identities. Each list has at most
+/// [`REFUSED_CLIENTS_MAX`].
 #[derive(Debug, Default)]
 pub struct FailingPublishers {
     unreceived: Mutex<BTreeMap<u64, FailingPublisher>>,
@@ -51,7 +53,8 @@ struct Refusals {
 }
 
 impl FailingPublishers {
-    /// Records an acknowledged message that reached no stream and no subscriber. `name` is called only for a new client.
+    /// Records an acknowledged message that reached no stream and no subscriber. `name` is called only for a new
+    /// client.
     pub fn note_unreceived(&self, hash: u64, name: impl FnOnce() -> String, subject: &[u8], now: Time) {
         let mut all = self.unreceived.lock();
         if let Some(known) = all.get_mut(&hash) {

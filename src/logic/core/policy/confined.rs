@@ -1,8 +1,9 @@
 //! Refuses at a confined broker what the brokers outside its region would drop.
 //!
-//! They give the region only the permissions of the tenant's own clients there, and trust no role that it claims. Grants
-//! and superusers can exceed these permissions. Without this check, such a publish would be acknowledged and then
-//! dropped, and such a subscription would stay silent. The check serves honest clients; security does not depend on it.
+//! They give the region only the permissions of the tenant's own clients there, and trust no role that it claims.
+//! Grants and superusers can exceed these permissions. Without this check, such a publish would be acknowledged and
+//! then dropped, and such a subscription would stay silent. The check serves honest clients; security does not depend
+//! on it.
 
 use super::{Operation, Permit, Policy, Rule};
 use crate::access::identity::{Principal, Role};

@@ -246,7 +246,8 @@ fn nasty_text() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4096))]
 
-    /// The invariant: no text gives a principal with role `Tenant` a permit for another tenant, unless there is a grant.
+    /// The invariant: no text gives a principal with role `Tenant` a permit for another tenant, unless there is a
+    /// grant.
     #[test]
     fn no_tenant_is_permitted_outside_its_own(text in prop_oneof![nasty_text(), ".*"], qualify in any::<bool>()) {
         let policy = policy();

@@ -1,12 +1,12 @@
-//! Limits how many messages are fanned out at once while their tenant is out of memory, because each needs a list of its
-//! subscribers. Further messages wait in order.
+//! Limits how many messages are fanned out at once while their tenant is out of memory, because each needs a list of
+//! its subscribers. Further messages wait in order.
 //!
 //! The list of a message's subscribers is kept until all of them have the message, which may take many turns. Without
 //! memory, [`UNCHARGED_LISTS_MAX`] lists of one queue may exist at once, and the next messages wait.
 //!
-//! Each tenant has a queue for publishes of its sessions, and one for stored messages in each reliable class. Each data stream of a
-//! bridge has a queue for its lanes. So messages of other brokers never wait for a publish here, which may itself wait
-//! for these brokers.
+//! Each tenant has a queue for publishes of its sessions, and one for stored messages in each reliable class. Each data
+//! stream of a bridge has a queue for its lanes. So messages of other brokers never wait for a publish here, which may
+//! itself wait for these brokers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The queue through which other tasks pass outgoing frames to the task of a client's session, or of a connection to another
-//! broker.
+//! The queue through which other tasks pass outgoing frames to the task of a client's session, or of a connection to
+//! another broker.
 //!
 //! A producer appends a whole batch under one lock. It wakes the target at most once, and only if the target waits. The
 //! target drains under the same lock. A batch that is appended after an empty drain always wakes the target, and wakers

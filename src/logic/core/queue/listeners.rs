@@ -1,5 +1,5 @@
-//! Tracks one session's subscriptions to the deliver subjects of JetStream push consumers (*listeners*), so that the broker that
-//! stores the streams (the *home*) learns of them.
+//! Tracks one session's subscriptions to the deliver subjects of JetStream push consumers (*listeners*), so that the
+//! broker that stores the streams (the *home*) learns of them.
 //!
 //! The control plane adds and removes them. The session's task tells the home.
 

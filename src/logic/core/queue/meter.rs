@@ -1,4 +1,5 @@
-//! Usage counters of one client's session, for reports. They are updated once for each turn or batch, and nothing here makes decisions.
+//! Usage counters of one client's session, for reports. They are updated once for each turn or batch, and nothing here
+//! makes decisions.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

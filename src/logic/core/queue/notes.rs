@@ -1,7 +1,8 @@
-//! A bounded queue of *notes*: events such as acknowledgements and refusals, which an MQTT session's state machine handles itself
-//! and does not send to its client.
+//! A bounded queue of *notes*: events such as acknowledgements and refusals, which an MQTT session's state machine
+//! handles itself and does not send to its client.
 //!
-//! The state machines of other protocols pass such events on as frames. That of MQTT must act on them, also while its client reads nothing.
+//! The state machines of other protocols pass such events on as frames. That of MQTT must act on them, also while its
+//! client reads nothing.
 
 use bytes::Bytes;
 
@@ -67,8 +68,8 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Adds a note. An answer or a takeover with contents is dropped if too many bytes wait; other notes are always added. Each wait
-    /// for a note has a time limit, so a lost one is never taken for a success.
+    /// Adds a note. An answer or a takeover with contents is dropped if too many bytes wait; other notes are always
+    /// added. Each wait for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
         let is_crowded = self.bytes >= MQTT_PAGES_BYTES_MAX;
         let note = match note {

@@ -1,8 +1,8 @@
-//! Tracks the open JetStream pull requests of one session, at the broker to which the client is connected. The *home*, which stores
-//! the streams and serves the pulls, may be another broker.
+//! Tracks the open JetStream pull requests of one session, at the broker to which the client is connected. The *home*,
+//! which stores the streams and serves the pulls, may be another broker.
 //!
-//! A home forgets its pulls when it restarts, and it cannot see a worker leave or fall behind. The session's broker can. So it
-//! notes what each inbox still expects, and how many delivered bytes it has not credited to the home yet.
+//! A home forgets its pulls when it restarts, and it cannot see a worker leave or fall behind. The session's broker
+//! can. So it notes what each inbox still expects, and how many delivered bytes it has not credited to the home yet.
 //!
 //! The numbers may be too high, and then a client pulls once too often. If they were too low, it would wait for ever.
 
@@ -43,8 +43,8 @@ impl Amount {
 
 /// Pull for exactly one message. If the home loses it, the session's broker repeats it.
 ///
-/// Other lost pulls end with a status, and the client pulls again. But `fetch(1)` of nats-py ignores every status, and would wait
-/// for its whole time-out.
+/// Other lost pulls end with a status, and the client pulls again. But `fetch(1)` of nats-py ignores every status, and
+/// would wait for its whole time-out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Single {
     /// Time at which the client stops waiting.
@@ -64,7 +64,8 @@ pub struct Expected {
     pub rest: Amount,
     /// Time by which the home must have ended all pulls, unless one has no expiry.
     pub overdue_at: Option<Time>,
-    /// Number of the connection to the home in which the first pull was sent. `None` if the home has given the pulls up.
+    /// Number of the connection to the home in which the first pull was sent. `None` if the home has given the pulls
+    /// up.
     pub era: Option<u64>,
     /// The latest pull, if it is for one message and none has arrived since.
     pub single: Option<Single>,
@@ -111,7 +112,8 @@ impl SessionPulls {
         }
     }
 
-    /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at the home.
+    /// Notes a pull that is sent with a window of `window_bytes`. Above the limits it is not noted, and ends only at
+    /// the home.
     pub fn add(&mut self, inbox: &str, pull: Expected, window_bytes: u64) {
         self.note_window(window_bytes);
         if let Some(Entry { expected, latest }) = self.inboxes.get_mut(inbox) {
@@ -206,7 +208,8 @@ impl SessionPulls {
         Some(self.owed_bytes.saturating_sub(queued_bytes)).filter(|bytes| *bytes >= self.step_bytes)
     }
 
-    /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the lane.
+    /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the
+    /// lane.
     pub fn credited(&mut self, mut bytes: u64) -> BTreeMap<BrokerIndex, u64> {
         self.owed_bytes = self.owed_bytes.saturating_sub(bytes);
         let mut shares = BTreeMap::new();

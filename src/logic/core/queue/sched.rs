@@ -1,5 +1,5 @@
-//! Fair scheduling of outgoing frames among tenants and message classes, on connections to clients and to other brokers (*edges*).
-//! Frames wait in *lanes*, one bounded queue for each tenant and class.
+//! Fair scheduling of outgoing frames among tenants and message classes, on connections to clients and to other brokers
+//! (*edges*). Frames wait in *lanes*, one bounded queue for each tenant and class.
 //!
 //! There are two levels of deficit-weighted round robin, both in bytes. [`Hdwrr`] shares an edge among tenants by their
 //! weights. `ClassQueue` shares the part of one tenant among its four classes, so a tenant does not get a larger part
@@ -7,9 +7,10 @@
 //! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`. A [`Line`] shares a
 //! link among the lanes of several edges in the same way.
 //!
-//! Guarantees: FIFO within a lane, apart from urgent frames; every pushed byte is sent, reported as dropped, or still queued; every queue is
-//! bounded in memory; work-conserving; the cost of a slice grows only with the logarithm of the number of tenants, and an idle
-//! tenant costs nothing. The schedulers never read a clock, and never parse or copy a frame.
+//! Guarantees: FIFO within a lane, apart from urgent frames; every pushed byte is sent, reported as dropped, or still
+//! queued; every queue is bounded in memory; work-conserving; the cost of a slice grows only with the logarithm of the
+//! number of tenants, and an idle tenant costs nothing. The schedulers never read a clock, and never parse or copy a
+//! frame.
 
 mod backpressure;
 mod class_round;

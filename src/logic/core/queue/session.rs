@@ -1,4 +1,5 @@
-//! The handles through which routing reaches a connected client: its identity, its queue of outgoing frames, and its subscriptions.
+//! The handles through which routing reaches a connected client: its identity, its queue of outgoing frames, and its
+//! subscriptions.
 
 use core::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -42,7 +43,8 @@ pub struct SessionHandle {
     echo: bool,
     dialect: Dialect,
     remote: Mutex<Option<SocketAddr>>,
-    /// Principal of the connection that has resumed the session last. Its certificate may be newer than that of `principal`.
+    /// Principal of the connection that has resumed the session last. Its certificate may be newer than that of
+    /// `principal`.
     resumed_by: Mutex<Option<Arc<Principal>>>,
     inbox: Inbox<SessionLanes>,
     /// Account of its tenant, which pays for its subscriptions.
@@ -195,7 +197,8 @@ impl SessionHandle {
         self.echo
     }
 
-    /// Records that a subscription was refused or has reached its maximum. Sessions of other protocols than NATS get an answer.
+    /// Records that a subscription was refused or has reached its maximum. Sessions of other protocols than NATS get an
+    /// answer.
     pub(crate) fn end(&self, sub: Arc<Subscription>) {
         if matches!(self.dialect, Dialect::Nats { .. }) {
             self.ended.lock().push(sub);
@@ -277,7 +280,8 @@ impl SessionHandle {
         (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
     }
 
-    /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store knows it.
+    /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store
+    /// knows it.
     pub fn set_live_until(&self, until: Time) {
         self.live_until.store(until.0, Ordering::Release);
     }
@@ -391,7 +395,8 @@ impl Subscription {
         self
     }
 
-    /// Reserves its memory in the tenant's account until it is dropped. Returns false if the tenant or its client has no room.
+    /// Reserves its memory in the tenant's account until it is dropped. Returns false if the tenant or its client has
+    /// no room.
     #[must_use]
     pub(crate) fn reserve(&mut self) -> bool {
         let Some(account) = &self.session.account else { return true };
@@ -450,7 +455,8 @@ impl Subscription {
         self.observer
     }
 
-    /// Returns true for a subscription of MQTT with QoS 0. It loses messages of reliable classes rather than slow their publisher.
+    /// Returns true for a subscription of MQTT with QoS 0. It loses messages of reliable classes rather than slow their
+    /// publisher.
     #[inline]
     pub fn is_lossy(&self) -> bool {
         // Such a tag begins with the options, whose two lowest bits are the QoS.
@@ -475,7 +481,8 @@ impl Subscription {
         self.delivered.load(Ordering::Relaxed) >= max
     }
 
-    /// Returns true if the maximum was reached. The subscription then receives nothing and must not be chosen for its group.
+    /// Returns true if the maximum was reached. The subscription then receives nothing and must not be chosen for its
+    /// group.
     pub fn is_over(&self) -> bool {
         self.delivered.load(Ordering::Relaxed) >= self.max.load(Ordering::Relaxed)
     }
@@ -490,8 +497,8 @@ impl Subscription {
         self.max.load(Ordering::Relaxed) == u64::MAX
     }
 
-    /// Counts `count` deliveries. Returns how many of them are within the maximum, and true if the last possible one is among
-    /// them.
+    /// Counts `count` deliveries. Returns how many of them are within the maximum, and true if the last possible one is
+    /// among them.
     #[must_use]
     pub fn deliver(&self, count: u64) -> (u64, bool) {
         let max = self.max.load(Ordering::Relaxed);

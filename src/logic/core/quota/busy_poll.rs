@@ -3,7 +3,8 @@
 //! To sleep and be woken costs more processor time than a short poll, and causes most of the latency (compare
 //! `SO_BUSY_POLL` in Linux). Polling pays off only in a dialogue: the peer has sent a message, was answered, and is
 //! about to send the next one. Its response time after an answer is measured without polling, too. Polling begins after
-//! several quick responses in a row. Each poll in vain doubles that number, up to a limit. A stream in one direction never polls.
+//! several quick responses in a row. Each poll in vain doubles that number, up to a limit. A stream in one direction
+//! never polls.
 
 use crate::limits::{BUSY_POLL_QUICK_MAX, BUSY_POLL_QUICK_MIN};
 use crate::time::Time;

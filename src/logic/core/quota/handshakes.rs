@@ -1,10 +1,11 @@
-//! Limits the number of unfinished handshakes, and chooses which one to evict, so that a flood of connections cannot lock out other
-//! clients.
+//! Limits the number of unfinished handshakes, and chooses which one to evict, so that a flood of connections cannot
+//! lock out other clients.
 //!
-//! Any host that reaches a port can open connections, so those without a verified certificate share a pool of fixed size. When the
-//! pool is full, a new handshake evicts one from the network that holds most places. So a flood from one network competes with
-//! itself, and a client from any other one gets in at once. Between networks with equally many places, a handshake is closed only
-//! while the broker waits for its peer. So a rush of honest clients wastes none of the broker's work.
+//! Any host that reaches a port can open connections, so those without a verified certificate share a pool of fixed
+//! size. When the pool is full, a new handshake evicts one from the network that holds most places. So a flood from one
+//! network competes with itself, and a client from any other one gets in at once. Between networks with equally many
+//! places, a handshake is closed only while the broker waits for its peer. So a rush of honest clients wastes none of
+//! the broker's work.
 //!
 //! A new handshake looks at no more than [`HANDSHAKE_CANDIDATES_MAX`] places, spread over the pool. So its cost does
 //! not grow with the pool, and a network that holds many places is found.

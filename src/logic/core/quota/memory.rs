@@ -1,4 +1,5 @@
-//! Accounts for the memory of queued messages and limits it: one pool for the broker, and in it an account for each tenant.
+//! Accounts for the memory of queued messages and limits it: one pool for the broker, and in it an account for each
+//! tenant.
 //!
 //! Lanes limit the memory of one session or edge. They do not limit the number of sessions that stop reading, or of
 //! edges that a tenant fills. So each *holder* charges its memory to its tenant's account, in steps of
@@ -8,9 +9,9 @@
 //!
 //! When a tenant holds more than its limit, the lanes of its largest holders, those above an equal part, count as full.
 //! Each class has its own rule for a full lane. Smaller holders are not affected. When the pool is nearly used up, the
-//! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. Its last sixteenth is for
-//! short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it uses
-//! little of the pool.
+//! limit of each tenant is an equal part of the pool, so the largest tenants are limited first. Its last sixteenth is
+//! for short queues. When the pool is used up, every holder is limited to one step, unless its tenant is *light*: it
+//! uses little of the pool.
 //!
 //! Guarantees:
 //! - Charged memory is returned with the lanes.
@@ -152,7 +153,8 @@ impl Pool {
         self.usage.used.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of bytes below which a tenant is light. All light tenants together hold a small part of the pool.
+    /// Returns the number of bytes below which a tenant is light. All light tenants together hold a small part of the
+    /// pool.
     fn light_bytes(&self) -> usize {
         self.bounds().node_bytes / LIGHT_NODE_PARTS / self.usage.holders.load(Ordering::Relaxed).max(1)
     }
@@ -169,8 +171,8 @@ impl Pool {
     }
 }
 
-/// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all up, and leave
-/// no room for the bursts of sessions that read.
+/// Returns the part of the memory for messages that long queues may take. Stalled sessions would otherwise use it all
+/// up, and leave no room for the bursts of sessions that read.
 const fn shared_out(pool_bytes: usize) -> usize {
     pool_bytes - pool_bytes / BURSTS_KEPT_PARTS
 }

@@ -1,4 +1,5 @@
-//! Derives from a broker's file descriptors and memory how many connections it accepts: handshakes, sessions, and sessions of one tenant.
+//! Derives from a broker's file descriptors and memory how many connections it accepts: handshakes, sessions, and
+//! sessions of one tenant.
 
 use crate::limits::{
     DESCRIPTORS_SPARE, HANDSHAKES_MAX, NODE_BYTES_PER_SESSION, SESSIONS_MAX, SESSIONS_PER_FREE_PLACE,
@@ -34,11 +35,12 @@ impl Places {
         Self { sessions: self.sessions.min(sessions), ..self }
     }
 
-    /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all. `tenants` has
-    /// the number of sessions of each tenant that the broker serves.
+    /// Returns true if a tenant with `held` sessions may open another one while there are `open` sessions in all.
+    /// `tenants` has the number of sessions of each tenant that the broker serves.
     ///
-    /// Some places are kept for the first sessions of each tenant. Beyond these, a tenant's bound shrinks with the number of free
-    /// places. A tenant that is alone gets eight ninths of all places; two tenants get eight seventeenths each.
+    /// Some places are kept for the first sessions of each tenant. Beyond these, a tenant's bound shrinks with the
+    /// number of free places. A tenant that is alone gets eight ninths of all places; two tenants get eight
+    /// seventeenths each.
     #[must_use]
     pub fn admits(&self, held: usize, open: usize, tenants: impl ExactSizeIterator<Item = usize>) -> bool {
         let free = self.sessions.saturating_sub(open);
@@ -113,7 +115,8 @@ mod tests {
         assert!(!admits(places, &[900, 0], 1));
     }
 
-    /// Lets each tenant open all sessions that it can before the next one begins. Returns the number of sessions of each.
+    /// Lets each tenant open all sessions that it can before the next one begins. Returns the number of sessions of
+    /// each.
     fn fill_one_by_one(places: Places, tenants: usize) -> Vec<usize> {
         let mut held = vec![0; tenants];
         for tenant in 0..tenants {

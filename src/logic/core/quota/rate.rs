@@ -111,8 +111,8 @@ impl TokenBucket {
         u64::try_from(self.balance / SCALE).unwrap_or(0)
     }
 
-    /// Returns the number of tokens that classes with waiting publishers leave to the other classes: an eighth of the burst, at
-    /// most [`RATE_FLOOR_MICROS`] of the rate. Without `leaves`, that is zero.
+    /// Returns the number of tokens that classes with waiting publishers leave to the other classes: an eighth of the
+    /// burst, at most [`RATE_FLOOR_MICROS`] of the rate. Without `leaves`, that is zero.
     fn floor(&self, leaves: bool) -> u64 {
         if leaves { (self.burst / 8).min(self.earned_in(RATE_FLOOR_MICROS)) } else { 0 }
     }

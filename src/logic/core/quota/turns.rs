@@ -6,8 +6,8 @@
 //! may use all places. The caller measures the time after each turn. A tenant is not compensated for idle time
 //! (start-time fair queueing, Goyal, Vin and Cheng, 1996).
 //!
-//! Only the ratio of the weights matters. So the clients without a known tenant have the weight of the lightest tenant, and a
-//! change of a weight cancels all leads, which were measured on the old scale.
+//! Only the ratio of the weights matters. So the clients without a known tenant have the weight of the lightest tenant,
+//! and a change of a weight cancels all leads, which were measured on the old scale.
 //!
 //! The queues have no limit of their own: each task of a tenant queues one item at a time.
 
@@ -118,9 +118,9 @@ impl<C> Turns<C> {
         }
     }
 
-    /// Ends a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It differs from
-    /// the payer of the turn if the tenant became known in this turn. A connection that has more to do is passed as `again`. The
-    /// place stays taken until [`Self::release`].
+    /// Ends a turn and charges its `usage`. `admitted` is the payer in whose queue the connection has waited. It
+    /// differs from the payer of the turn if the tenant became known in this turn. A connection that has more to do is
+    /// passed as `again`. The place stays taken until [`Self::release`].
     pub fn finish(&mut self, admitted: Payer, usage: Usage, again: Option<C>) {
         // Queued while the payer still counts as running. Otherwise it would be treated as having been idle.
         if let Some(connection) = again {

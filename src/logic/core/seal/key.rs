@@ -1,5 +1,5 @@
-//! Derives the keys that encrypt a tenant's frames between brokers from one tenant key. Each sending broker has a key and a counter
-//! for each *lane*, its queue for one message class.
+//! Derives the keys that encrypt a tenant's frames between brokers from one tenant key. Each sending broker has a key
+//! and a counter for each *lane*, its queue for one message class.
 
 use std::sync::{Arc, OnceLock};
 
@@ -135,8 +135,8 @@ impl Key {
         Some(Sealer { salt, counter: sending.counter, cipher })
     }
 
-    /// Opens a frame of `origin` once. `position` is the origin's incarnation and the frame's counter. `open` must authenticate
-    /// both with the given key.
+    /// Opens a frame of `origin` once. `position` is the origin's incarnation and the frame's counter. `open` must
+    /// authenticate both with the given key.
     ///
     /// # Errors
     /// [`DropReason::BadSeal`] or [`DropReason::Replayed`]. Nothing has changed then.

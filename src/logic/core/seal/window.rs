@@ -1,5 +1,5 @@
-//! Anti-replay window for the encrypted frames of one sending broker and message class. It records the accepted counters in a ring
-//! of words (RFC 6479).
+//! Anti-replay window for the encrypted frames of one sending broker and message class. It records the accepted
+//! counters in a ring of words (RFC 6479).
 
 use crate::limits::SEAL_WINDOW_FRAMES;
 

@@ -1,7 +1,8 @@
 //! Choice of the one member of a queue group that gets a message.
 //!
-//! The *candidates* are the nearest members, and those that are almost as near and in the same region. Messages rotate among
-//! them by weighted round robin, in which a broker weighs as much as its members. A broker with an impaired path loses its turn.
+//! The *candidates* are the nearest members, and those that are almost as near and in the same region. Messages rotate
+//! among them by weighted round robin, in which a broker weighs as much as its members. A broker with an impaired path
+//! loses its turn.
 
 use std::sync::Arc;
 
@@ -35,8 +36,8 @@ pub enum Health {
 
 /// Picks the member for one message. `seed` should differ from message to message.
 ///
-/// `may` filters local members, for instance a publisher that wants no echo. A parked member is the last choice. `health` is asked
-/// only if there is a choice between brokers.
+/// `may` filters local members, for instance a publisher that wants no echo. A parked member is the last choice.
+/// `health` is asked only if there is a choice between brokers.
 #[must_use]
 pub fn choose<'m>(
     group: &'m GroupMatch,
@@ -95,7 +96,8 @@ enum Place {
     Remote(BrokerIndex),
 }
 
-/// Returns the owner of a turn among `locals` local members and the members of `remotes`, or `None` if there are no members.
+/// Returns the owner of a turn among `locals` local members and the members of `remotes`, or `None` if there are no
+/// members.
 fn place_at<'r>(turn: u64, locals: u64, remotes: impl Iterator<Item = &'r RemoteMembers> + Clone) -> Option<Place> {
     let members = locals + remotes.clone().map(|remote| u64::from(remote.members)).sum::<u64>();
     let position = turn.checked_rem(members)?;

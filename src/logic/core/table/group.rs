@@ -45,8 +45,8 @@ impl GroupMatch {
 
     /// Returns the position of the next message in the rotation.
     ///
-    /// Each match counts for itself, so messages to other subjects cannot take every other turn. A match may serve only one
-    /// message, so it begins at a position that the hash of `seed` selects.
+    /// Each match counts for itself, so messages to other subjects cannot take every other turn. A match may serve only
+    /// one message, so it begins at a position that the hash of `seed` selects.
     pub(super) fn next_turn(&self, seed: u64) -> u64 {
         let turn = match self.turn.load(Ordering::Relaxed) {
             0 => mix(seed),
@@ -69,7 +69,8 @@ impl GroupMatch {
         }
     }
 
-    /// Marks the brokers that share the messages with the nearest members. It must follow the last [`Self::add_remote`].
+    /// Marks the brokers that share the messages with the nearest members. It must follow the last
+    /// [`Self::add_remote`].
     pub(super) fn mark_candidates(&mut self, routes: &Routes) {
         if !self.is_spread() {
             return;

@@ -1,5 +1,5 @@
-//! An entry of the routing table: the subscribers of one filter. Nearly always this is one local subscription or one remote broker,
-//! which needs no allocation of its own.
+//! An entry of the routing table: the subscribers of one filter. Nearly always this is one local subscription or one
+//! remote broker, which needs no allocation of its own.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Looks a subject up in the routing table, and collects the sessions, queue groups and next hops that get its messages.
+//! Looks a subject up in the routing table, and collects the sessions, queue groups and next hops that get its
+//! messages.
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
@@ -55,14 +56,15 @@ pub struct Match {
     pub observers: Vec<BrokerIndex>,
     /// Other target brokers whose plain subscribers may all lose messages, in a reliable class.
     pub lossy: Vec<BrokerIndex>,
-    /// Target brokers that get a message of a reliable class only because their filters are [outdated](Table::outdated).
+    /// Target brokers that get a message of a reliable class only because their filters are
+    /// [outdated](Table::outdated).
     pub speculative: Box<[BrokerIndex]>,
     /// Brokers that want the name if they are the tenant's home. `None` is this broker.
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// Interest of this broker's store of MQTT sessions.
     pub queued: Interest,
-    /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] lists this broker whatever the name
-    /// is.
+    /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] lists this broker
+    /// whatever the name is.
     pub is_unopened: bool,
     /// True if the store on this broker has lost its streams, so that any name may be that of a missing one.
     pub has_lost_streams: bool,
@@ -72,7 +74,8 @@ pub struct Match {
     pub far_streams: FarStreams,
     /// True if a responder matched. Observers are not responders.
     pub responders: bool,
-    /// True if another broker gets the message for a plain subscriber that is no observer, or because its filters are not known here.
+    /// True if another broker gets the message for a plain subscriber that is no observer, or because its filters are
+    /// not known here.
     pub far_responders: bool,
     /// True if the tenant's view of the mesh was complete.
     pub in_sync: bool,
@@ -91,7 +94,8 @@ impl Match {
         self.groups.get(self.group_places.find(&self.groups, name, |group| group.name == *name)?)
     }
 
-    /// Returns true if a broker that is cut off may have a stream for the name, because its subjects are not known here.
+    /// Returns true if a broker that is cut off may have a stream for the name, because its subjects are not known
+    /// here.
     #[must_use]
     pub fn may_be_stored_far(&self) -> bool {
         self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
@@ -163,8 +167,8 @@ impl Match {
     }
 }
 
-/// Index of a list by key. A short list is searched directly. There are several small maps, because growing a large one takes
-/// longer than a turn.
+/// Index of a list by key. A short list is searched directly. There are several small maps, because growing a large one
+/// takes longer than a turn.
 #[derive(Debug)]
 struct Places<K>(Vec<HashMap<K, usize>>);
 
@@ -392,8 +396,8 @@ impl<'t> Search<'t> {
         }
     }
 
-    /// Returns true if the broker gets messages of this class: it is reachable, or it became unreachable a short time ago and the
-    /// class is acknowledged.
+    /// Returns true if the broker gets messages of this class: it is reachable, or it became unreachable a short time
+    /// ago and the class is acknowledged.
     fn is_wanted(&self, broker: BrokerIndex) -> bool {
         let routes = &self.table.routes;
         if self.class.is_reliable() { routes.is_routed_or_missed(broker) } else { routes.hop(broker).is_some() }
@@ -456,8 +460,8 @@ impl<'t> Search<'t> {
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));
         }
-        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all lossy,
-        // it must stay in `lossy`, so that it does not slow publishers.
+        // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
+        // lossy, it must stay in `lossy`, so that it does not slow publishers.
         if !matched.lossy.is_empty() {
             responding.sort_unstable();
             matched.lossy.sort_unstable();

@@ -59,7 +59,8 @@ fn found(trie: &Trie, name: &str, named: bool, nodes: usize) -> Vec<u32> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
-    /// The trie finds exactly the matching filters, each once. Additions, removals and pauses of the search do not change this.
+    /// The trie finds exactly the matching filters, each once. Additions, removals and pauses of the search do not
+    /// change this.
     #[test]
     fn the_trie_finds_exactly_the_matching_filters(
         history in prop::collection::vec((any::<bool>(), "(a|b|\\*)(\\.(a|b|\\*)){0,3}(\\.>)?|>"), 1..40),

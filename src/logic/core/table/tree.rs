@@ -1,7 +1,7 @@
 //! Persistent map with text keys, optimized for millions of short texts.
 //!
-//! It is a hash tree. Each leaf is a bucket of a few entries in one allocation, so there is little memory besides keys and
-//! values. A change copies one bucket and the branches above it. Shared versions are never modified.
+//! It is a hash tree. Each leaf is a bucket of a few entries in one allocation, so there is little memory besides keys
+//! and values. A change copies one bucket and the branches above it. Shared versions are never modified.
 
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
@@ -16,7 +16,8 @@ const WAYS: usize = 4;
 const WAY_BITS: u32 = 2;
 /// Maximum number of entries in a bucket. It is small because each change copies the bucket.
 const BUCKET_ENTRIES: usize = 8;
-/// Number of entries at or below which a branch becomes a bucket again. The gap to the limit above avoids frequent conversions.
+/// Number of entries at or below which a branch becomes a bucket again. The gap to the limit above avoids frequent
+/// conversions.
 const MERGE_ENTRIES: usize = BUCKET_ENTRIES / 2;
 
 /// Key with a text.
@@ -103,8 +104,8 @@ impl<K: Key, V: Value> Tree<K, V> {
         }
     }
 
-    /// Changes the value of a text. A missing value starts empty, and `key` creates its key. A value that is empty afterwards is
-    /// removed.
+    /// Changes the value of a text. A missing value starts empty, and `key` creates its key. A value that is empty
+    /// afterwards is removed.
     pub(super) fn update(&mut self, text: &[u8], key: &dyn Fn() -> K, change: &mut dyn FnMut(&mut V)) {
         self.update_at(0, hash(text), text, key, change);
     }

@@ -1,4 +1,5 @@
-//! The routing table's index of subject filters: a persistent trie for those with wildcards, and a map for those without.
+//! The routing table's index of subject filters: a persistent trie for those with wildcards, and a map for those
+//! without.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The part of a routing result that lists the subscribers and streams that match a subject, but are at unreachable brokers.
+//! The part of a routing result that lists the subscribers and streams that match a subject, but are at unreachable
+//! brokers.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +8,8 @@ use crate::mesh::routes::BrokerIndex;
 /// Unreachable subscribers to one name. Observers do not count, nor do brokers for which the message is kept.
 #[derive(Debug, Default)]
 pub struct Unreached {
-    /// Number of copies that each message loses: one for the plain subscribers of each broker, and one for each queue group
-    /// without a member in reach.
+    /// Number of copies that each message loses: one for the plain subscribers of each broker, and one for each queue
+    /// group without a member in reach.
     pub copies: usize,
     /// Brokers that are known to want the name.
     pub known: BTreeSet<BrokerIndex>,

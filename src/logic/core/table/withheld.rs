@@ -2,8 +2,8 @@
 //!
 //! A search notes them once in its result. Each message then adds a fixed number of sums to the counters.
 //!
-//! A plain subscription misses every message. A queue group misses a message only if no other member can take it, and then
-//! counts once.
+//! A plain subscription misses every message. A queue group misses a message only if no other member can take it, and
+//! then counts once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

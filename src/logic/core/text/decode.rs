@@ -65,8 +65,8 @@ fn utf16(order: ByteOrder, bytes: &[u8]) -> Result<Decoded, DecodeError> {
     Ok(Decoded { text, has_latin1: false })
 }
 
-/// Returns true if settings in UTF-8 were appended to a file in UTF-16. They would be read as Chinese characters, and vanish if
-/// the last line is a comment.
+/// Returns true if settings in UTF-8 were appended to a file in UTF-16. They would be read as Chinese characters, and
+/// vanish if the last line is a comment.
 fn ends_with_utf8_settings(bytes: &[u8]) -> bool {
     // Each ASCII character in UTF-16 has a zero byte, and text in UTF-8 has none.
     let tail = bytes.rsplit(|byte| *byte == 0).next().unwrap_or_default();

@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 /// Returns true if a terminal would obey the character instead of showing it: the controls C0, DEL and C1, the controls
-/// for the direction of writing, and the separators of lines. Joiners are printable, because scripts and emoji need them.
+/// for the direction of writing, and the separators of lines. Joiners are printable, because scripts and emoji need
+/// them.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
     c.is_control()

@@ -1,4 +1,5 @@
-//! Ends a broker's record when its clock shows another day, and keeps stored sizes off the days that only a wrong clock has shown.
+//! Ends a broker's record when its clock shows another day, and keeps stored sizes off the days that only a wrong clock
+//! has shown.
 //!
 //! A message that is counted on a wrong day is still counted once. A size on a wrong day would be billed in addition.
 

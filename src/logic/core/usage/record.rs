@@ -151,8 +151,8 @@ pub fn split_records(text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || text.get(starts.next()?..starts.peek().copied().unwrap_or(text.len())))
 }
 
-/// A tenant's id, and the time before which the bundle revokes whole regions of it. A tenant that is added again has the time of its removal
-/// there, so it counts apart from the earlier one, whatever the broker's clock shows.
+/// A tenant's id, and the time before which the bundle revokes whole regions of it. A tenant that is added again has
+/// the time of its removal there, so it counts apart from the earlier one, whatever the broker's clock shows.
 type Key = (String, i64);
 
 /// The usage at one broker in one part of a day.
@@ -226,7 +226,8 @@ impl Record {
         format!("{MAGIC}{VERSION}\n{}{}", lines(self.rows.iter()), self.heading.line())
     }
 
-    /// Returns the records for the days between this one and `next`, on which the broker has not counted. Stored bytes carry over.
+    /// Returns the records for the days between this one and `next`, on which the broker has not counted. Stored bytes
+    /// carry over.
     pub fn fill_pause(&self, next: Day, mut random: impl FnMut() -> u32) -> Vec<Self> {
         if next.0 - self.heading.day.0 > USAGE_PAUSE_DAYS_MAX {
             return Vec::new();
@@ -260,7 +261,8 @@ impl Record {
         removed
     }
 
-    /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that the other has.
+    /// Returns the better of two versions of a record. The one that a restored broker has ended may lack counts that
+    /// the other has.
     #[must_use]
     pub fn merged(self, other: Self) -> Self {
         let rank = |one: &Self| (one.heading.revision, !matches!(one.heading.ending, Ending::Open | Ending::Killed));

@@ -1,4 +1,5 @@
-//! Chooses the stored sizes of one broker on one day, for which a wrong clock or a restore can leave conflicting records.
+//! Chooses the stored sizes of one broker on one day, for which a wrong clock or a restore can leave conflicting
+//! records.
 
 use hashbrown::HashMap;
 

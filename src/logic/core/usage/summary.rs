@@ -181,7 +181,8 @@ impl Summary {
         }
     }
 
-    /// Returns the gaps of a broker that should have records for all these days. `latest` is the day of its newest record.
+    /// Returns the gaps of a broker that should have records for all these days. `latest` is the day of its newest
+    /// record.
     pub fn gaps(&self, broker: &str, days: impl Iterator<Item = Day>, latest: Option<Day>, today: Day) -> Vec<Gap> {
         let mut gaps: Vec<Gap> = Vec::new();
         for day in days {

@@ -127,7 +127,8 @@ fn only_requests_to_stores_do_not_count() {
     assert!(!requests.into_iter().any(is_counted));
 }
 
-/// Returns the stored byte-days of a broker whose clock shows these days in turn, each with its highest and its last size.
+/// Returns the stored byte-days of a broker whose clock shows these days in turn, each with its highest and its last
+/// size.
 fn byte_days(days: &[(i64, u64, u64)]) -> u64 {
     let today = Day(days.last().unwrap().0);
     let mut calendar = Calendar::default();

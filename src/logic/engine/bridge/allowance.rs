@@ -1,9 +1,10 @@
-//! Renegotiates which tenants a *bridge*, the live connection between two brokers, may carry when the signed rules or the configuration
-//! change at either end.
+//! Renegotiates which tenants a *bridge*, the live connection between two brokers, may carry when the signed rules or
+//! the configuration change at either end.
 //!
-//! After a change, an end sends its set of allowed tenants again: as message authentication codes (MACs) under a key of the connection,
-//! with a generation number. An end accepts the tenants in both sets, and sends for those of them that the peer has confirmed. So a new
-//! tenant's messages are never sent before the other end accepts them, and a removed tenant is refused at once.
+//! After a change, an end sends its set of allowed tenants again: as message authentication codes (MACs) under a key of
+//! the connection, with a generation number. An end accepts the tenants in both sets, and sends for those of them that
+//! the peer has confirmed. So a new tenant's messages are never sent before the other end accepts them, and a removed
+//! tenant is refused at once.
 
 use std::collections::{HashSet, VecDeque};
 

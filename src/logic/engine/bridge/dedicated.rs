@@ -1,9 +1,10 @@
-//! Tracks which tenants can be routed over a *dedicated edge*, a link between two brokers with a separate connection for each tenant. Both
-//! ends must allow the tenant, and its connection must be up.
+//! Tracks which tenants can be routed over a *dedicated edge*, a link between two brokers with a separate connection
+//! for each tenant. Both ends must allow the tenant, and its connection must be up.
 //!
-//! When the bridge comes up, all allowed tenants count as carried for [`TENANT_CONNECTION_MS_MAX`], while their connections are
-//! opened. In this time their lanes fill within the limits, and no view of the mesh counts as complete. After that, or when its
-//! connection is lost, a tenant without a connection is not carried, and its routes lead elsewhere.
+//! When the bridge comes up, all allowed tenants count as carried for [`TENANT_CONNECTION_MS_MAX`], while their
+//! connections are opened. In this time their lanes fill within the limits, and no view of the mesh counts as complete.
+//! After that, or when its connection is lost, a tenant without a connection is not carried, and its routes lead
+//! elsewhere.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,8 @@ impl Dedicated {
         self.up.contains(&tenant)
     }
 
-    /// Ends the time for first connections, if it is over. Returns true if some tenants are no longer carried because of that.
+    /// Ends the time for first connections, if it is over. Returns true if some tenants are no longer carried because
+    /// of that.
     pub fn tick(&mut self, now: Time) -> bool {
         let is_over = now >= self.until && !self.waiting.is_empty();
         if is_over {

@@ -1,14 +1,14 @@
-//! Spreads newer versions of the bundle between neighbouring brokers. A bundle has a *head* for all brokers, and one *section* for each
-//! tenant.
+//! Spreads newer versions of the bundle between neighbouring brokers. A bundle has a *head* for all brokers, and one
+//! *section* for each tenant.
 //!
 //! Each connection between brokers runs one such state machine on its control stream.
 //!
-//! Each end announces its head. The end with the older head requests the newer one. Ends with the same head offer each other the
-//! sections that may cross this edge, and request those that they lack. Heads and sections are sent as they were signed, and the
-//! node verifies them. One head or section arrives at a time, and only on request.
+//! Each end announces its head. The end with the older head requests the newer one. Ends with the same head offer each
+//! other the sections that may cross this edge, and request those that they lack. Heads and sections are sent as they
+//! were signed, and the node verifies them. One head or section arrives at a time, and only on request.
 //!
-//! A section may cross an edge only if local configuration allows its tenant there, and if the section names the edge. The
-//! previous version of the section counts, too.
+//! A section may cross an edge only if local configuration allows its tenant there, and if the section names the edge.
+//! The previous version of the section counts, too.
 
 mod patches;
 
@@ -113,8 +113,9 @@ impl Gossip {
         }
     }
 
-    /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the bridge is up,
-    /// after every change, and after a notice. `configured` returns true for tenants that local configuration allows on the edge.
+    /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the
+    /// bridge is up, after every change, and after a notice. `configured` returns true for tenants that local
+    /// configuration allows on the edge.
     pub fn look(&mut self, holding: &Holding, configured: impl Fn(&TenantId) -> bool, now: Time) {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
@@ -202,7 +203,8 @@ impl Gossip {
         Ok(())
     }
 
-    /// Adds a part of a requested head or section. Returns the whole after the last part. A late answer that does not fit is ignored.
+    /// Adds a part of a requested head or section. Returns the whole after the last part. A late answer that does not
+    /// fit is ignored.
     ///
     /// # Errors
     /// [`GossipFault::Unrequested`].
@@ -343,7 +345,8 @@ impl Gossip {
         self.request(digests);
     }
 
-    /// Queues a request. An earlier one that is still queued has ended: the peer has answered it before it was sent, or it has timed out.
+    /// Queues a request. An earlier one that is still queued has ended: the peer has answered it before it was sent, or
+    /// it has timed out.
     fn request(&mut self, digests: Vec<[u8; 32]>) {
         self.out.retain(|control| !matches!(control, Control::BundleGet(_)));
         self.out.push_back(BundleGet { digests }.into());

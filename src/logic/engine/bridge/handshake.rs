@@ -1,8 +1,9 @@
-//! Handshake of a *bridge*, the connection between two brokers. The ends check each other's hello, and agree on the tenants that the
-//! connection may carry.
+//! Handshake of a *bridge*, the connection between two brokers. The ends check each other's hello, and agree on the
+//! tenants that the connection may carry.
 //!
-//! Neither side reveals tenants that the other one may not know: allowed tenants are compared as message authentication codes (MACs) under
-//! a key of the TLS connection, which the node computes. The effective set has the tenants that both sides and the bundle allow.
+//! Neither side reveals tenants that the other one may not know: allowed tenants are compared as message authentication
+//! codes (MACs) under a key of the TLS connection, which the node computes. The effective set has the tenants that both
+//! sides and the bundle allow.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! Reads one data stream from another broker, and passes its messages on to local sessions and to next hops. The stream interleaves pieces
-//! of *lanes*, the queues of one tenant and delivery class each.
+//! Reads one data stream from another broker, and passes its messages on to local sessions and to next hops. The stream
+//! interleaves pieces of *lanes*, the queues of one tenant and delivery class each.
 //!
 //! Frames carry no tenant. All frames in a lane belong to the tenant that the lane was opened for, and this broker
 //! checks its own effective tenant set before it routes them. Frames that the peer may not send are skipped and
@@ -111,8 +111,8 @@ impl Arrivals {
         reliable::flush(&mut self.batch, shared, now);
     }
 
-    /// Returns true if the commands announce new subscribers, and so must be committed before the flush. A client may answer
-    /// a message at once, and the subscribers may have sent that message.
+    /// Returns true if the commands announce new subscribers, and so must be committed before the flush. A client may
+    /// answer a message at once, and the subscribers may have sent that message.
     pub const fn awaits_commit(&self) -> bool {
         self.batch.holds_sessions
     }
@@ -174,7 +174,8 @@ struct Lane {
     buffer: LaneBuffer,
     /// A hash map would keep its capacity after `ForgetHandles`, when its entries no longer count.
     brokers: BTreeMap<u32, RemoteBroker>,
-    /// The peer decides how many senders it announces. The growth of a large hash map would stop all bridges of this thread.
+    /// The peer decides how many senders it announces. The growth of a large hash map would stop all bridges of this
+    /// thread.
     senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,

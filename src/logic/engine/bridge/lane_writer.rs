@@ -1,10 +1,11 @@
-//! Writes queued frames to the data streams towards another broker. The scheduler picks the next piece (*slice*) among the *lanes*, the
-//! queues of one tenant and class each. Each slice goes on the stream of its lane.
+//! Writes queued frames to the data streams towards another broker. The scheduler picks the next piece (*slice*) among
+//! the *lanes*, the queues of one tenant and class each. Each slice goes on the stream of its lane.
 //!
 //! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
 //! of small pieces cost several times as much as one more copy.
 //!
-//! On a metered edge, a frame may wait for others to share its packet. It also omits the fields that the previous frame has had.
+//! On a metered edge, a frame may wait for others to share its packet. It also omits the fields that the previous frame
+//! has had.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::hash::fnv1a;
@@ -69,8 +70,8 @@ pub struct LaneWriter {
     writes_deltas: bool,
 }
 
-/// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every packet
-/// short.
+/// Memory allocated at once for joined parts, in bytes. It keeps the list of pieces that quinn searches for every
+/// packet short.
 const JOINED_BYTES: usize = 64 * 1024;
 
 impl LaneWriter {
@@ -81,8 +82,8 @@ impl LaneWriter {
         Self { linger: (pace == Pace::Metered).then(Linger::default), writes_deltas, ..Self::default() }
     }
 
-    /// Like [`Self::fill`], but reports when a shaped or metered edge may send again. Returns `None` if nothing is queued. After
-    /// [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
+    /// Like [`Self::fill`], but reports when a shaped or metered edge may send again. Returns `None` if nothing is
+    /// queued. After [`Due::Later`] the caller must arrange its own wake-up, since pushes do not wake it; see
     /// [`glocal_core::queue::inbox::Inbox::poll_drain`].
     pub fn next(
         &mut self,

@@ -1,15 +1,17 @@
-//! Failure detector for the connection to another broker. It detects a silent or dead peer, and data streams that the peer does not read.
+//! Failure detector for the connection to another broker. It detects a silent or dead peer, and data streams that the
+//! peer does not read.
 //!
 //! A peer is *silent* if it has sent nothing for max(1 s, 4 × RTT), and *dead* after max(5 s, 10 × RTT). QUIC sends
 //! keep-alives on an idle connection, so a count of received frames and the clock are enough. The operator can add a
 //! *grace* to all times.
 //!
-//! A peer is also silent while a probe in a data stream has had no answer for max(2 s, 10 × RTT, 100 µs × tenants), although
-//! other frames arrive. Congestion on the path of the answer looks the same, and a new bridge would not help against it. So
-//! the peer is dead only after a further minute without answers or data, or after five minutes.
+//! A peer is also silent while a probe in a data stream has had no answer for max(2 s, 10 × RTT, 100 µs × tenants),
+//! although other frames arrive. Congestion on the path of the answer looks the same, and a new bridge would not help
+//! against it. So the peer is dead only after a further minute without answers or data, or after five minutes.
 //!
-//! On a calm or metered edge, keep-alives are rarer. So silence counts only while a frame of this end awaits its acknowledgement, and only
-//! streams with new data get a probe. On a calm edge, the time until death still counts from the peer's last frame.
+//! On a calm or metered edge, keep-alives are rarer. So silence counts only while a frame of this end awaits its
+//! acknowledgement, and only streams with new data get a probe. On a calm edge, the time until death still counts from
+//! the peer's last frame.
 
 use glocal_core::limits::{
     BRIDGE_STREAMS, CALM_PATH_DEAD_MS_MIN, CALM_PROBE_MS, DEAD_MS_MIN, DEAD_ROUND_TRIPS, KEEP_ALIVE_MS,
@@ -20,8 +22,8 @@ use glocal_core::time::Time;
 
 use crate::limits::{LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICROS};
 
-/// Time for a probe if packets were lost since it was written, in round trips. A full buffer can drop the same data many
-/// times in a row, and the peer cannot read past the gap.
+/// Time for a probe if packets were lost since it was written, in round trips. A full buffer can drop the same data
+/// many times in a row, and the peer cannot read past the gap.
 const LOSSY_PROBE_ROUND_TRIPS: u64 = 4 * DEAD_ROUND_TRIPS;
 
 /// Time without any answer or data after which an overdue probe ends its bridge, in milliseconds.
@@ -61,7 +63,8 @@ pub struct Liveness {
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     frames: u64,
-    /// True if one has left since the last check that found a frame of the peer. If an earlier one is lost, QUIC repeats it.
+    /// True if one has left since the last check that found a frame of the peer. If an earlier one is lost, QUIC
+    /// repeats it.
     is_unanswered: bool,
 }
 
@@ -85,7 +88,8 @@ impl Liveness {
         Self { pace, sent: Sent { frames, is_unanswered: false }, ..self }
     }
 
-    /// Notes the total number of frames that the peer must acknowledge. Must precede each [`Self::check`] unless the pace is fast.
+    /// Notes the total number of frames that the peer must acknowledge. Must precede each [`Self::check`] unless the
+    /// pace is fast.
     pub const fn note_sent(&mut self, frames: u64) {
         self.sent.is_unanswered |= frames != self.sent.frames;
         self.sent.frames = frames;
@@ -97,8 +101,8 @@ impl Liveness {
         now.micros_since(self.checked)
     }
 
-    /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process did
-    /// not run or the link has stalled.
+    /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process
+    /// did not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
         let passed = self.passed_micros(now);
@@ -120,7 +124,8 @@ impl Liveness {
         let exceeds = |micros: u64, millis: u64, round_trips| {
             micros.saturating_sub(self.grace_micros) >= rtt_micros.saturating_mul(round_trips).max(millis * 1000)
         };
-        // No bridge survives such a round trip, so a pause of the machine is in the measurement. All time-outs would grow with it.
+        // No bridge survives such a round trip, so a pause of the machine is in the measurement. All time-outs would
+        // grow with it.
         let is_rtt_spoilt = rtt_micros > METERED_IDLE_MS_MAX * 1000;
         if is_rtt_spoilt || exceeds(dying_micros, DEAD_MS_MIN, DEAD_ROUND_TRIPS) {
             Pulse::Dead
@@ -186,8 +191,8 @@ struct Asked {
 }
 
 impl PathProbes {
-    /// Creates the state of a bridge that begins with `tenants` tenants. `transmitted` is the number of bytes sent so far, none of
-    /// them in data streams.
+    /// Creates the state of a bridge that begins with `tenants` tenants. `transmitted` is the number of bytes sent so
+    /// far, none of them in data streams.
     #[must_use]
     pub fn new(transmitted: u64, tenants: usize) -> Self {
         let timeout_micros = (PATH_DEAD_MS_MIN * 1000).max(tenants as u64 * PATH_DEAD_TENANT_MICROS);

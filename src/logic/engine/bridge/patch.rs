@@ -1,11 +1,13 @@
-//! Compresses a new version of the signed rules against one that its receiver holds, the *base*. Most of a bundle stays the same in a
-//! change, so a revocation among a hundred sites then takes some hundred bytes.
+//! Compresses a new version of the signed rules against one that its receiver holds, the *base*. Most of a bundle stays
+//! the same in a change, so a revocation among a hundred sites then takes some hundred bytes.
 //!
-//! A patch is one frame of Zstandard with the base as its prefix. It proves nothing: the receiver verifies the restored bytes.
+//! A patch is one frame of Zstandard with the base as its prefix. It proves nothing: the receiver verifies the restored
+//! bytes.
 
 use zstd_safe::{CCtx, CParameter, DCtx};
 
-/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few milliseconds then.
+/// Maximum size of a head, section or bundle file that travels as a patch, in bytes. Making one takes a few
+/// milliseconds then.
 const BUNDLE_PATCHED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The window holds a base and a new version of the largest size.

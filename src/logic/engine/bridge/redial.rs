@@ -1,5 +1,5 @@
-//! Computes the back-off, with jitter, before a broker reconnects to another broker. It also chooses which transport to try first: UDP or a
-//! tunnel.
+//! Computes the back-off, with jitter, before a broker reconnects to another broker. It also chooses which transport to
+//! try first: UDP or a tunnel.
 
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX};
@@ -66,9 +66,9 @@ impl Redial {
         self.pause_ms = if lived_ms >= DIAL_MS_MAX { REDIAL_MS_MIN } else { REDIAL_MS.after(self.pause_ms) };
     }
 
-    /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with the length of the
-    /// outage, also if the peer is silent, because each dial costs money. After a short outage, the edge reconnects as quickly as other
-    /// edges.
+    /// Returns the next pause of a metered edge, after an attempt or a bridge that lasted for `lived_ms`. It grows with
+    /// the length of the outage, also if the peer is silent, because each dial costs money. After a short outage, the
+    /// edge reconnects as quickly as other edges.
     pub fn metered_pause_ms(&mut self, lived_ms: u64, random: u64) -> u64 {
         self.failing_ms = if lived_ms >= UDP_SHORT_LIFE_MS { 0 } else { self.failing_ms.saturating_add(lived_ms) };
         let longest_ms = (self.failing_ms / METERED_RETRY_DIVISOR).min(METERED_RETRY_MS_MAX);
@@ -77,9 +77,9 @@ impl Redial {
         pause_ms
     }
 
-    /// Notes the end of a bridge over UDP. Returns true if dials begin to prefer the tunnel. That follows several short-lived bridges,
-    /// because some firewalls pass a handshake and drop what follows. Only silence counts: a peer that restarts or refuses says nothing
-    /// about the path.
+    /// Notes the end of a bridge over UDP. Returns true if dials begin to prefer the tunnel. That follows several
+    /// short-lived bridges, because some firewalls pass a handshake and drop what follows. Only silence counts: a peer
+    /// that restarts or refuses says nothing about the path.
     pub fn udp_ended(&mut self, fell_silent: bool, began: Time, now: Time) -> bool {
         if now >= began.plus_millis(UDP_SHORT_LIFE_MS) {
             self.short_lives = 0;
@@ -103,7 +103,8 @@ impl Redial {
         pause_ms.max(self.tunnel_first_until.micros_since(now).div_ceil(1_000))
     }
 
-    /// Notes that a working tunnel is given up for UDP. If that bridge has a short life, the tunnel is preferred at once.
+    /// Notes that a working tunnel is given up for UDP. If that bridge has a short life, the tunnel is preferred at
+    /// once.
     pub const fn leaves_tunnel(&mut self) {
         self.short_lives = UDP_SHORT_LIVES_MAX - 1;
     }
@@ -177,7 +178,8 @@ mod tests {
         }
     }
 
-    /// Ends bridges over UDP one after another, each with its seconds and its silence. Returns the time after the last one.
+    /// Ends bridges over UDP one after another, each with its seconds and its silence. Returns the time after the last
+    /// one.
     fn live(redial: &mut Redial, lives: &[(u64, bool)]) -> Time {
         lives.iter().fold(Time(0), |began, (seconds, fell_silent)| {
             let now = began.plus_millis(seconds * 1_000);

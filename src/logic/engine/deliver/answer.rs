@@ -1,8 +1,9 @@
-//! Delivers the replies to [calls](glocal_core::call): requests to another tenant, the *owner*, which has granted access. These replies are
-//! the only messages that pass from one tenant into another.
+//! Delivers the replies to [calls](glocal_core::call): requests to another tenant, the *owner*, which has granted
+//! access. These replies are the only messages that pass from one tenant into another.
 //!
-//! An answer is a message of the owner until it reaches the caller's broker. That broker hands it to the one session that has asked,
-//! under the reply subject that this session has given. The owner chooses nothing but headers and payload.
+//! An answer is a message of the owner until it reaches the caller's broker. That broker hands it to the one session
+//! that has asked, under the reply subject that this session has given. The owner chooses nothing but headers and
+//! payload.
 
 use std::sync::Arc;
 
@@ -24,13 +25,14 @@ use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::calls::Call;
 
-/// Returns true if messages to `name` use the tenant's lanes for granted messages. Only answers do, and only if the tenant grants requests.
-/// Otherwise it could use such names to get the extra bandwidth of these lanes.
+/// Returns true if messages to `name` use the tenant's lanes for granted messages. Only answers do, and only if the
+/// tenant grants requests. Otherwise it could use such names to get the extra bandwidth of these lanes.
 pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
     is_answer(name) && tenant.section().grants.iter().any(|grant| grant.access == GrantAccess::Request)
 }
 
-/// Returns the other broker that waits for an answer. A broker that the tenant has never reached is treated as one that does not exist.
+/// Returns the other broker that waits for an answer. A broker that the tenant has never reached is treated as one that
+/// does not exist.
 #[cold]
 pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
     let broker = shared.brokers().index(&AnswerName::parse(name)?.broker)?;
@@ -69,7 +71,8 @@ fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Ba
     is_delivered
 }
 
-/// Delivers an answer as a message of the caller's tenant. A caller without room loses it, so that it never slows the owner.
+/// Delivers an answer as a message of the caller's tenant. A caller without room loses it, so that it never slows the
+/// owner.
 fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
     let (tenant, inbox) = (&call.tenant, call.inbox.name());
     let class = answer.destination.class();

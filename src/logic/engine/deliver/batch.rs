@@ -1,4 +1,5 @@
-//! Collects the outgoing frames that one read buffer of input produces, grouped by the session or neighbouring broker that gets them.
+//! Collects the outgoing frames that one read buffer of input produces, grouped by the session or neighbouring broker
+//! that gets them.
 //!
 //! A small message is copied into the chunk of each target. A large payload is copied once and shared by all targets.
 //! `Batch::push` locks each target once, appends its frames, and wakes it at most once.
@@ -39,7 +40,8 @@ pub(crate) use prepared::testing;
 use room::Room;
 use targets::{Target, Targets};
 
-/// Interval at which a waiting publisher checks the lane again, in milliseconds: the lane does not run empty in that time.
+/// Interval at which a waiting publisher checks the lane again, in milliseconds: the lane does not run empty in that
+/// time.
 const PUBLISHER_LOOK_MS: u64 = 1;
 
 /// Frames collected for many targets.
@@ -69,7 +71,8 @@ pub struct Batch {
     room: Room,
     /// Targets of the last flush that slow publishers down.
     slow: Vec<Slow>,
-    /// Acknowledgements for the origins of messages in reliable classes. They are sent when the messages are in all lanes.
+    /// Acknowledgements for the origins of messages in reliable classes. They are sent when the messages are in all
+    /// lanes.
     pub(crate) owed_acks: Vec<OwedAck>,
     /// Subscriptions to end after their last delivery, as session and subscription number.
     pub(crate) finished: Vec<(u64, u32)>,
@@ -139,8 +142,9 @@ impl Batch {
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
-        // Reliable classes need room, but observers never slow a publisher. Neither do lossy subscriptions, whose copies take the
-        // `live` lane. Answers of a store keep their class, so the store waits also for lossy subscriptions.
+        // Reliable classes need room, but observers never slow a publisher. Neither do lossy subscriptions, whose
+        // copies take the `live` lane. Answers of a store keep their class, so the store waits also for lossy
+        // subscriptions.
         let mut class = message.destination.class();
         if class.is_reliable() && message.shown.is_none() && taking.iter().all(|sub| sub.is_lossy()) {
             class = Class::Live;
@@ -170,7 +174,8 @@ impl Batch {
         self.deliver(sub.session(), sub.form(), std::iter::once(sub), message)
     }
 
-    /// Collects the message for the subscriptions of one session, once for each queue group. Returns false if none takes it.
+    /// Collects the message for the subscriptions of one session, once for each queue group. Returns false if none
+    /// takes it.
     pub(crate) fn deliver_to_each(&mut self, subs: &[&Arc<Subscription>], message: &Message<'_>) -> bool {
         let mut is_delivered = false;
         // All members are chosen before the first delivery, because a delivery changes whose turn it is.
@@ -230,7 +235,8 @@ impl Batch {
         append(&mut target.items, frame, message.tenant, class, |last| last.are_same(&handles), || handles.clone());
     }
 
-    /// Counts a message that can never reach `targets`. In a reliable class its origin must learn of that, or it would retransmit it.
+    /// Counts a message that can never reach `targets`. In a reliable class its origin must learn of that, or it would
+    /// retransmit it.
     #[cold]
     pub(crate) fn refuse(&mut self, targets: &[TargetGroups<'_>], message: &Message<'_>, reason: DropReason) {
         message.counters().dropped(reason, 1);

@@ -1,5 +1,6 @@
-//! Decides what leaves and what enters a [confined region](glocal_core::access::bundle::Confinement). The region is not asked: the
-//! brokers outside it check each message by its origin, its sender and its name. The store checks the contents of requests and copies.
+//! Decides what leaves and what enters a [confined region](glocal_core::access::bundle::Confinement). The region is not
+//! asked: the brokers outside it check each message by its origin, its sender and its name. The store checks the
+//! contents of requests and copies.
 //!
 //! | sender in the region | message | may leave if |
 //! | --- | --- | --- |
@@ -100,8 +101,8 @@ pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &M
     }
 }
 
-/// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The way back can differ from
-/// that of the request, so no relay could tell. The answer to a call has a ticket of its own.
+/// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The way
+/// back can differ from that of the request, so no relay could tell. The answer to a call has a ticket of its own.
 pub(crate) fn is_unasked(region: Region<'_>, message: &Message<'_>, now: Time) -> bool {
     let name = message.destination.raw().as_str();
     let needs_request = is_reply(name) && !is_answer(name) && Outward::of(message, region) == Outward::Publish;
@@ -153,8 +154,9 @@ fn is_harmless_reply(confined: &Confined, region: Region<'_>, reply: &[u8]) -> b
     }
 }
 
-/// Returns true for the reply subject of a delivery from a bucket, in the home's form. A site gives that form to the consumers without
-/// acknowledgements. For any other stream, it could make a worker acknowledge a message of the home that it has never got.
+/// Returns true for the reply subject of a delivery from a bucket, in the home's form. A site gives that form to the
+/// consumers without acknowledgements. For any other stream, it could make a worker acknowledge a message of the home
+/// that it has never got.
 fn is_for_watcher(reply: &str) -> bool {
     reply.strip_prefix(ACK_PREFIX).is_some_and(|rest| rest.starts_with("KV_") || rest.starts_with("OBJ_"))
 }
@@ -184,7 +186,8 @@ pub(crate) fn may_control(region: Region<'_>, control: &Control) -> bool {
     is_allowed || off(Guard::Outwards)
 }
 
-/// Returns true if a message may go to a broker. Its origin has chosen no other targets, unless it has older rules or an earlier release.
+/// Returns true if a message may go to a broker. Its origin has chosen no other targets, unless it has older rules or
+/// an earlier release.
 pub(crate) fn may_enter(confined: &Confined, target: BrokerIndex, message: &Message<'_>) -> bool {
     let Some(region) = confined.region_of(target) else { return true };
     let name = message.destination.raw();

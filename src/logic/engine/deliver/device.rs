@@ -1,8 +1,8 @@
-//! Sends the broker's own messages on behalf of an MQTT session: requests to the tenant's *home* (the broker that stores its streams), and
-//! takeovers of sessions at other brokers.
+//! Sends the broker's own messages on behalf of an MQTT session: requests to the tenant's *home* (the broker that
+//! stores its streams), and takeovers of sessions at other brokers.
 //!
-//! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor their targets,
-//! so it needs no right for them. The home checks its rights on the retained messages themselves.
+//! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor
+//! their targets, so it needs no right for them. The home checks its rights on the retained messages themselves.
 //!
 //! The messages that a member of a shared subscription hands on are the exception: they reach one other member.
 
@@ -78,7 +78,8 @@ impl<'d> Device<'d> {
         found.group(session_group()).iter().flat_map(|group| &group.remotes).map(|remote| remote.broker).collect()
     }
 
-    /// Sends a takeover message to the session with this name at another broker. Returns false if there is no route or no room.
+    /// Sends a takeover message to the session with this name at another broker. Returns false if there is no route or
+    /// no room.
     pub(crate) fn tell(
         self,
         broker: BrokerIndex,
@@ -94,8 +95,8 @@ impl<'d> Device<'d> {
             && publish_to_broker(self.shared, self.session, table.routes(), target, &message, now, batch).is_ok()
     }
 
-    /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session ends, only
-    /// a member in reach that is not known to be parked counts.
+    /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session
+    /// ends, only a member in reach that is not known to be parked counts.
     ///
     /// The message only moves within its tenant's memory, so it needs no room. `turn` spreads the choice.
     pub(crate) fn hand_on(

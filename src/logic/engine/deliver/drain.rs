@@ -1,7 +1,8 @@
 //! Decides when a stopping broker has passed on the messages that it has accepted.
 //!
-//! Only the origin of a `ctrl` or `bulk` message can retransmit it. So the broker must stay until reachable targets have
-//! acknowledged its own messages. It also stays until its edges have sent the frames that were queued when the drain began.
+//! Only the origin of a `ctrl` or `bulk` message can retransmit it. So the broker must stay until reachable targets
+//! have acknowledged its own messages. It also stays until its edges have sent the frames that were queued when the
+//! drain began.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +16,8 @@ use crate::shared::Shared;
 /// State of the wait at a stop.
 #[derive(Clone, Copy, Debug)]
 pub struct Drain {
-    /// The drain waits for messages that were accepted until this time. The broker still relays and replicates, so a wait for
-    /// later messages might never end.
+    /// The drain waits for messages that were accepted until this time. The broker still relays and replicates, so a
+    /// wait for later messages might never end.
     until: Time,
     /// True before the first count, and if the last count has found deferred messages.
     has_deferred: bool,

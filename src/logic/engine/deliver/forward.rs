@@ -1,4 +1,5 @@
-//! Forwards a message to other brokers. It groups them by next hop, and makes one copy for each *edge*, the link to a neighbouring broker.
+//! Forwards a message to other brokers. It groups them by next hop, and makes one copy for each *edge*, the link to a
+//! neighbouring broker.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::TARGETS_MAX;
@@ -101,8 +102,8 @@ fn relay_over(
     reached
 }
 
-/// Returns the reason under which a copy without a path is counted. In a reliable class its origin sends it again, and counts it as
-/// lost only when it gives the target up.
+/// Returns the reason under which a copy without a path is counted. In a reliable class its origin sends it again, and
+/// counts it as lost only when it gives the target up.
 fn without_route(message: &Message<'_>) -> DropReason {
     if message.destination.class().is_reliable() { DropReason::Unsaid } else { DropReason::NoRoute }
 }

@@ -9,7 +9,8 @@ use glocal_core::time::Time;
 
 use crate::shared::Shared;
 
-/// Time without an acknowledgement, beyond the round trip, after which a later hop counts as congested, in milliseconds.
+/// Time without an acknowledgement, beyond the round trip, after which a later hop counts as congested, in
+/// milliseconds.
 const OVERDUE_MS: u64 = 1_000;
 
 /// Returns true if a broker has a route on which no edge is silent.

@@ -1,10 +1,11 @@
 //! Messages between the clients of a tenant and its home: the broker that stores its streams.
 //!
-//! The home gets a copy of its own, always in an acknowledged class: `ctrl` for requests, `bulk` for messages to store. At the
-//! home, copies wait in [queues](crate::shared::home_queues) with their true sender. The home answers through a [port](crate::session::home_port).
+//! The home gets a copy of its own, always in an acknowledged class: `ctrl` for requests, `bulk` for messages to store.
+//! At the home, copies wait in [queues](crate::shared::home_queues) with their true sender. The home answers through a
+//! [port](crate::session::home_port).
 //!
-//! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent can read
-//! the messages that another one pulls, or make the home write to others for it.
+//! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent
+//! can read the messages that another one pulls, or make the home write to others for it.
 //!
 //! A tenant's [sites](site) get their messages in the same way.
 //!
@@ -52,8 +53,8 @@ pub(crate) struct HomeCopy {
     pub(crate) is_away: bool,
     /// True if the home is cut off, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
-    /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream has the name, so in a
-    /// cut it would count as not stored.
+    /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream
+    /// has the name, so in a cut it would count as not stored.
     pub(crate) is_guess: bool,
     pub(crate) taker: Taker,
 }
@@ -67,7 +68,8 @@ pub(crate) enum Taker {
     NamedSite,
     /// The site at which the message enters.
     OwnSite,
-    /// Not known before the site at which the message enters has read the subjects of its streams. The publisher must wait.
+    /// Not known before the site at which the message enters has read the subjects of its streams. The publisher must
+    /// wait.
     Undecided,
     /// None. The store at which the message enters has lost its streams, and one of them may have had the subject.
     Lost,
@@ -86,8 +88,8 @@ impl HomeCopy {
         home_broker.is_some_and(|home_broker| routes.cuts().edge(home_broker.broker).is_some())
     }
 
-    /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if no store
-    /// wants the name.
+    /// Returns the copy for a name that is published at this broker and has the subscribers `found`. Returns `None` if
+    /// no store wants the name.
     #[inline]
     pub(crate) fn of(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let own = if found.homes.is_empty() { None } else { Self::for_own_site(shared, tenant, name, found) };
@@ -115,8 +117,8 @@ impl HomeCopy {
         Some(Self { is_away: true, is_presumed: true, taker: Taker::Lost, ..missed })
     }
 
-    /// Returns the copy for the home, or for the store or broker that the name addresses. It ignores the streams of the site at which the
-    /// message enters.
+    /// Returns the copy for the home, or for the store or broker that the name addresses. It ignores the streams of the
+    /// site at which the message enters.
     #[inline]
     pub(crate) fn from_anywhere(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let is_request = is_for_home(name.as_str());
@@ -165,8 +167,8 @@ impl HomeCopy {
     }
 }
 
-/// Returns the group of a message for a home without an active broker in reach. The subjects of the last active broker still count if they
-/// are known, so that their messages are refused or counted even if they have subscribers.
+/// Returns the group of a message for a home without an active broker in reach. The subjects of the last active broker
+/// still count if they are known, so that their messages are refused or counted even if they have subscribers.
 fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
     if found.is_stored_far {
         return HomeGroup::Serves;
@@ -178,8 +180,8 @@ fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
     groups.min().unwrap_or(HomeGroup::Unknown)
 }
 
-/// Returns the class of a message if this broker belongs to the tenant's cell, but is not the active one. It must refuse the
-/// message itself: an origin whose message is not wanted tells the publisher that there are no responders.
+/// Returns the class of a message if this broker belongs to the tenant's cell, but is not the active one. It must
+/// refuse the message itself: an origin whose message is not wanted tells the publisher that there are no responders.
 fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> Option<Class> {
     let section = message.tenant.section();
     let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
@@ -190,7 +192,8 @@ fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> O
     (is_for_streams && !is_active && cell.contains(&shared.node)).then(|| message.destination.class())
 }
 
-/// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not want it.
+/// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not
+/// want it.
 ///
 /// # Errors
 /// [`Full`].
@@ -208,7 +211,8 @@ pub(crate) fn accept(
     }
     let Some(class) = class.or_else(|| class_for_refusal(shared, message, found)) else { return Ok(false) };
     if message.redelivered && class == Class::Bulk {
-        // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat it safely.
+        // Its origin has begun a new incarnation. The message may be stored already, and only its publisher can repeat
+        // it safely.
         message.tenant.counters().class(class).dropped(DropReason::Repeat, 1);
     } else {
         enqueue(shared, message, None, now)?;
@@ -216,7 +220,8 @@ pub(crate) fn accept(
     Ok(true)
 }
 
-/// Delivers an answer of the home to its requester on this broker. Returns false if the requester does not listen any more.
+/// Delivers an answer of the home to its requester on this broker. Returns false if the requester does not listen any
+/// more.
 ///
 /// # Errors
 /// [`Full`].
@@ -260,7 +265,8 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
         session.retry();
         return Ok(true);
     }
-    // The home has lost count of these pulls. So this broker replaces the status with a timeout that names their unfilled part.
+    // The home has lost count of these pulls. So this broker replaces the status with a timeout that names their
+    // unfilled part.
     let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
     let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
 

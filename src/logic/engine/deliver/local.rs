@@ -1,7 +1,8 @@
 //! Delivery of one message to its subscribers on this broker.
 //!
-//! The message comes from a session here, from a lane of a bridge, or from the stored messages of a reliable class. The caller
-//! chooses its subscriptions. [`LocalDelivery`] collects the copies, in as many turns as they need, and counts the sessions.
+//! The message comes from a session here, from a lane of a bridge, or from the stored messages of a reliable class. The
+//! caller chooses its subscriptions. [`LocalDelivery`] collects the copies, in as many turns as they need, and counts
+//! the sessions.
 
 use std::sync::Arc;
 
@@ -131,9 +132,9 @@ impl LocalDelivery {
         true
     }
 
-    /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups without a
-    /// member are counted and passed to `without`. Withheld copies are counted. If a session may answer the message, the route of
-    /// the reply is stored.
+    /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups
+    /// without a member are counted and passed to `without`. Withheld copies are counted. If a session may answer the
+    /// message, the route of the reply is stored.
     pub(crate) fn finish<'f>(
         &mut self,
         found: &Match,

@@ -1,5 +1,5 @@
-//! Detects lost messages of the unacknowledged classes `live` and `tele` by asking other brokers how many have arrived. This module sends
-//! and handles the frames of [`glocal_core::delivery::loss_report`].
+//! Detects lost messages of the unacknowledged classes `live` and `tele` by asking other brokers how many have arrived.
+//! This module sends and handles the frames of [`glocal_core::delivery::loss_report`].
 //!
 //! Copies are counted under the lock of their lane (`note`). The question is queued in the same lane under the same
 //! lock (`tick`), so it follows all copies that it asks about. A lost question is sent again.

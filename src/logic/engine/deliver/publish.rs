@@ -4,11 +4,12 @@
 //! 2. [`reserve`] room for all of them, if the class is reliable. Without room, nobody gets a copy.
 //! 3. [`queue`] the copies in the batch: one per session, and one per next hop.
 //!
-//! A frame for other brokers names at most [`TARGET_GROUPS_MAX`] queue groups. So a message for more groups is sent in several
-//! parts, each with its own sequence number. The first part is also for plain subscribers, later parts only for groups. The copy
-//! for the tenant's home precedes them. It and each part take the three steps separately.
+//! A frame for other brokers names at most [`TARGET_GROUPS_MAX`] queue groups. So a message for more groups is sent in
+//! several parts, each with its own sequence number. The first part is also for plain subscribers, later parts only for
+//! groups. The copy for the tenant's home precedes them. It and each part take the three steps separately.
 //!
-//! A publish may stop for lack of room or at the end of a turn. The caller then repeats the call with the same [`Progress`].
+//! A publish may stop for lack of room or at the end of a turn. The caller then repeats the call with the same
+//! [`Progress`].
 //!
 //! Repeated small messages in unacknowledged classes bypass this module, see [`crate::deliver::batch::Prepared`].
 
@@ -59,15 +60,16 @@ pub(crate) struct Publisher<'p> {
     pub(crate) session: &'p Arc<SessionHandle>,
     /// Number that the client gave to the publish, if it wants an acknowledgement.
     pub(crate) number: Option<u64>,
-    /// True if a grant of another tenant permits the publish. The session must learn nothing about that tenant's subscribers.
+    /// True if a grant of another tenant permits the publish. The session must learn nothing about that tenant's
+    /// subscribers.
     pub(crate) is_granted: bool,
     /// The publisher as the session store needs it, unless the broker sends for itself.
     pub(crate) entering: Option<&'p Entering<'p>>,
 }
 
 impl Publisher<'_> {
-    /// Returns true if the acknowledgement waits for a session store. An MQTT session sees to that itself, and the holder of a grant
-    /// must not learn of the owner's sessions.
+    /// Returns true if the acknowledgement waits for a session store. An MQTT session sees to that itself, and the
+    /// holder of a grant must not learn of the owner's sessions.
     fn awaits_sessions(&self) -> bool {
         self.number.is_some() && !self.is_granted && self.session.dialect() == Dialect::Native
     }
@@ -323,8 +325,8 @@ fn count_unreached(found: &Match, message: &Message<'_>, requester: Option<Broke
     message.counters().dropped(DropReason::NoRoute, copies as u64);
 }
 
-/// Tells the publisher of the brokers that its message has missed. This precedes [`finish`], after which another task may send the
-/// acknowledgement.
+/// Tells the publisher of the brokers that its message has missed. This precedes [`finish`], after which another task
+/// may send the acknowledgement.
 #[cold]
 fn tell_missed(
     publisher: &Publisher<'_>,
@@ -422,7 +424,8 @@ fn publish_to_home(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    // The response topic of an MQTT client is for subscribers. The store answers its machine, if that waits for the commit.
+    // The response topic of an MQTT client is for subscribers. The store answers its machine, if that waits for the
+    // commit.
     let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
     let commit = publisher
         .number
@@ -453,7 +456,8 @@ fn publish_to_home(
         return Ok(());
     }
     if routes.hop(home.broker).is_none() {
-        // The asker chooses the broker, and learns that nobody took the question. Its typo must not raise the alert for lost messages.
+        // The asker chooses the broker, and learns that nobody took the question. Its typo must not raise the alert for
+        // lost messages.
         if is_inquiry(destination.raw().as_str()) {
             return Ok(());
         }
@@ -498,8 +502,8 @@ fn publish_to_home(
     Ok(())
 }
 
-/// Collects the copy of a message that this broker has made itself, for one other broker and in a reliable class. Nobody waits
-/// for its acknowledgement.
+/// Collects the copy of a message that this broker has made itself, for one other broker and in a reliable class.
+/// Nobody waits for its acknowledgement.
 ///
 /// # Errors
 /// [`Full`]. Then `session` is woken when there may be room.

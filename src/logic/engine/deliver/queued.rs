@@ -1,7 +1,8 @@
-//! Hands published messages to this broker's store of persistent MQTT sessions, which queues them for sessions here and at other stores.
+//! Hands published messages to this broker's store of persistent MQTT sessions, which queues them for sessions here and
+//! at other stores.
 //!
-//! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these sessions. For other
-//! brokers, the live copy has a [mark](glocal_core::mqtt::message::marked).
+//! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these
+//! sessions. For other brokers, the live copy has a [mark](glocal_core::mqtt::message::marked).
 
 use std::sync::Arc;
 
@@ -107,7 +108,8 @@ impl Entering<'_> {
             (StoreState::Open, None) => {
                 queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::Persistent);
             }
-            // Connected subscribers get a retained will now. The others get it as the topic's value when the store works again.
+            // Connected subscribers get a retained will now. The others get it as the topic's value when the store
+            // works again.
             (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
             // The store refuses the message, and its publisher repeats it. It keeps a will.
             _ if is_awaited => queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::All),
@@ -174,8 +176,8 @@ impl Entering<'_> {
     }
 }
 
-/// Gives the session store a message of a reliable class from another broker, if a persistent session wants it. Returns the sessions
-/// that must then ignore it.
+/// Gives the session store a message of a reliable class from another broker, if a persistent session wants it. Returns
+/// the sessions that must then ignore it.
 ///
 /// # Errors
 /// [`Full`].
@@ -230,7 +232,8 @@ pub(crate) fn takes_from_store(takers: Takers, session: &SessionHandle, subs: &[
 
 /// Returns the receivers for a repeat whose live copy was sent before: the sessions that have ignored that copy.
 ///
-/// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the other stores.
+/// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the
+/// other stores.
 fn for_repeat(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
     let here = earlier.here.max(planned.here.min(Takers::Persistent));
     let elsewhere = if is_retained { earlier.elsewhere.max(planned.elsewhere) } else { earlier.elsewhere };

@@ -7,7 +7,8 @@
 //! - Messages without an acknowledgement are probed for, and retransmitted if they are lost ([`tick`]).
 //! - Acknowledgements and refusals of other brokers are processed in `on_routed`.
 //!
-//! The state is in [`crate::shared::flows`]. Each lock belongs to one tenant and class, and is never held while waiting.
+//! The state is in [`crate::shared::flows`]. Each lock belongs to one tenant and class, and is never held while
+//! waiting.
 
 use std::sync::Arc;
 
@@ -62,8 +63,8 @@ pub(crate) fn goes_on(batch: &mut Batch, shared: &Shared, now: Time) -> bool {
     !batch.work.is_spent()
 }
 
-/// Acknowledges messages that are in all lanes, and delivers the stored messages that follow them. This has its own budget of
-/// work. The rest waits for the next flush.
+/// Acknowledges messages that are in all lanes, and delivers the stored messages that follow them. This has its own
+/// budget of work. The rest waits for the next flush.
 fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     if batch.owed_acks.is_empty() {
         return;
@@ -79,8 +80,8 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     batch.work = work_of_caller;
 }
 
-/// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more stored
-/// messages.
+/// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more
+/// stored messages.
 fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, now: Time) -> bool {
     let OwedAck { flow, tenant, origin, deliverer, .. } = &*owed;
     let mut is_due = owed.is_due;
@@ -121,8 +122,8 @@ fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, no
     is_done
 }
 
-/// Sends an origin the state of its flow. An origin that does not know this broker's incarnation gets an answer even without
-/// such a state, because it learns the incarnation from it.
+/// Sends an origin the state of its flow. An origin that does not know this broker's incarnation gets an answer even
+/// without such a state, because it learns the incarnation from it.
 fn send_acknowledgement(shared: &Shared, owed: &OwedAck, state: Option<Acknowledgement>, now: Time) {
     let Acknowledgement { incarnation, through, gap } = match (state, owed.unaware_origin) {
         (Some(state), None) => state,

@@ -1,8 +1,9 @@
-//! Sends and forwards *routed* control frames, which go from one broker to another on behalf of a tenant, over any number of hops.
+//! Sends and forwards *routed* control frames, which go from one broker to another on behalf of a tenant, over any
+//! number of hops.
 //!
 //! They travel in the lanes of the tenant, count against its limits, and use only edges that allow it. Most use the
-//! `ctrl` lane, where they overtake messages but not each other. A `LossQuery` stays behind the messages in its lane. They may be lost
-//! like any frame, so the sender must repeat them if they have to arrive.
+//! `ctrl` lane, where they overtake messages but not each other. A `LossQuery` stays behind the messages in its lane.
+//! They may be lost like any frame, so the sender must repeat them if they have to arrive.
 
 use std::borrow::Borrow;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! Records the unreachable brokers that a message has missed, as in a network partition (*cut*), and builds the notice that tells its
-//! publisher.
+//! Records the unreachable brokers that a message has missed, as in a network partition (*cut*), and builds the notice
+//! that tells its publisher.
 //!
-//! A cut never refuses a publish: subscribers in reach get the message, and every other copy is counted as a drop. Only clients that
-//! ask for it get a notice, because clients of earlier releases would take the frame for an error.
+//! A cut never refuses a publish: subscribers in reach get the message, and every other copy is counted as a drop. Only
+//! clients that ask for it get a notice, because clients of earlier releases would take the frame for an error.
 
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::table::{FarStreams, Match};
@@ -42,8 +42,8 @@ impl Missed {
         }
     }
 
-    /// Returns the brokers that are out of reach when a message is published. For a reply, `requester` is the broker of the request, if it
-    /// is out of reach.
+    /// Returns the brokers that are out of reach when a message is published. For a reply, `requester` is the broker of
+    /// the request, if it is out of reach.
     pub(crate) fn at_origin(found: &Match, home: Option<&HomeCopy>, requester: Option<BrokerIndex>) -> Option<Self> {
         let home = home.filter(|home| home.is_away);
         let subscribed = found.unreached.as_deref();
@@ -61,8 +61,8 @@ impl Missed {
         Some(Self { brokers: u32::try_from(brokers).unwrap_or(u32::MAX), ..first })
     }
 
-    /// Returns all that the holder of a grant may learn: that the owner's streams are out of reach. The result does not depend on
-    /// the subject, so it tells nothing about the owner's subscribers, nor about the subjects of its streams.
+    /// Returns all that the holder of a grant may learn: that the owner's streams are out of reach. The result does not
+    /// depend on the subject, so it tells nothing about the owner's subscribers, nor about the subjects of its streams.
     pub(crate) fn under_grant(shared: &Shared, tenant: &Tenant, routes: &Routes) -> Option<Self> {
         let is_away =
             tenant.table().far_streams() != FarStreams::Absent && HomeCopy::is_cut_off(shared, tenant, routes);
@@ -79,8 +79,8 @@ impl Missed {
         Self { is_stream, is_sent: true, ..Self::one(broker) }
     }
 
-    /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the cut later, so their loss is only
-    /// presumed.
+    /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the cut later, so
+    /// their loss is only presumed.
     pub(crate) fn queued(self, queued: Queued) -> Self {
         let is_presumed = self.is_presumed || (queued.is_far() && !self.is_stream);
         Self { is_delivered: self.is_delivered || queued.is_wanted(), is_presumed, ..self }

@@ -1,4 +1,5 @@
-//! Applies changes to a running broker: a newer bundle, another configuration, or other tenants on a link to another broker.
+//! Applies changes to a running broker: a newer bundle, another configuration, or other tenants on a link to another
+//! broker.
 //!
 //! Unaffected tenants keep their lanes, queues and order. When a permission is removed, new messages are refused and
 //! queued ones are purged and counted in the same step.

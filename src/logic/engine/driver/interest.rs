@@ -1,5 +1,5 @@
-//! Encodes and decodes the frames with which brokers tell each other where a tenant has subscribers (*presence*), and with which filters
-//! (*interest*).
+//! Encodes and decodes the frames with which brokers tell each other where a tenant has subscribers (*presence*), and
+//! with which filters (*interest*).
 
 use bytes::BytesMut;
 use glocal_core::control::{Message, Outgoing};
@@ -62,7 +62,8 @@ const fn sum(sum: Sum) -> wire::InterestSum {
     wire::InterestSum { digest: sum.digest, count: sum.count }
 }
 
-/// Encodes a change. For an added interest, the number of equal entries encodes the number of queue group members, see `Members::step`.
+/// Encodes a change. For an added interest, the number of equal entries encodes the number of queue group members, see
+/// `Members::step`.
 fn changes(change: &Change) -> impl Iterator<Item = wire::InterestChange> + use<> {
     let interest = &change.interest;
     let entry = wire::InterestChange {

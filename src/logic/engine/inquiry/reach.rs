@@ -1,8 +1,9 @@
-//! Reports which of a tenant's brokers are reachable from this broker, and at which *edges* (links between brokers) the network is
-//! partitioned.
+//! Reports which of a tenant's brokers are reachable from this broker, and at which *edges* (links between brokers) the
+//! network is partitioned.
 //!
-//! The tenant's routes decide which brokers are reached. The edges only explain why the others are not. A broker belongs to the
-//! tenant if one of its edges allows the tenant, or if its region may have agents of the tenant. Other brokers are never named.
+//! The tenant's routes decide which brokers are reached. The edges only explain why the others are not. A broker
+//! belongs to the tenant if one of its edges allows the tenant, or if its region may have agents of the tenant. Other
+//! brokers are never named.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use crate::shared::Shared;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reach {
-    /// Brokers that can be asked, including this one. Brokers that only relay a sealed tenant have none of its sessions.
+    /// Brokers that can be asked, including this one. Brokers that only relay a sealed tenant have none of its
+    /// sessions.
     pub brokers: Vec<String>,
     /// Edges that keep the tenant from further brokers.
     pub cuts: Vec<Cut>,
@@ -30,7 +32,8 @@ pub struct Reach {
     pub more_tenants: usize,
     /// Types of the extensions of sections that this broker knows. Brokers up to 0.6.0 name none.
     pub extensions: Vec<u16>,
-    /// Brokers of each store that keeps the tenant's MQTT sessions, also those out of reach. `None` from brokers up to 0.7.0.
+    /// Brokers of each store that keeps the tenant's MQTT sessions, also those out of reach. `None` from brokers up to
+    /// 0.7.0.
     pub session_stores: Option<Vec<Vec<String>>>,
 }
 
@@ -138,8 +141,8 @@ impl Reach {
     }
 }
 
-/// Returns the edges that keep a tenant from some of its brokers. Those that are down come first. Every such broker is named, but many
-/// edges share one entry.
+/// Returns the edges that keep a tenant from some of its brokers. Those that are down come first. Every such broker is
+/// named, but many edges share one entry.
 #[must_use]
 pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     let section = tenant.section();
@@ -172,7 +175,8 @@ pub fn cuts(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Vec<Cut> {
     }
     found.sort_by_key(|(obstacle, ..)| *obstacle);
 
-    // An edge that was never meant for the tenant is not to blame while one of its own is down. An island stands for its brokers.
+    // An edge that was never meant for the tenant is not to blame while one of its own is down. An island stands for
+    // its brokers.
     let down = found.iter().filter(|(obstacle, ..)| *obstacle == Obstacle::Down);
     let explained: BTreeSet<_> = down.map(|(.., behind)| behind.first()).collect();
     found.retain(|(obstacle, .., behind)| *obstacle != Obstacle::Plan || !explained.contains(&behind.first()));

@@ -1,7 +1,7 @@
 //! Ends stored MQTT sessions for an operator or an administrator.
 //!
-//! The store's own task queues the request, and then tells the connections of these sessions. So the store counts their queues
-//! before they close, and they learn the reason before the store lets them go.
+//! The store's own task queues the request, and then tells the connections of these sessions. So the store counts their
+//! queues before they close, and they learn the reason before the store lets them go.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ use super::agent_name;
 use crate::session::home_port::Port;
 use crate::shared::Shared;
 
-/// Stored sessions of one client. An unknown field is refused, because ignoring it could end more sessions than the asker means.
+/// Stored sessions of one client. An unknown field is refused, because ignoring it could end more sessions than the
+/// asker means.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {

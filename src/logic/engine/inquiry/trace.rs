@@ -1,9 +1,9 @@
-//! Computes this broker's step of a *trace*: a dry run that shows where a published message would go, or why it would stop. No message is
-//! sent.
+//! Computes this broker's step of a *trace*: a dry run that shows where a published message would go, or why it would
+//! stop. No message is sent.
 //!
-//! A step asks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and counts nothing.
-//! Every broker asks the policy again, so an agent learns only about names to which it may publish. It gets the number of subscribers,
-//! as in the acknowledgement of a publish, and the names of its own sessions only.
+//! A step asks the policy, searches the table, and reads the routes and lanes that a publish uses. It changes and
+//! counts nothing. Every broker asks the policy again, so an agent learns only about names to which it may publish. It
+//! gets the number of subscribers, as in the acknowledgement of a publish, and the names of its own sessions only.
 
 mod grants;
 mod lanes;
@@ -225,7 +225,8 @@ impl Tracer<'_> {
         Ok(step)
     }
 
-    /// Adds a warning to the first step if the probe names an agent without a session here. Rules apply to any name, even a mistyped one.
+    /// Adds a warning to the first step if the probe names an agent without a session here. Rules apply to any name,
+    /// even a mistyped one.
     pub fn doubt_publisher(&self, probe: &Probe, bundle: &Bundle, step: &mut Step) {
         let is_asked = probe.agent.is_some() && probe.targets.is_none();
         let Some(publisher) = self.publisher(probe).ok().filter(|_| is_asked) else { return };
@@ -368,8 +369,8 @@ impl Tracer<'_> {
         shown.chain(found.groups.iter().flat_map(|group| &group.remotes).map(|remote| remote.broker)).collect()
     }
 
-    /// Returns the named brokers. Names that are not in the bundle are ignored, like those that the tenant never reached, so that the
-    /// asker cannot search for brokers.
+    /// Returns the named brokers. Names that are not in the bundle are ignored, like those that the tenant never
+    /// reached, so that the asker cannot search for brokers.
     fn indexes(&self, names: &[String]) -> BTreeSet<BrokerIndex> {
         let brokers = self.shared.brokers();
         let table = self.tenant.table();
@@ -426,7 +427,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// Lists the subscribers that the tenant's rules keep from the name. Inboxes of other agents are withheld from every wide filter.
+    /// Lists the subscribers that the tenant's rules keep from the name. Inboxes of other agents are withheld from
+    /// every wide filter.
     fn list_withheld(&self, found: &Match, name: RawName<'_>, step: &mut Step) {
         let withheld = found.withheld.iter().flat_map(|withheld| withheld.at_origin());
         for copy in withheld.filter(|copy| matches!(copy.reason, Deny::DenyList | Deny::NotInAllowList)) {

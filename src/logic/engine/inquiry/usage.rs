@@ -1,6 +1,7 @@
 //! Builds the usage reports that list the busiest tenants, clients (*agents*) and sessions of a broker.
 //!
-//! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the samples.
+//! A broker sorts and cuts its lists before it makes any text, so a report costs little more than one pass over the
+//! samples.
 
 mod holders;
 
@@ -252,8 +253,8 @@ impl Report {
         }
     }
 
-    /// Sorts and cuts the lists about stores. Sessions are sorted by their drops or their backlogs, and among equals other stores
-    /// come first.
+    /// Sorts and cuts the lists about stores. Sessions are sorted by their drops or their backlogs, and among equals
+    /// other stores come first.
     pub fn cut_stored(&mut self, query: Query) {
         let size = |row: &Stored| if query.sort == Sort::Drops { row.dropped } else { row.backlog_bytes };
         self.stored.sort_by_key(|row| (Reverse(size(row)), row.peer.is_none()));
@@ -265,7 +266,8 @@ impl Report {
         self.stores.truncate(limit);
     }
 
-    /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample are left out.
+    /// Returns the report of this broker, without the sessions' filters. Sessions that have ended since their sample
+    /// are left out.
     #[must_use]
     pub fn of(shared: &Shared, samples: &[Arc<Sample>], query: Query, now: Time) -> Self {
         let (tenant_count, tenants) = first(samples, |sample| std::slice::from_ref(&sample.tenant), query);
@@ -360,8 +362,9 @@ pub(super) fn session_name(shared: &Shared, number: u64) -> String {
     format!("{}:{number}.{}", shared.node, run_mark(shared))
 }
 
-/// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge replies. So are
-/// names of other tenants if the report `may_travel`, because it may cross edges that do not carry those.
+/// Returns the filter of a subscription for reports. Reply subjects are cut, because whoever knows one can forge
+/// replies. So are names of other tenants if the report `may_travel`, because it may cross edges that do not carry
+/// those.
 #[must_use]
 pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
     if sub.raw().tokens().next() == Some(REPLY_TOKEN) {
@@ -385,7 +388,8 @@ fn first(samples: &[Arc<Sample>], list: fn(&Sample) -> &[Line], query: Query) ->
         for line in list(sample) {
             let key = query.sort.key(&line.figures);
             if best.len() < limit || best.last().is_some_and(|(least, ..)| key > *least) {
-                // Among equals, the earlier line stays ahead. So idle rows keep their places from one report to the next.
+                // Among equals, the earlier line stays ahead. So idle rows keep their places from one report to the
+                // next.
                 let place = best.partition_point(|(other, ..)| *other >= key);
                 best.insert(place, (key, sample.key, line));
                 best.truncate(limit);

@@ -1,5 +1,5 @@
-//! Builds and parses the reply subjects of an MQTT session's requests to a message store. The subject tells which request a response
-//! belongs to.
+//! Builds and parses the reply subjects of an MQTT session's requests to a message store. The subject tells which
+//! request a response belongs to.
 //!
 //! Publishes of other protocols use them, too, while they wait for the store of MQTT sessions.
 
@@ -8,8 +8,8 @@ use glocal_core::mqtt::ANSWER_PREFIX;
 /// Number of the publish of a will. Other brokers confirm it, but no stream answers it.
 pub(crate) const WILL_NUMBER: u64 = u64::MAX;
 
-/// Request whose response a session awaits: from the store of streams, or from the *session store*, which queues messages for
-/// persistent MQTT sessions.
+/// Request whose response a session awaits: from the store of streams, or from the *session store*, which queues
+/// messages for persistent MQTT sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// The publish with this number waits until a stream has stored it.

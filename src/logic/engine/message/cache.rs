@@ -1,13 +1,15 @@
-//! Bounded cache for the results of lookups by subject (*name*), such as its subscribers and the decision of policy. Each client session
-//! has one, and so has the traffic of each tenant and class from other brokers.
+//! Bounded cache for the results of lookups by subject (*name*), such as its subscribers and the decision of policy.
+//! Each client session has one, and so has the traffic of each tenant and class from other brokers.
 //!
-//! It has at most [`CACHE_ENTRIES_MAX`] entries, plus one on trial, and [`CACHE_BYTES_MAX`] bytes, charged to the tenant. When it is full
-//! or its [`Owner`] has no memory left, it evicts entries one by one, but only a few, since evicting thousands would take long. If the new
-//! entry still does not fit, it removes all entries, and frees them over several time slices (*turns*).
+//! It has at most [`CACHE_ENTRIES_MAX`] entries, plus one on trial, and [`CACHE_BYTES_MAX`] bytes, charged to the
+//! tenant. When it is full or its [`Owner`] has no memory left, it evicts entries one by one, but only a few, since
+//! evicting thousands would take long. If the new entry still does not fit, it removes all entries, and frees them over
+//! several time slices (*turns*).
 //!
-//! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name stays only
-//! if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman 2014). Some names
-//! are taken for known ones by mistake. Each new name therefore checks one entry, and evicts it if it has long been unused.
+//! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name
+//! stays only if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman
+//! 2014). Some names are taken for known ones by mistake. Each new name therefore checks one entry, and evicts it if it
+//! has long been unused.
 //!
 //! A decision holds for one generation of the tenant's whole table, not for a part of it. This is simpler, but costs
 //! busy tenants with many short-lived subscriptions some time.
@@ -194,7 +196,8 @@ impl<V: Value> Cache<V> {
         let hash = self.hasher.hash_one(key);
         let may_stay = replaced.is_some() || self.entries.len() < CACHE_ENTRIES_AT_ONCE;
         let is_on_trial = !may_stay && !self.recent_names.note(hash);
-        // An entry on trial has a place of its own, so that a name that is used once does not evict one of a full cache.
+        // An entry on trial has a place of its own, so that a name that is used once does not evict one of a full
+        // cache.
         let entries_max = if is_on_trial { CACHE_ENTRIES_MAX + 1 } else { CACHE_ENTRIES_MAX };
         self.make_room(bytes, entries_max);
 
@@ -326,8 +329,8 @@ impl<V: Value> Cache<V> {
         debug_assert!(is_given_back, "less is always granted");
     }
 
-    /// Charges memory above the free part of each session to the account. Removed entries count until they are dropped. Returns
-    /// false if there is none left.
+    /// Charges memory above the free part of each session to the account. Removed entries count until they are dropped.
+    /// Returns false if there is none left.
     fn cover(&mut self, bytes: usize) -> bool {
         let bytes = bytes + self.forgotten_bytes + self.recent_names.bytes();
         self.memory.as_mut().is_none_or(|memory| memory.cover(bytes.saturating_sub(CACHE_BYTES_FREE)))

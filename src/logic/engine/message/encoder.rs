@@ -46,7 +46,8 @@ pub(crate) trait Encoder {
     /// Appends one frame to a chunk. Returns `None` if the message cannot be encoded.
     fn encode(&self, delivery: &Delivery<'_, '_>, chunk: &mut BytesMut, scratch: &mut Scratch) -> Option<Encoded>;
 
-    /// Encodes the parts that all plain messages like this one have in common. Returns `None` if they cannot be encoded.
+    /// Encodes the parts that all plain messages like this one have in common. Returns `None` if they cannot be
+    /// encoded.
     fn template(&self, delivery: &Delivery<'_, '_>) -> Option<Template>;
 
     /// Passes the answer to an operation of the client to its session, if the protocol has such an answer.
@@ -67,7 +68,8 @@ pub(crate) fn of(session: &SessionHandle) -> &'static dyn Encoder {
     }
 }
 
-/// Appends a frame whose header `Glocal-Sender` names the true sender. Returns `None` if the message cannot be encoded with it.
+/// Appends a frame whose header `Glocal-Sender` names the true sender. Returns `None` if the message cannot be encoded
+/// with it.
 #[cold]
 pub(crate) fn encode_with_sender(delivery: &Delivery<'_, '_>, chunk: &mut BytesMut) -> Option<Encoded> {
     let Delivery { session, message, .. } = *delivery;

@@ -1,10 +1,11 @@
-//! Looks up the subscribers of a subject, and caches the result. A cache belongs to one client session, or to the traffic of one tenant and
-//! class from other brokers.
+//! Looks up the subscribers of a subject, and caches the result. A cache belongs to one client session, or to the
+//! traffic of one tenant and class from other brokers.
 //!
 //! A match that is not cached is searched for in the table. A long search takes several turns.
 //!
-//! Everything that stays between two turns is charged to the tenant, except short lists of subscribers. If the tenant has no memory for a
-//! list, the list needs a [`Claim`], a place in a queue of such lists, from the end of its first turn until it is dropped.
+//! Everything that stays between two turns is charged to the tenant, except short lists of subscribers. If the tenant
+//! has no memory for a list, the list needs a [`Claim`], a place in a queue of such lists, from the end of its first
+//! turn until it is dropped.
 
 use std::sync::Arc;
 
@@ -20,8 +21,8 @@ use glocal_core::tenant::Tenant;
 use crate::limits::WORK_DECISION;
 use crate::message::cache::{Cache, Key, Value};
 
-/// Divisor of a tenant's reserved memory for the largest list of its subscriptions. A search that takes several turns reserves
-/// that much.
+/// Divisor of a tenant's reserved memory for the largest list of its subscriptions. A search that takes several turns
+/// reserves that much.
 const LIST_PARTS: usize = 4;
 
 /// Reason why the subscribers are not known yet. The search continues at the next request for the same name.
@@ -51,8 +52,8 @@ pub(crate) struct MatchCache<V> {
 }
 
 impl<V: Value> MatchCache<V> {
-    /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in `claims`, and wake
-    /// `waiter` when they may continue. A cache without a `waiter` is for the messages of other brokers.
+    /// Creates an empty cache. Its memory is charged to `account`. Lists that cannot be charged wait in `claims`, and
+    /// wake `waiter` when they may continue. A cache without a `waiter` is for the messages of other brokers.
     pub(crate) fn new(account: Option<Arc<Account>>, claims: Arc<Claims>, waiter: Option<Arc<SessionHandle>>) -> Self {
         let client = waiter.as_ref().map(|session| Owner::Client(session.principal().owner_hash()));
         Self {
@@ -115,8 +116,8 @@ impl<V: Value> MatchCache<V> {
         self.entries.get(place).map(|entry| (entry, held.is_none())).ok_or_else(|| Pause::Turn.into())
     }
 
-    /// Reserves memory for the rest of a paused search. Returns false if there is none and the search's claim is not due. The search is
-    /// then dropped, and begins again when the claim is due.
+    /// Reserves memory for the rest of a paused search. Returns false if there is none and the search's claim is not
+    /// due. The search is then dropped, and begins again when the claim is due.
     fn keep_search(&mut self) -> bool {
         let room = self.search.begun.as_ref().map_or(0, |begun| begun.room);
         let is_kept = self.entries.keep_room(room) || self.is_due();
@@ -159,7 +160,8 @@ impl<V: Value> MatchCache<V> {
         is_left
     }
 
-    /// Drops everything that is not charged, unless the last request must be repeated. Returns true if another turn is needed.
+    /// Drops everything that is not charged, unless the last request must be repeated. Returns true if another turn is
+    /// needed.
     #[inline]
     pub(crate) fn settle(&mut self, work: &mut Work) -> bool {
         if self.is_unfinished {

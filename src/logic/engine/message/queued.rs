@@ -1,5 +1,5 @@
-//! Describes which MQTT sessions get a message from the store of persistent sessions instead of directly, and marks the direct copy
-//! accordingly.
+//! Describes which MQTT sessions get a message from the store of persistent sessions instead of directly, and marks the
+//! direct copy accordingly.
 
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::Mark;
@@ -22,7 +22,8 @@ pub(crate) struct Queued {
 pub(crate) struct Copies {
     /// True if the tenant's home or a site was given a copy.
     pub(crate) is_at_home: bool,
-    /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known stream has the name.
+    /// True if the home has got that copy only because this broker's list of its filters is not in sync. No known
+    /// stream has the name.
     pub(crate) is_guess: bool,
     /// Receivers of the copy that the session store was given.
     pub(crate) queued: Option<Queued>,

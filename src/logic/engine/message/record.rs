@@ -1,15 +1,16 @@
 //! Encodes *records*, the intermediate form in which messages wait in the send queues (*lanes*) of an MQTT session.
 //!
-//! A packet depends on the moment at which it is sent: on a free packet id, on the time that the message has waited, and on the
-//! connection that has resumed the session. So publishers write records, and the session's own machine turns them into packets.
+//! A packet depends on the moment at which it is sent: on a free packet id, on the time that the message has waited,
+//! and on the connection that has resumed the session. So publishers write records, and the session's own machine turns
+//! them into packets.
 
 use bytes::{Buf as _, BufMut, BytesMut};
 use glocal_wire::mqtt::{Options, Qos, names};
 
 use crate::limits::MQTT_NARROWED_MAX;
 
-/// Size of the block of subscription numbers for one MQTT topic filter. A filter needs several, because `a/#` is two subject filters, and
-/// the allow rules can split each of these. A block begins at a multiple of this size.
+/// Size of the block of subscription numbers for one MQTT topic filter. A filter needs several, because `a/#` is two
+/// subject filters, and the allow rules can split each of these. A block begins at a multiple of this size.
 pub(crate) const SIDS_PER_FILTER: u32 = 128;
 const _: () = assert!(2 * MQTT_NARROWED_MAX <= SIDS_PER_FILTER as usize);
 
@@ -35,7 +36,8 @@ impl Tag {
         Some(Self { options: Options::from_byte(options)?, id: u32::from_be_bytes(id), has_dollar: has_dollar != 0 })
     }
 
-    /// Returns true if the subscription gets a name that its filter matches. In MQTT, a leading wildcard skips topics with `$`.
+    /// Returns true if the subscription gets a name that its filter matches. In MQTT, a leading wildcard skips topics
+    /// with `$`.
     #[inline]
     pub(crate) fn takes(self, name: &[u8]) -> bool {
         self.has_dollar || !names::has_dollar(name)
@@ -117,7 +119,8 @@ impl<'r> Record<'r> {
         }
     }
 
-    /// Takes a record from the front of `rest`. If `tail` is not empty, `rest` has only the head, and `tail` the other parts.
+    /// Takes a record from the front of `rest`. If `tail` is not empty, `rest` has only the head, and `tail` the other
+    /// parts.
     #[inline]
     pub(crate) fn take(rest: &mut &'r [u8], mut tail: &'r [u8]) -> Option<Self> {
         let mut fixed = rest.split_off(..VARYING_BYTES + 6)?;

@@ -1,8 +1,9 @@
-//! Encrypts (*seals*) and decrypts (*opens*) one message between brokers, so that the brokers that relay it cannot read it.
+//! Encrypts (*seals*) and decrypts (*opens*) one message between brokers, so that the brokers that relay it cannot read
+//! it.
 //!
-//! Headers and payload are encrypted. The tag also covers every other field that a target uses, except the order of `ctrl` and
-//! `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the derived key. Names stand for
-//! handles, because handles change at each hop.
+//! Headers and payload are encrypted. The tag also covers every other field that a target uses, except the order of
+//! `ctrl` and `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the
+//! derived key. Names stand for handles, because handles change at each hop.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::{NodeId, QueueGroup};
@@ -39,8 +40,8 @@ pub(crate) struct Target<'t> {
     pub(crate) groups: &'t [QueueGroup],
 }
 
-/// Decrypts `text`, which is a copy of the message's headers and payload. Returns the incarnation of the target for which the
-/// origin has sealed it. A frame opens only once.
+/// Decrypts `text`, which is a copy of the message's headers and payload. Returns the incarnation of the target for
+/// which the origin has sealed it. A frame opens only once.
 ///
 /// # Errors
 /// The reason to drop the message.
@@ -80,8 +81,8 @@ fn lane(message: &Message<'_>) -> Lane {
     Lane { class: message.destination.class(), is_granted: message.tenant.key().is_granted() }
 }
 
-/// Appends the fields of a message to the bytes of its seal. The length of those bytes comes last, so that no two different
-/// frames have the same associated data.
+/// Appends the fields of a message to the bytes of its seal. The length of those bytes comes last, so that no two
+/// different frames have the same associated data.
 fn associate(out: &mut Short, message: &Message<'_>) {
     // No `..`: a new field must be added here, or be left out on purpose.
     let Message {

@@ -1,11 +1,12 @@
-//! Queues the messages that the broker itself publishes in a tenant: *advisories* (event notifications) about sessions and streams, and the
-//! messages that streams republish.
+//! Queues the messages that the broker itself publishes in a tenant: *advisories* (event notifications) about sessions
+//! and streams, and the messages that streams republish.
 //!
 //! Advisories about sessions have the subject `T.<tenant>.ctrl.advisory.<event>[.<region>.<agent>]`.
 //!
-//! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. An [`AdvisoryPublisher`] publishes
-//! the queue in order and in the tenant's own turns, as a client would: through the same policy and routing, with pauses in the
-//! middle of a large fan-out, and waiting for room. The queues are charged to the tenant's memory.
+//! One such message can have as many copies as the tenant has subscriptions. So its author only queues it. An
+//! [`AdvisoryPublisher`] publishes the queue in order and in the tenant's own turns, as a client would: through the
+//! same policy and routing, with pauses in the middle of a large fan-out, and waiting for room. The queues are charged
+//! to the tenant's memory.
 //!
 //! - Advisories about sessions are limited in rate and memory. The next one reports how many were left out.
 //! - The queue of the streams takes every message. The home limits it: it lets the tenant's streams wait while

@@ -1,9 +1,9 @@
-//! The part of a client session that the native, NATS and MQTT protocols share. It checks each publish and subscription against the access
-//! policy, and then carries it out.
+//! The part of a client session that the native, NATS and MQTT protocols share. It checks each publish and subscription
+//! against the access policy, and then carries it out.
 //!
-//! The state machine of each protocol (such as [`crate::session::native`]) turns bytes into calls of `Client`, and results into bytes. The
-//! *principal*, the authenticated identity, is fixed before the first byte, and the client cannot change it. A refusal is counted and
-//! logged here, once, and the session continues.
+//! The state machine of each protocol (such as [`crate::session::native`]) turns bytes into calls of `Client`, and
+//! results into bytes. The *principal*, the authenticated identity, is fixed before the first byte, and the client
+//! cannot change it. A refusal is counted and logged here, once, and the session continues.
 
 use std::sync::Arc;
 
@@ -60,7 +60,8 @@ const TURN_REPLIES_BYTES_MAX: usize = 8 * 1024;
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Commands for the control half, in order. The caller must not read more of this session before they have taken effect.
+    /// Commands for the control half, in order. The caller must not read more of this session before they have taken
+    /// effect.
     pub commands: Vec<Command>,
     /// Bytes for this client, to be sent before those of its lanes.
     pub replies: BytesMut,
@@ -99,7 +100,8 @@ impl Effects {
         reliable::flush(&mut self.batch, shared, now);
     }
 
-    /// Returns true if the turn must end before the next operation: its budget is used up, or many replies wait for the client.
+    /// Returns true if the turn must end before the next operation: its budget is used up, or many replies wait for the
+    /// client.
     pub(crate) fn ends_turn(&self) -> bool {
         self.batch.work.is_spent() || self.replies.len() >= TURN_REPLIES_BYTES_MAX
     }
@@ -288,12 +290,12 @@ impl Client {
         Ok(())
     }
 
-    /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached resolution and prepared
-    /// copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The rate limiter may already
-    /// have charged or reserved the message.
+    /// Publishes a simple message quickly: one without reply subject, time to live and number, with a cached resolution
+    /// and prepared copies. Returns false if this is not possible now. Then the caller must use [`Self::offer`]. The
+    /// rate limiter may already have charged or reserved the message.
     ///
-    /// This function and its steps are always inlined. Otherwise that depends on whether the dialects share a codegen unit, and a
-    /// small message can cost a third more.
+    /// This function and its steps are always inlined. Otherwise that depends on whether the dialects share a codegen
+    /// unit, and a small message can cost a third more.
     #[inline(always)]
     pub(crate) fn offer_plain(
         &mut self,
@@ -429,7 +431,8 @@ impl Client {
         self.cache.abandon();
     }
 
-    /// Drops the lists of subscribers that are not charged, unless a publish has begun. Returns true if another turn is needed.
+    /// Drops the lists of subscribers that are not charged, unless a publish has begun. Returns true if another turn is
+    /// needed.
     pub(crate) fn settle(&mut self, work: &mut Work) -> bool {
         self.begun.is_none() && self.cache.settle(work)
     }

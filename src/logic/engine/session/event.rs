@@ -1,5 +1,5 @@
-//! Events of a client session, such as a connect, a disconnect or a refused operation. The broker publishes them to the session's tenant as
-//! *advisories*.
+//! Events of a client session, such as a connect, a disconnect or a refused operation. The broker publishes them to the
+//! session's tenant as *advisories*.
 
 /// Event of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,14 +1,14 @@
-//! Connects a tenant's stream store to the broker's routing through an internal session, the *port*. The tenant's main store (*home*) and
-//! its further stores (*sites*) use the same kind of port.
+//! Connects a tenant's stream store to the broker's routing through an internal session, the *port*. The tenant's main
+//! store (*home*) and its further stores (*sites*) use the same kind of port.
 //!
-//! A port subscribes to the subjects of streams, announces the deliver subjects of consumers, sends responses, and requests messages for
-//! sources and mirrors.
+//! A port subscribes to the subjects of streams, announces the deliver subjects of consumers, sends responses, and
+//! requests messages for sources and mirrors.
 //!
-//! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker delays no
-//! other.
+//! The home never waits for room. Answers without room wait in an outbox for their broker and lane, so a slow broker
+//! delays no other.
 //!
-//! One answer can cost a search among the tenant's subscriptions, and one step of a keeper can make thousands. So a port sends
-//! only for [`HOME_SEND_WORK_MAX`] in one turn of the home, and keeps the rest in order.
+//! One answer can cost a search among the tenant's subscriptions, and one step of a keeper can make thousands. So a
+//! port sends only for [`HOME_SEND_WORK_MAX`] in one turn of the home, and keeps the rest in order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -49,7 +49,8 @@ mod stream_copies;
 
 pub use stream_copies::StreamCopyRequest;
 
-/// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter the mesh.
+/// Message for one requester, as a port sends it. It is the form in which a home's answers and those to inquiries enter
+/// the mesh.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// Requester.
@@ -91,7 +92,8 @@ impl Response {
 pub enum Report {
     /// No session gets the delivery with this reply subject, which may be empty.
     Undelivered(Address, String),
-    /// A broker has no route, is behind a silent edge, or has no room for deliveries (true), or can take them again (false).
+    /// A broker has no route, is behind a silent edge, or has no room for deliveries (true), or can take them again
+    /// (false).
     Congested(BrokerIndex, bool),
     /// A broker has lost its route or has restarted. Its pulls must end.
     Lost(BrokerIndex),
@@ -168,8 +170,8 @@ impl Port {
         }
     }
 
-    /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of the
-    /// tenant's streams are unknown. The commands must take effect before those of the next call.
+    /// Returns the commands after which the home gets exactly the names of `filters`. `None` means that the subjects of
+    /// the tenant's streams are unknown. The commands must take effect before those of the next call.
     pub fn subscribe(&mut self, shared: &Shared, filters: Option<&[RawFilter]>) -> Vec<Command> {
         let is_site = self.tenant.section().store_at(&shared.node).is_some_and(|store| store.site.is_some());
         if is_site {
@@ -194,7 +196,8 @@ impl Port {
         commands
     }
 
-    /// Notes whether the store has lost streams of the tenant. [`Self::subscribe`] must follow. Returns the command for a change.
+    /// Notes whether the store has lost streams of the tenant. [`Self::subscribe`] must follow. Returns the command for
+    /// a change.
     pub fn set_lost_streams(&mut self, are_lost: bool) -> Option<Command> {
         let has_changed = std::mem::replace(&mut self.has_lost_streams, are_lost) != are_lost;
         has_changed.then(|| Command::SetLostStreams { tenant: self.tenant.key(), are_lost })
@@ -210,8 +213,8 @@ impl Port {
             && RawName::parse(subject.as_bytes()).is_ok_and(|name| may_be_stored(name) && !is_taken(name))
     }
 
-    /// Returns the command after which brokers know that a subject is a deliver subject, or that it is none. Returns `None` if
-    /// nothing changes.
+    /// Returns the command after which brokers know that a subject is a deliver subject, or that it is none. Returns
+    /// `None` if nothing changes.
     pub fn announce(&mut self, shared: &Shared, subject: Arc<str>, is_used: bool) -> Option<Command> {
         if !is_used {
             let sid = self.announced.remove(&subject)?;
@@ -235,8 +238,8 @@ impl Port {
         Some(Command::Subscribe { session, sid: self.last_sid, tag: Box::default(), permit, queue, local_only: false })
     }
 
-    /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must then call
-    /// [`Self::release`] for the same payload.
+    /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must
+    /// then call [`Self::release`] for the same payload.
     pub const fn hold(&mut self, payload: &[u8]) -> bool {
         let has_room = self.held_bytes < HOME_HELD_BYTES_MAX;
         if has_room {
@@ -256,7 +259,8 @@ impl Port {
         Caller::new(Arc::clone(&self.sender), Arc::clone(&self.tenant))
     }
 
-    /// Ends the session. Returns the command that removes its subscriptions, and the answers for which there was no time.
+    /// Ends the session. Returns the command that removes its subscriptions, and the answers for which there was no
+    /// time.
     pub fn close(self) -> (Command, VecDeque<Response>) {
         (Command::CloseSession { session: self.session.id() }, self.unsent)
     }
@@ -465,7 +469,8 @@ impl Port {
     fn finish(&mut self, answer: Response, lost: Option<DropReason>) {
         let Some(reason) = lost else { return };
         self.tenant.counters().class(answer.class()).dropped(reason, 1);
-        // A message that can never be sent keeps its lease. Otherwise it would be the next message of its consumer for ever.
+        // A message that can never be sent keeps its lease. Otherwise it would be the next message of its consumer for
+        // ever.
         if answer.is_delivery && !matches!(reason, DropReason::TooLarge | DropReason::Malformed) {
             self.reports.push(Report::Undelivered(answer.to, answer.reply));
         }

@@ -1,4 +1,5 @@
-//! The trait that the state machine of each client protocol implements, so that one I/O loop in the broker can serve all protocols.
+//! The trait that the state machine of each client protocol implements, so that one I/O loop in the broker can serve
+//! all protocols.
 
 use std::fmt;
 use std::sync::Arc;
@@ -52,8 +53,9 @@ pub trait Machine: Send {
     /// The reason to end the session. `effects` holds the results of earlier operations.
     fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, Self::End>;
 
-    /// Does the work for the session's pulls, and returns the time of the next call. The caller must also call it when commands
-    /// have taken effect, when the session is woken or has credit, and after it has closed the session's inbox.
+    /// Does the work for the session's pulls, and returns the time of the next call. The caller must also call it when
+    /// commands have taken effect, when the session is woken or has credit, and after it has closed the session's
+    /// inbox.
     fn tend(&mut self, now: Time, effects: &mut Effects) -> Option<Time>;
 
     /// Frees the caches of a session that has ended. Returns true if this needs another turn.

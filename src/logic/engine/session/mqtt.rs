@@ -1,13 +1,15 @@
-//! Protocol machine of one MQTT connection, for versions 3.1.1 and 5. It uses the same client core as the other protocols.
+//! Protocol machine of one MQTT connection, for versions 3.1.1 and 5. It uses the same client core as the other
+//! protocols.
 //!
 //! The tenant comes from the certificate. User names and passwords grant nothing. Topics are raw names of that tenant.
 //!
 //! The machine differs from the others in two ways:
 //!
-//! - It reads its own lanes, which hold records and not packets. All its output is in [`Effects::replies`]. The caller waits for
-//!   [`MqttSession::poll_work`] and [`MqttSession::wakes_at`], and then calls [`MqttSession::work`].
-//! - It outlives its connection. After [`MqttSession::part`], the caller goes on with those three until [`MqttSession::is_over`].
-//!   Meanwhile the will is published, and a persistent session is parked. A new connection takes the parked state away.
+//! - It reads its own lanes, which hold records and not packets. All its output is in [`Effects::replies`]. The caller
+//!   waits for [`MqttSession::poll_work`] and [`MqttSession::wakes_at`], and then calls [`MqttSession::work`].
+//! - It outlives its connection. After [`MqttSession::part`], the caller goes on with those three until
+//!   [`MqttSession::is_over`]. Meanwhile the will is published, and a persistent session is parked. A new connection
+//!   takes the parked state away.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -95,7 +97,8 @@ pub struct MqttSession {
 }
 
 impl MqttSession {
-    /// Creates the machine for a connection of `principal` from `remote` that has not sent `CONNECT`. `random` is 64 random bits.
+    /// Creates the machine for a connection of `principal` from `remote` that has not sent `CONNECT`. `random` is 64
+    /// random bits.
     #[must_use]
     pub fn new(
         shared: Arc<Shared>,
@@ -131,18 +134,20 @@ impl MqttSession {
         self.state.as_ref().is_some_and(|state| matches!(state.phase, Phase::Connected))
     }
 
-    /// Returns the time without a packet after which the client is given up, in milliseconds; `None` if it wants no limit.
+    /// Returns the time without a packet after which the client is given up, in milliseconds; `None` if it wants no
+    /// limit.
     pub fn silence_ms(&self) -> Option<u64> {
         (self.terms.keep_alive > 0).then(|| u64::from(self.terms.keep_alive) * 1_500)
     }
 
-    /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_room` is true if the
-    /// connection can take more output.
+    /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_room` is
+    /// true if the connection can take more output.
     pub fn poll_work(&self, cx: &Context<'_>, has_room: bool) -> Poll<()> {
         if !self.has_parted {
             return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_room));
         }
-        // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the session.
+        // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the
+        // session.
         self.parked_state.lock().as_ref().map_or(Poll::Ready(()), |state| state.poll_work(cx, false))
     }
 

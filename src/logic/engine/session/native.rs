@@ -1,8 +1,8 @@
-//! State machine of one client session in Glocal's native protocol. It reads the client's bytes, and returns responses and other effects
-//! for the caller to carry out.
+//! State machine of one client session in Glocal's native protocol. It reads the client's bytes, and returns responses
+//! and other effects for the caller to carry out.
 //!
-//! It translates frames to calls of [`crate::session::client`], and results to frames. A refusal is answered and leaves the
-//! session open. A protocol error ends the session.
+//! It translates frames to calls of [`crate::session::client`], and results to frames. A refusal is answered and leaves
+//! the session open. A protocol error ends the session.
 
 use core::net::SocketAddr;
 use std::sync::Arc;
@@ -96,8 +96,8 @@ impl NativeSession {
         }
     }
 
-    /// Makes this the session of an HTTP connection. Its rate limits grant or refuse whole requests, whose beginnings the
-    /// caller marks in `admission`.
+    /// Makes this the session of an HTTP connection. Its rate limits grant or refuse whole requests, whose beginnings
+    /// the caller marks in `admission`.
     #[must_use]
     pub fn for_http(self, admission: Arc<Admission>) -> Self {
         Self { admission: Some(admission), ..self }
@@ -416,7 +416,8 @@ struct Operation<'o> {
 }
 
 fn answer(frame: &DataFrame<'_>, published: Published, session: &SessionHandle, effects: &mut Effects) {
-    // In `live` and `tele`, only the copy for a home is acknowledged, but the client cannot know which messages have one.
+    // In `live` and `tele`, only the copy for a home is acknowledged, but the client cannot know which messages have
+    // one.
     let is_acknowledged = published.class.is_reliable() || (session.hears_of_cuts() && frame.reply.is_empty());
     if let Some(seq) = frame.seq
         && is_acknowledged

@@ -36,7 +36,8 @@ mod streams;
 /// Work of a request of a NATS client for its own account, in units.
 const WORK_USER_INFO: u32 = 700;
 
-/// Server version in INFO. Clients derive features from it. Each feature up to this version works, or is refused by name.
+/// Server version in INFO. Clients derive features from it. Each feature up to this version works, or is refused by
+/// name.
 const ADVERTISED_VERSION: &str = "2.14.0";
 /// Subject of the request for the client's own identity.
 pub(crate) const USER_INFO: &[u8] = b"$SYS.REQ.USER.INFO";

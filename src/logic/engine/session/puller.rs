@@ -1,13 +1,13 @@
-//! Tracks the JetStream pull requests of one session, for flow control and clean-up. It runs at the session's own broker, while the streams
-//! are at the tenant's *home* broker.
+//! Tracks the JetStream pull requests of one session, for flow control and clean-up. It runs at the session's own
+//! broker, while the streams are at the tenant's *home* broker.
 //!
 //! It runs in the session's task, so the tenant pays for it.
 //!
-//! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull therefore
-//!   names a window, and the home sends more only after the session has written earlier deliveries.
+//! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull
+//!   therefore names a window, and the home sends more only after the session has written earlier deliveries.
 //! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
-//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408. A pull for one
-//!   message is repeated instead, see [`Single`].
+//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408. A pull
+//!   for one message is repeated instead, see [`Single`].
 //! - **A subscriber of a deliver subject listens.** The home is told when it comes and goes, see [`listeners`].
 //!
 //! Credit and ends of pulls travel to the home in order with the pulls. A home of an older release ignores them.
@@ -102,7 +102,8 @@ impl Puller {
         }
     }
 
-    /// Notes a pull before it is sent, because a home on this broker may answer at once. `era` is from [`Self::follow_store`].
+    /// Notes a pull before it is sent, because a home on this broker may answer at once. `era` is from
+    /// [`Self::follow_store`].
     pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, site: Option<SiteName>, era: u64, now: Time) {
         let expires_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms));
         let overdue_at = expires_at.map(|time| time.plus_millis(PULL_OVERDUE_MS));
@@ -122,7 +123,8 @@ impl Puller {
         }
     }
 
-    /// Returns the size of the deliveries that each store may have under way to this session. The stores share its lane.
+    /// Returns the size of the deliveries that each store may have under way to this session. The stores share its
+    /// lane.
     pub(crate) fn window_bytes(&self) -> u64 {
         let stores = self.stores.len().max(1) as u64;
         self.session.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2 / stores
@@ -138,8 +140,8 @@ impl Puller {
         self.reviews_at = Some(self.reviews_at.map_or(time, |other| other.min(time)));
     }
 
-    /// Gives credit, and ends some of the pulls that cannot be answered. Returns the time of the next call, unless the session
-    /// is woken before.
+    /// Gives credit, and ends some of the pulls that cannot be answered. Returns the time of the next call, unless the
+    /// session is woken before.
     pub(crate) fn tend(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
         self.follow_stores(now, batch);
         self.give_credit(now, batch);

@@ -38,8 +38,8 @@ impl Caller {
         if is_own { Ok(()) } else { Err(Deny::CrossTenant) }
     }
 
-    /// Checks that the sender is a store of the tenant: a session without a name and a certificate, at a broker that the bundle names
-    /// as home or site. That broker lets no client use the subjects of stream replication.
+    /// Checks that the sender is a store of the tenant: a session without a name and a certificate, at a broker that
+    /// the bundle names as home or site. That broker lets no client use the subjects of stream replication.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -80,7 +80,8 @@ impl Caller {
         if is_administrator { Ok(()) } else { Err(Deny::NotAdministrator) }
     }
 
-    /// Returns the agent of the tenant for which [`Self::name`] has returned `name`, as a caller at the sender's broker.
+    /// Returns the agent of the tenant for which [`Self::name`] has returned `name`, as a caller at the sender's
+    /// broker.
     #[must_use]
     pub fn as_agent(&self, shared: &Shared, name: &str) -> Option<Self> {
         let tenant = self.tenant.id();
@@ -97,7 +98,8 @@ impl Caller {
         Some(Self { sender, tenant })
     }
 
-    /// Returns `<region>/<agent>` for an agent of the message's tenant. Returns the name of its tenant for any other sender.
+    /// Returns `<region>/<agent>` for an agent of the message's tenant. Returns the name of its tenant for any other
+    /// sender.
     #[must_use]
     pub fn name(&self) -> &str {
         self.sender.text(self.tenant.id().as_str())
@@ -115,7 +117,8 @@ impl Caller {
         Arc::clone(self.tenant.table().far_subjects())
     }
 
-    /// Returns the part of a filter's names that the tenant's rules let the sender use. A sender of another tenant gets none.
+    /// Returns the part of a filter's names that the tenant's rules let the sender use. A sender of another tenant gets
+    /// none.
     #[must_use]
     pub fn extent(&self, access: Access, filter: &RawFilter) -> Extent {
         let principal = self.check_own().and_then(|()| self.sender.principal());
@@ -129,7 +132,8 @@ impl Caller {
         self.sender.principal().is_ok_and(|principal| self.tenant.section().keeps_to_own(principal))
     }
 
-    /// Returns true if the sender belongs to another tenant, and may subscribe to a filter. `role_of` gives the role of its tenant.
+    /// Returns true if the sender belongs to another tenant, and may subscribe to a filter. `role_of` gives the role of
+    /// its tenant.
     #[must_use]
     pub fn observes(&self, shared: &Shared, filter: &RawFilter, role_of: impl FnOnce(&TenantId) -> Role) -> bool {
         let (Err(_), Ok(principal)) = (self.check_own(), self.sender.principal()) else { return false };
@@ -187,7 +191,8 @@ impl Caller {
     /// The reason for refusing.
     pub fn check_deliver_subject(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         self.check_own()?;
-        // A reply subject is checked as a shared or flat name, if it looks like one. The home delivers under the raw name.
+        // A reply subject is checked as a shared or flat name, if it looks like one. The home delivers under the raw
+        // name.
         if name.tokens().next() != Some(REPLY_TOKEN) {
             self.check_write(shared, name)?;
         }

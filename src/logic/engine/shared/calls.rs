@@ -1,8 +1,8 @@
-//! Table of the open [calls](glocal_core::call) of this broker's sessions: requests to another tenant that wait for their reply. Their
-//! memory is charged to the callers' tenants.
+//! Table of the open [calls](glocal_core::call) of this broker's sessions: requests to another tenant that wait for
+//! their reply. Their memory is charged to the callers' tenants.
 //!
-//! A tenant can have hundreds of thousands that expire together. An expired call is never answered, so it can be freed later, in
-//! small pieces: a few with each new call of its tenant, and the rest between the rounds of the control task.
+//! A tenant can have hundreds of thousands that expire together. An expired call is never answered, so it can be freed
+//! later, in small pieces: a few with each new call of its tenant, and the rest between the rounds of the control task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

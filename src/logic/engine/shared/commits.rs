@@ -1,9 +1,10 @@
-//! Table of the native protocol's publishes whose acknowledgement waits until the store of persistent MQTT sessions has committed them.
+//! Table of the native protocol's publishes whose acknowledgement waits until the store of persistent MQTT sessions has
+//! committed them.
 //!
 //! Each has a *ticket*, which the store's answer names. An MQTT session keeps such a list itself.
 //!
-//! A message that the store has queued for other brokers' stores survives a network partition. So its acknowledgement waits only briefly
-//! for the direct delivery to other brokers.
+//! A message that the store has queued for other brokers' stores survives a network partition. So its acknowledgement
+//! waits only briefly for the direct delivery to other brokers.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};

@@ -1,8 +1,8 @@
-//! Table of this broker's MQTT sessions by client id. It has the connected ones, and the *parked* ones, which wait for their client to
-//! reconnect.
+//! Table of this broker's MQTT sessions by client id. It has the connected ones, and the *parked* ones, which wait for
+//! their client to reconnect.
 //!
-//! A session's key consists of its tenant, agent and client id. So no agent can take over the session of another one. A new
-//! connection that finds its key in use claims it, and looks again until the session is parked or has ended.
+//! A session's key consists of its tenant, agent and client id. So no agent can take over the session of another one. A
+//! new connection that finds its key in use claims it, and looks again until the session is parked or has ended.
 
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ impl SessionKey {
     }
 }
 
-/// Returns the agent and the client id in the text of a [`SessionKey`]. A certificate without region and agent has no name.
+/// Returns the agent and the client id in the text of a [`SessionKey`]. A certificate without region and agent has no
+/// name.
 #[must_use]
 pub fn split_session_key(key: &str) -> (Option<&str>, &str) {
     let (owner, client_id) = key.split_once(' ').unwrap_or((key, ""));
@@ -111,8 +112,8 @@ impl Devices {
         Ok(())
     }
 
-    /// Returns the claim on a key. The result overrides a `Note::Claimed`, which may be older than the connection that has resumed the
-    /// session.
+    /// Returns the claim on a key. The result overrides a `Note::Claimed`, which may be older than the connection that
+    /// has resumed the session.
     pub(crate) fn claim(&self, key: &SessionKey) -> Option<Claim> {
         self.table.lock().entries.get(key)?.claim
     }
@@ -134,8 +135,8 @@ impl Devices {
         table.sessions.trim();
     }
 
-    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind. A session that has ended
-    /// needs no answer: it has acknowledged nothing that waited for one.
+    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind. A session that
+    /// has ended needs no answer: it has acknowledged nothing that waited for one.
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
@@ -182,7 +183,8 @@ impl Devices {
         woken.iter().for_each(|session| session.retry());
     }
 
-    /// Returns true if a tenant has a home, unless that home has recently shown that it does not support retained messages.
+    /// Returns true if a tenant has a home, unless that home has recently shown that it does not support retained
+    /// messages.
     pub(crate) fn retains(&self, tenant: &Tenant, now: Time) -> bool {
         tenant.section().streams.is_some()
             && self.table.lock().old_homes.get(&tenant.key()).is_none_or(|again| now >= *again)

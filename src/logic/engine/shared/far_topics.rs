@@ -1,8 +1,8 @@
-//! Remembers the MQTT topics that clients publish with QoS 1 or 2 at a *site* (a broker with a local stream store), but that only the
-//! tenant's remote main store (*home*) stores.
+//! Remembers the MQTT topics that clients publish with QoS 1 or 2 at a *site* (a broker with a local stream store), but
+//! that only the tenant's remote main store (*home*) stores.
 //!
-//! In a network partition these messages are refused, and in MQTT 3.1.1 all later ones of the device wait behind them. So the site warns
-//! its operator.
+//! In a network partition these messages are refused, and in MQTT 3.1.1 all later ones of the device wait behind them.
+//! So the site warns its operator.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,5 +1,5 @@
-//! State of acknowledged delivery between brokers: sent messages that wait for acknowledgements, and received ones that wait for delivery
-//! in order.
+//! State of acknowledged delivery between brokers: sent messages that wait for acknowledgements, and received ones that
+//! wait for delivery in order.
 //!
 //! [`crate::deliver::reliable`] connects this state to the lanes and to other brokers.
 //!
@@ -47,8 +47,8 @@ use deferred::Deferred;
 pub(crate) use deferred::DeferredMessage;
 pub(crate) use waiting::{CompositeAck, Waiting};
 
-/// Message that is buffered (*stored*) in memory. One from a session here is kept until its targets have it, and one from another broker
-/// until it can be delivered in order.
+/// Message that is buffered (*stored*) in memory. One from a session here is kept until its targets have it, and one
+/// from another broker until it can be delivered in order.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredMessage {
     pub(crate) sender: Arc<Sender>,
@@ -82,7 +82,8 @@ pub(crate) struct LocalDelivery {
     pub(crate) pieces: usize,
     /// True if the session of the last piece is counted.
     pub(crate) is_counted: bool,
-    /// Number of sessions that were given a copy. Observers do not count, because the observed tenant must not learn of them.
+    /// Number of sessions that were given a copy. Observers do not count, because the observed tenant must not learn of
+    /// them.
     pub(crate) sessions: usize,
 }
 
@@ -102,7 +103,8 @@ impl Requester {
         Self { session: Arc::clone(session), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
     }
 
-    /// Notes that a copy may have been delivered. It adds an answer that is never lost, so the request can only time out.
+    /// Notes that a copy may have been delivered. It adds an answer that is never lost, so the request can only time
+    /// out.
     pub(crate) fn keep_waiting(&self) {
         self.left.fetch_add(1, Ordering::Relaxed);
     }
@@ -149,7 +151,8 @@ impl StoredMessage {
         redirected
     }
 
-    /// Returns the same message for another incarnation of this broker. Its target may have got it from the earlier one.
+    /// Returns the same message for another incarnation of this broker. Its target may have got it from the earlier
+    /// one.
     pub(crate) fn in_incarnation(&self, incarnation: u64) -> Self {
         Self { incarnation, redelivered: true, groups_only: true, ..self.clone() }
     }
@@ -370,8 +373,8 @@ impl Reliable {
         self.incarnations.read().get(&broker).copied().unwrap_or(0)
     }
 
-    /// Returns the flows for one key of a tenant, to add work. The first call makes them. The tenant's own key and its key for granted
-    /// messages use the same memory accounts.
+    /// Returns the flows for one key of a tenant, to add work. The first call makes them. The tenant's own key and its
+    /// key for granted messages use the same memory accounts.
     pub(crate) fn flows(&self, tenant: TenantKey) -> Arc<Flows> {
         if let Some(flows) = self.active.read().get(&tenant) {
             return Arc::clone(flows);

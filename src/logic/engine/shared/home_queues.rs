@@ -1,8 +1,9 @@
-//! Input queues of this broker's stream store (the *home*), for messages to store, API requests and acknowledgements. A tenant has a queue
-//! only while it has such messages.
+//! Input queues of this broker's stream store (the *home*), for messages to store, API requests and acknowledgements. A
+//! tenant has a queue only while it has such messages.
 //!
-//! The tenant's streams wait until their republished messages are published, and one of these may be for another stream. If it waited
-//! for room here, both would wait in a circle. So such messages exceed the limit of a queue, and make its other publishers wait.
+//! The tenant's streams wait until their republished messages are published, and one of these may be for another
+//! stream. If it waited for room here, both would wait in a circle. So such messages exceed the limit of a queue, and
+//! make its other publishers wait.
 
 use std::collections::vec_deque::Drain;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +34,8 @@ use crate::limits::{HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_
 use crate::message::asked::Asked;
 use crate::message::{Full, Message};
 
-/// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no session.
+/// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no
+/// session.
 #[must_use]
 pub const fn token(session: u64, incarnation: u64) -> u64 {
     session ^ incarnation.rotate_left(32)
@@ -49,8 +51,8 @@ pub enum Arrival {
 }
 
 impl Arrival {
-    /// Returns the reason under which it is counted if the home does not take it. Only the copy for stored sessions is acknowledged
-    /// without the home's answer.
+    /// Returns the reason under which it is counted if the home does not take it. Only the copy for stored sessions is
+    /// acknowledged without the home's answer.
     fn reason_of_loss(&self) -> DropReason {
         match self {
             Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_unpromised() => {
@@ -110,7 +112,8 @@ pub struct News {
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
     pub is_rerouted: bool,
-    /// The first answers for each tenant's copies, in their order. They bypass the queues of publishers, and take no room there.
+    /// The first answers for each tenant's copies, in their order. They bypass the queues of publishers, and take no
+    /// room there.
     pub copied: Vec<StreamCopyAnswer>,
 }
 
@@ -125,7 +128,8 @@ pub struct Taken {
     pub left_since: Option<Time>,
     /// True if any arrival is left.
     pub is_left: bool,
-    /// True if republished messages have filled the queue far beyond its limit. The home must not make more than it takes.
+    /// True if republished messages have filled the queue far beyond its limit. The home must not make more than it
+    /// takes.
     pub is_overfull: bool,
 }
 
@@ -186,7 +190,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Removes the first arrivals of both lanes. The lanes only divide the room, so the result is in the order of arrival.
+    /// Removes the first arrivals of both lanes. The lanes only divide the room, so the result is in the order of
+    /// arrival.
     fn take(&mut self) -> Vec<Arrival> {
         let ctrl = self.ctrl.take();
         let mut bulk = self.bulk.take().peekable();

@@ -1,5 +1,5 @@
-//! Queues of the *inquiries*, diagnostic requests about a tenant, that wait for this broker's response. A tenant has a queue only while it
-//! has such requests.
+//! Queues of the *inquiries*, diagnostic requests about a tenant, that wait for this broker's response. A tenant has a
+//! queue only while it has such requests.
 //!
 //! Administrators and superusers have a queue of their own, so an agent that floods cannot keep them from finding it.
 

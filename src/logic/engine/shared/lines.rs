@@ -1,7 +1,8 @@
 //! Connects the edges of a broker to its *line*, the link of a stated rate that they share.
 //!
-//! Each direction has one [`Line`] scheduler. The lanes of this broker request credit on the uplink. The lanes of its peers
-//! request credit on the downlink, with frames on the control streams. One task for each direction issues the grants.
+//! Each direction has one [`Line`] scheduler. The lanes of this broker request credit on the uplink. The lanes of its
+//! peers request credit on the downlink, with frames on the control streams. One task for each direction issues the
+//! grants.
 //!
 //! A task may lock a line while it holds an edge, but never an edge while it holds a line.
 
@@ -122,7 +123,8 @@ impl Lines {
     }
 }
 
-/// Issues the grants of one direction that are due. Returns the time of the next call, or `None` if nothing is requested.
+/// Issues the grants of one direction that are due. Returns the time of the next call, or `None` if nothing is
+/// requested.
 pub fn grant(shared: &Shared, direction: Direction, now: Time) -> Option<Time> {
     let tenants = shared.tenants();
     let mut grants = Vec::new();

@@ -1,5 +1,5 @@
-//! A *link* holds the outgoing queues towards one neighbouring broker. Messages wait in *lanes*, one for each tenant and class, and name
-//! brokers and senders by short numbers (*handles*).
+//! A *link* holds the outgoing queues towards one neighbouring broker. Messages wait in *lanes*, one for each tenant
+//! and class, and name brokers and senders by short numbers (*handles*).
 //!
 //! Frames in a lane refer to brokers and senders by handle. A link announces each handle in the lane before the first
 //! frame that uses it. The announcement is queued under the same lock and is never dropped, so the receiver can resolve
@@ -366,8 +366,8 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
-    /// Notes whether frames wait, and samples the rates. Must be called about once a second. Returns true if frames have waited
-    /// at earlier samples, too.
+    /// Notes whether frames wait, and samples the rates. Must be called about once a second. Returns true if frames
+    /// have waited at earlier samples, too.
     pub(crate) fn sample_queue(&mut self, now: Time) -> bool {
         self.saturation.sample(self.sched.backlog_bytes() > 0, now);
         self.meter.sample(now);
@@ -379,8 +379,8 @@ impl EdgeLanes {
         self.saturation.since()
     }
 
-    /// Returns the time that the first frame of a lane has waited, or that a new one will wait, whichever is longer. The second
-    /// shows a burst at once.
+    /// Returns the time that the first frame of a lane has waited, or that a new one will wait, whichever is longer.
+    /// The second shows a burst at once.
     pub(crate) fn lane_delay_ms(&self, tenant: TenantKey, class: Class, now: Time) -> u64 {
         let waited_ms = self.sched.lane_since(tenant, class).map_or(0, |since| now.micros_since(since) / 1000);
         waited_ms.max(self.sched.lane_delay_ms_min(tenant, class))
@@ -391,7 +391,8 @@ impl EdgeLanes {
         self.sched.waiting_since().any(|(_, since)| since <= until)
     }
 
-    /// Returns the one of `tenants` with the most waiting bytes. If the queue is empty, returns the last one that has sent.
+    /// Returns the one of `tenants` with the most waiting bytes. If the queue is empty, returns the last one that has
+    /// sent.
     pub fn busiest(&self, tenants: impl Iterator<Item = TenantKey>) -> Option<TenantKey> {
         if self.sched.backlog_bytes() == 0 {
             return self.last_served.map(TenantKey::own);
@@ -472,8 +473,8 @@ fn count(tenants: &Tenants, lost: &mut Lost, record: &DropRecord, reason: DropRe
     note(lost, key, record.class, reason, record.frames);
 }
 
-/// Counts lost frames for the tenant, unless they have ended with their bridge. Those are like frames in flight: their origin
-/// sends them again, or counts them itself.
+/// Counts lost frames for the tenant, unless they have ended with their bridge. Those are like frames in flight: their
+/// origin sends them again, or counts them itself.
 fn count_for_tenant(tenant: &Tenant, class: Class, reason: DropReason, frames: u64) {
     if reason != DropReason::Gone {
         tenant.counters().class(class).dropped(reason, frames);

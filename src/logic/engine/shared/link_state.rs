@@ -1,4 +1,5 @@
-//! Encodes, decodes and queues the link-state messages with which brokers tell their neighbours which connections between brokers are up.
+//! Encodes, decodes and queues the link-state messages with which brokers tell their neighbours which connections
+//! between brokers are up.
 
 use std::collections::VecDeque;
 
@@ -132,7 +133,8 @@ fn state_to_wire(edge: String, state: LinkState) -> Control {
 /// Converts a frame to a message.
 ///
 /// # Errors
-/// The outer error is the frame itself, if it does not belong to link state. The inner one names the field that cannot be parsed.
+/// The outer error is the frame itself, if it does not belong to link state. The inner one names the field that cannot
+/// be parsed.
 pub fn from_wire(control: Control) -> Result<Result<LinkMessage, &'static str>, Box<Control>> {
     let neighbour = |message| Ok(Ok(LinkMessage::Neighbour(message)));
     match control {

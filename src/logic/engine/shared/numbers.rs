@@ -1,8 +1,8 @@
 //! Allocates the numeric ids of sessions and senders, and the unguessable tickets of requests to other tenants.
 //!
-//! Clients see the numbers of sessions, so these must not depend on other tenants. Each tenant counts in a block of its own, at a
-//! place that a secret chooses: 48392000001, 48392000002, and so on. Numbers are unique in one run of a broker. They stay below 2⁵³, so
-//! JavaScript reads them exactly.
+//! Clients see the numbers of sessions, so these must not depend on other tenants. Each tenant counts in a block of its
+//! own, at a place that a secret chooses: 48392000001, 48392000002, and so on. Numbers are unique in one run of a
+//! broker. They stay below 2⁵³, so JavaScript reads them exactly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -39,7 +39,8 @@ struct Sessions {
 }
 
 impl Numbers {
-    /// Sets the secret that places the blocks. Without one, a tenant could tell that another tenant has taken its place.
+    /// Sets the secret that places the blocks. Without one, a tenant could tell that another tenant has taken its
+    /// place.
     pub fn set_secret(&self, secret: u64) {
         self.sessions.lock().secret = secret;
     }
@@ -68,8 +69,8 @@ impl Numbers {
         Ticket(u128::from(high) << u64::BITS | u128::from(hasher.finish()))
     }
 
-    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders, and a lane that still knows the old one
-    /// would take the new sender for it.
+    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders, and a lane that still
+    /// knows the old one would take the new sender for it.
     pub(crate) fn sender(&self) -> u32 {
         self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }

@@ -1,5 +1,5 @@
-//! Registry of the sessions with JetStream pulls. They are woken when the route to their *home*, the broker that stores their streams,
-//! changes.
+//! Registry of the sessions with JetStream pulls. They are woken when the route to their *home*, the broker that stores
+//! their streams, changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
-//! Deduplicates the publishes that an MQTT 3.1.1 client retransmits in a new session, after the broker has disconnected it.
+//! Deduplicates the publishes that an MQTT 3.1.1 client retransmits in a new session, after the broker has disconnected
+//! it.
 //!
-//! MQTT 3.1.1 has no negative acknowledgement, so the broker rejects a publish by closing the connection. The client library Paho then
-//! retransmits its unacknowledged publishes with the DUP flag, although it asks for a clean session. So the broker remembers for a while
-//! who already has each of these messages: subscribers, a stream, the store of retained messages, or the queues of persistent sessions. The
-//! retransmission (*repeat*) skips those receivers.
+//! MQTT 3.1.1 has no negative acknowledgement, so the broker rejects a publish by closing the connection. The client
+//! library Paho then retransmits its unacknowledged publishes with the DUP flag, although it asks for a clean session.
+//! So the broker remembers for a while who already has each of these messages: subscribers, a stream, the store of
+//! retained messages, or the queues of persistent sessions. The retransmission (*repeat*) skips those receivers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ pub(crate) struct Done {
     pub(crate) retaining: bool,
     /// True if the session store has queued it.
     pub(crate) queues: bool,
-    /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must draw the same line between
-    /// both ways. Otherwise a session gets the message on both, or on neither.
+    /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must draw the
+    /// same line between both ways. Otherwise a session gets the message on both, or on neither.
     pub(crate) takers: Queued,
 }
 

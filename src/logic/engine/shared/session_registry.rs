@@ -1,7 +1,8 @@
 //! Sessions of this broker's clients, by tenant, and samples of their counters.
 //!
-//! Counters are read only when somebody asks. A rate is the difference between two readings, so the first asker must wait for the
-//! second one. All askers within [`USAGE_READING_MS`] share one sample. A tenant without sessions has no entry.
+//! Counters are read only when somebody asks. A rate is the difference between two readings, so the first asker must
+//! wait for the second one. All askers within [`USAGE_READING_MS`] share one sample. A tenant without sessions has no
+//! entry.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -51,7 +52,8 @@ impl Counts {
         }
     }
 
-    /// Returns the rates per second of counts that took `millis`. They are rounded up, so that no activity is shown as none.
+    /// Returns the rates per second of counts that took `millis`. They are rounded up, so that no activity is shown as
+    /// none.
     fn per_second(self, millis: u64) -> Self {
         self.zip(self, |count, _| count.saturating_mul(1_000).div_ceil(millis.max(1)))
     }
@@ -126,7 +128,8 @@ pub struct SessionRegistry {
 #[derive(Debug)]
 struct Members {
     open: BTreeMap<u64, Entry>,
-    /// Sessions that have ended since the last reading, with their counts since then. A flood may consist of short sessions.
+    /// Sessions that have ended since the last reading, with their counts since then. A flood may consist of short
+    /// sessions.
     ended: Vec<(Arc<Principal>, Counts)>,
     /// Time of the last reading. At first, it is the time at which all counters were zero.
     read_at: Time,
@@ -146,7 +149,8 @@ struct Entry {
 impl SessionRegistry {
     /// Adds a session.
     pub fn enter(&self, tenant: TenantKey, handle: &Arc<SessionHandle>, now: Time) {
-        // A new tenant's first interval begins at the last request for samples, so that the tenant is in the next report.
+        // A new tenant's first interval begins at the last request for samples, so that the tenant is in the next
+        // report.
         let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
         let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None };
         let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));
@@ -374,7 +378,8 @@ fn read(handle: &SessionHandle) -> Figures {
     }
 }
 
-/// Returns the sums for each agent, in the order of their first sessions. All sessions without a name count as one agent.
+/// Returns the sums for each agent, in the order of their first sessions. All sessions without a name count as one
+/// agent.
 fn by_agent(sessions: &[Line]) -> Vec<Line> {
     let mut agents = Vec::new();
     let mut places = HashMap::new();

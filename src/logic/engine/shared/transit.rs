@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 /// Interval at which a lasting delay is recorded and announced again, in milliseconds.
 pub(crate) const REPEAT_MS: u64 = 2_000;
-/// Lifetime of the record of an outbound delay, in milliseconds. It outlasts the delay, so that the response can return.
+/// Lifetime of the record of an outbound delay, in milliseconds. It outlasts the delay, so that the response can
+/// return.
 const OUTBOUND_MS: u64 = 2 * REPEAT_MS;
 /// Lifetime of another broker's notice, in milliseconds. The next one may wait behind the slices of other lanes.
 pub(crate) const INBOUND_MS: u64 = 5 * REPEAT_MS;

@@ -1,5 +1,5 @@
-//! Checks that the rows which describe a tenant's streams and consumers are complete, as in an export. A broker cannot load a tenant
-//! that lacks one of them.
+//! Checks that the rows which describe a tenant's streams and consumers are complete, as in an export. A broker cannot
+//! load a tenant that lacks one of them.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! Detects missing rows of a tenant's stored streams, by comparing the rows that list or count each other.
 //!
-//! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the messages, and
-//! the state counts messages and subjects. The tenant counts the messages of all its streams. The broker keeps running while the rows
-//! are read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all at one moment, settles it.
+//! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the
+//! messages, and the state counts messages and subjects. The tenant counts the messages of all its streams. The broker
+//! keeps running while the rows are read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all
+//! at one moment, settles it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +114,8 @@ impl RowCounter {
         for (stream, counts) in &self.streams {
             discrepancies.extend(counts.questions(*stream));
         }
-        // Publishes between the reads of the tenant and of the states can hide a difference, so the second look is always taken.
+        // Publishes between the reads of the tenant and of the states can hide a difference, so the second look is
+        // always taken.
         discrepancies.extend(self.has_usage.then_some(Question::Usage));
         discrepancies.into_iter().map(Discrepancy).collect()
     }
@@ -188,7 +190,8 @@ impl Discrepancy {
         keys.into_iter().map(|key| KeyRange::new(key, key.next())).collect()
     }
 
-    /// Returns the gaps. `rows` has those of [`Self::ranges`] that exist, with `None` for a value that does not decrypt.
+    /// Returns the gaps. `rows` has those of [`Self::ranges`] that exist, with `None` for a value that does not
+    /// decrypt.
     pub fn settle(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
         let state_of = |stream| StateRow::decode(rows.get(&state_key(stream))?.as_ref()?);
         match &self.0 {
@@ -206,7 +209,8 @@ impl Discrepancy {
     }
 }
 
-/// Returns the messages that the tenant counts, and that no stream has. A damaged or missing state is a finding of its own.
+/// Returns the messages that the tenant counts, and that no stream has. A damaged or missing state is a finding of its
+/// own.
 fn lost_streams(rows: &BTreeMap<Key, Option<Bytes>>) -> Option<Gap> {
     let mut lost = TenantRow::decode(rows.get(&TENANT_KEY)?.as_ref()?)?.messages;
     let streams: BTreeSet<_> = rows.keys().filter(|key| key.kind != Kind::Tenant).map(|key| key.stream).collect();
@@ -240,7 +244,8 @@ fn messages(stream: u32, block: u64, mask: u64) -> impl Iterator<Item = Key> {
     bits.map(move |bit| Key::new(Kind::Message, stream, block * INDEX_BLOCK + bit, 0))
 }
 
-/// Set of sequences with a bit for each one. Neighbouring blocks with the same bits share an entry, so a stream without gaps needs few.
+/// Set of sequences with a bit for each one. Neighbouring blocks with the same bits share an entry, so a stream without
+/// gaps needs few.
 #[derive(Debug, Default)]
 struct Sequences(Vec<Run>);
 

@@ -1,7 +1,8 @@
 //! Adjusts the export of a tenant's streams for rows that were lost with damaged database pages.
 //!
-//! After an import, nothing would show that these rows have existed. A stream would lack the messages of a lost block of its index,
-//! and a bucket would deny the keys of lost subjects. So the export tells the importing broker to build both again.
+//! After an import, nothing would show that these rows have existed. A stream would lack the messages of a lost block
+//! of its index, and a bucket would deny the keys of lost subjects. So the export tells the importing broker to build
+//! both again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,8 @@ impl Salvage {
         !Kind::ALL.iter().any(|kind| kind.is_catalog() && (lost.start.kind..=lost.end.kind).contains(kind))
     }
 
-    /// Returns an unreadable row for each lost block of the index that has one of these messages. A home rebuilds such a row.
+    /// Returns an unreadable row for each lost block of the index that has one of these messages. A home rebuilds such
+    /// a row.
     pub fn stand_ins(&self, rows: &[Row]) -> Vec<Row> {
         let messages = rows.iter().map(|row| row.key).filter(|key| key.kind == Kind::Message);
         let blocks = messages.map(|key| Key::new(Kind::Index, key.stream, key.a / INDEX_BLOCK, 0));
@@ -46,7 +48,8 @@ impl Salvage {
         self.states.extend(states.map(|row| (row.key, Bytes::copy_from_slice(&row.value))));
     }
 
-    /// Returns the last deletions and rows of the export. After them, each stream that has lost rows of subjects counts them all again.
+    /// Returns the last deletions and rows of the export. After them, each stream that has lost rows of subjects counts
+    /// them all again.
     pub fn recount(&self) -> (Vec<KeyRange>, Vec<Row>) {
         let recount = |(key, value): (&Key, &Bytes)| {
             let subject = |hash| Key::new(Kind::Subject, key.stream, hash, hash);

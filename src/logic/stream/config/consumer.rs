@@ -163,7 +163,8 @@ pub struct ConsumerConfig {
 /// Key of the metadata with which only the latest delivery of a message can acknowledge it.
 const FENCED_KEY: &str = "glocal.fenced";
 
-/// Answers of a consumer that wait until their changes are on stable storage. The other changes are stored a moment after their answers.
+/// Answers of a consumer that wait until their changes are on stable storage. The other changes are stored a moment
+/// after their answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Synced {
     /// Deliveries, and the answers to acknowledgements.
@@ -188,8 +189,8 @@ impl ConsumerConfig {
     /// Keys of the metadata that are settings.
     pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER_KEY, ORDER_KEY, FENCED_KEY, SYNC_KEY];
 
-    /// Removes `ORDER_KEY` from the metadata of an update that changes `max_ack_pending_per_subject` to `written`, but keeps the old
-    /// value of that key. The key sets the same limit, and would otherwise override the change.
+    /// Removes `ORDER_KEY` from the metadata of an update that changes `max_ack_pending_per_subject` to `written`, but
+    /// keeps the old value of that key. The key sets the same limit, and would otherwise override the change.
     pub(crate) fn yield_order(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
         let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
         if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)

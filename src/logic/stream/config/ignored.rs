@@ -1,5 +1,5 @@
-//! Finds the settings of a stream or consumer that have no effect in Glocal. Each one is refused if results would be wrong without
-//! it, and otherwise named in the response.
+//! Finds the settings of a stream or consumer that have no effect in Glocal. Each one is refused if results would be
+//! wrong without it, and otherwise named in the response.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,7 +35,8 @@ pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) ->
     keys.iter().copied().find(|key| settings.get(*key).is_some_and(is_used))
 }
 
-/// Returns those of `keys` for which the settings of a request ask for another value than the completed configuration has.
+/// Returns those of `keys` for which the settings of a request ask for another value than the completed configuration
+/// has.
 pub(super) fn replaced<'k>(settings: &Map<String, Value>, config: &impl Serialize, keys: &[&'k str]) -> Vec<&'k str> {
     let config = serde_json::to_value(config).unwrap_or_default();
     let differs =

@@ -1,5 +1,5 @@
-//! Parses a stream's settings `subject_transform` and `republish`. The first rewrites the subjects of incoming messages, and the
-//! second publishes stored messages again.
+//! Parses a stream's settings `subject_transform` and `republish`. The first rewrites the subjects of incoming
+//! messages, and the second publishes stored messages again.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;

@@ -1,5 +1,5 @@
-//! Parses and validates an entry of a stream's `sources` or `mirror`. The entry names the stream to replicate (the *origin*), its
-//! store, and the messages to take.
+//! Parses and validates an entry of a stream's `sources` or `mirror`. The entry names the stream to replicate (the
+//! *origin*), its store, and the messages to take.
 
 use glocal_core::jetstream::{ApiError, ErrorKind, is_name};
 use glocal_core::name::{RawFilter, SiteName};
@@ -81,7 +81,8 @@ impl Errors {
 }
 
 impl Origin {
-    /// Refuses the settings of a request if one of its origins has an unknown key. Without it, other messages could be copied.
+    /// Refuses the settings of a request if one of its origins has an unknown key. Without it, other messages could be
+    /// copied.
     pub(super) fn check_keys(settings: &Map<String, Value>) -> Result<(), ApiError> {
         let sources = settings.get("sources").and_then(Value::as_array).into_iter().flatten();
         let mut entries = sources.chain(settings.get("mirror")).filter_map(Value::as_object);

@@ -220,8 +220,8 @@ impl StreamConfig {
         Some((key, ApiError::stream_config(format!("the setting '{key}' is not supported"))))
     }
 
-    /// Returns the filters of all messages that the stream takes: its subjects, and then the results of its transforms. They decide which
-    /// agents may read the stream. Returns `None` if one is malformed.
+    /// Returns the filters of all messages that the stream takes: its subjects, and then the results of its transforms.
+    /// They decide which agents may read the stream. Returns `None` if one is malformed.
     pub(crate) fn filters(&self) -> Option<Vec<RawFilter>> {
         let subjects = self.subjects.iter().map(|text| RawFilter::parse(text.as_bytes()).ok());
         let mut filters = subjects.collect::<Option<Vec<_>>>()?;

@@ -1,5 +1,5 @@
-//! Parses and applies subject transforms: rules that select messages by a filter, and can rewrite their subjects. For example, the
-//! filter `orders.*` with the destination `eu.$1` turns `orders.new` into `eu.new`.
+//! Parses and applies subject transforms: rules that select messages by a filter, and can rewrite their subjects. For
+//! example, the filter `orders.*` with the destination `eu.$1` turns `orders.new` into `eu.new`.
 //!
 //! Sources, mirrors, and the stream settings `subject_transform` and `republish` use these rules.
 
@@ -20,7 +20,8 @@ enum Token {
     At(usize),
     /// All tokens of the old subject from this index on.
     From(usize),
-    /// Number below `count`, from a hash of the tokens at these indexes. Without indexes, the hash covers the whole subject.
+    /// Number below `count`, from a hash of the tokens at these indexes. Without indexes, the hash covers the whole
+    /// subject.
     Partition {
         count: NonZero<u32>,
         indexes: Box<[usize]>,
@@ -85,8 +86,8 @@ impl Transform {
         literal(&new).is_some_and(may_be_stored).then_some(new)
     }
 
-    /// Returns a filter, without `>`, for all subjects that the rule turns into `renamed`. A hash cannot be reversed, so the filter can
-    /// match further ones.
+    /// Returns a filter, without `>`, for all subjects that the rule turns into `renamed`. A hash cannot be reversed,
+    /// so the filter can match further ones.
     pub(crate) fn origins(&self, renamed: &str) -> Option<RawFilter> {
         literal(renamed).filter(|name| self.to.matches(*name))?;
         if !self.renames() {

@@ -1,11 +1,12 @@
 //! Group commit: collects the changes of many tenants for one write to the store.
 //!
-//! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little work takes the
-//! sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts and writes a flood.
+//! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little
+//! work takes the sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts
+//! and writes a flood.
 //!
-//! A tenant is on one track at a time, so it leaves the track of backlogs only when all its changes are stored. A steady trickle would
-//! never get there, because each operation would join the next cycle. So a tenant with a small share of the running commit *rests*: it makes
-//! no step until that commit has ended.
+//! A tenant is on one track at a time, so it leaves the track of backlogs only when all its changes are stored. A
+//! steady trickle would never get there, because each operation would join the next cycle. So a tenant with a small
+//! share of the running commit *rests*: it makes no step until that commit has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ use crate::limits::{
 
 /// Multiple of the usual size that a [long](Cycle::is_long) cycle of large messages may have: about 4 MiB.
 const LONG_CYCLE_FACTOR: u64 = 4;
-/// Duration of a commit from which cycles are not long, in microseconds. A long one must stay far below [`COMMIT_SLOW_MS`].
+/// Duration of a commit from which cycles are not long, in microseconds. A long one must stay far below
+/// [`COMMIT_SLOW_MS`].
 const LONG_COMMIT_US_MAX: u64 = 50_000;
 /// Time without long cycles after a small tenant has met a backlog, in milliseconds.
 const LONG_CYCLE_REST_MS: u64 = 10_000;
@@ -67,7 +69,8 @@ pub(super) struct Tracks {
     pub(super) backlog: Commits,
     /// Pace of both tracks, except for [short](Cycle::is_short) cycles.
     pace: CommitPace,
-    /// Pace of short cycles. With a common pace, small tenants would wait for the longest pause after each commit of a flood.
+    /// Pace of short cycles. With a common pace, small tenants would wait for the longest pause after each commit of a
+    /// flood.
     short_pace: CommitPace,
     cost: CommitCost,
     /// True if the last commit of a backlog took less than [`LONG_COMMIT_US_MAX`].
@@ -100,8 +103,8 @@ impl Tracks {
         self.sparse.is_slow(now) || self.backlog.is_slow(now)
     }
 
-    /// Returns the time until which a tenant may rest, if it has only a small share of the running backlog commit and none of the next.
-    /// The rest is limited in time, so that heartbeats continue while the disk stalls.
+    /// Returns the time until which a tenant may rest, if it has only a small share of the running backlog commit and
+    /// none of the next. The rest is limited in time, so that heartbeats continue while the disk stalls.
     pub(super) fn rest_end(&self, tenant: TenantKey) -> Option<Time> {
         let Commits { next, running, began } = &self.backlog;
         let may_leave = running.get(&tenant)?.is_small && !next.tenants.contains(&tenant);
@@ -154,10 +157,12 @@ impl Tracks {
         self.is_disk_fast && now >= self.long_from && self.backlog.running.len() <= 1
     }
 
-    /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would compete for the
-    /// processor and the log. The backlog collects more meanwhile, so it needs fewer commits. The sparse track never waits.
+    /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would
+    /// compete for the processor and the log. The backlog collects more meanwhile, so it needs fewer commits. The
+    /// sparse track never waits.
     ///
-    /// Sparse commits can follow each other without a gap, so the backlog gives way to no new one after it has waited [`GIVE_WAY_PATIENCE_US`].
+    /// Sparse commits can follow each other without a gap, so the backlog gives way to no new one after it has waited
+    /// [`GIVE_WAY_PATIENCE_US`].
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
         let is_patient =
@@ -201,7 +206,8 @@ pub(super) struct Cycle {
     pub(super) is_long: bool,
     /// Part of `cost` for such messages.
     pub(super) large_cost: u64,
-    /// Size of the operations for a cell. Large messages cost little processor time, but its database takes one commit at a time.
+    /// Size of the operations for a cell. Large messages cost little processor time, but its database takes one commit
+    /// at a time.
     pub(super) cell_bytes: u64,
     /// Cost of each tenant, on the sparse track.
     pub(super) costs: BTreeMap<TenantKey, u64>,

@@ -1,5 +1,5 @@
-//! Holds the state of one tenant at the broker that stores its streams: its state machine, and the queue of its operations from their
-//! arrival to their commit.
+//! Holds the state of one tenant at the broker that stores its streams: its state machine, and the queue of its
+//! operations from their arrival to their commit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -139,10 +139,11 @@ impl Member {
         self.queue.front().map_or(0, |queued| queued.operation.bytes())
     }
 
-    /// Returns true if the next operation is a publish that a [long cycle](super::Cycle::is_long) can take: its payload goes to a
-    /// segment of an embedded store, and its tenant has ample memory.
+    /// Returns true if the next operation is a publish that a [long cycle](super::Cycle::is_long) can take: its payload
+    /// goes to a segment of an embedded store, and its tenant has ample memory.
     pub(super) fn begins_with_large_publish(&self) -> bool {
-        /// Least memory for a tenant's streams, in bytes. Two long cycles and the ciphertext of one take about a fifth of it.
+        /// Least memory for a tenant's streams, in bytes. Two long cycles and the ciphertext of one take about a fifth
+        /// of it.
         const MEMORY_BYTES_MIN: u64 = 64 * 1024 * 1024;
         let Some(Queued { operation, .. }) = self.queue.front() else { return false };
         let is_large = operation.payload.len() >= LARGE_VALUE_BYTES && operation.is_publish();
@@ -164,7 +165,8 @@ impl Member {
         !self.has_turn && self.has_short_queue() && self.wakes_at().is_some_and(|time| time <= now)
     }
 
-    /// Returns true if the waiting operations fit the sparse track. Atomic batches count, too, because a single step stores each.
+    /// Returns true if the waiting operations fit the sparse track. Atomic batches count, too, because a single step
+    /// stores each.
     pub(super) fn has_short_queue(&self) -> bool {
         self.queue_bytes + self.keeper.atomic_bytes() <= SPARSE_BYTES_MAX
     }
@@ -179,7 +181,8 @@ impl Member {
         self.keeper.deadline() == Some(Deadline::NextCommit)
     }
 
-    /// Ends the deferral if it is old, if the store drains, or if `must_flush` is true. Returns its deadline if it continues.
+    /// Ends the deferral if it is old, if the store drains, or if `must_flush` is true. Returns its deadline if it
+    /// continues.
     pub(super) fn review_deferral(&mut self, must_flush: bool, now: Time) -> Option<Time> {
         let end = self.deferred_until.take().unwrap_or(now.plus_millis(DEFERRED_MS_MAX));
         if !self.is_deferring() {
@@ -246,8 +249,8 @@ impl Member {
         Some(since.plus_millis(2 * COMMIT_SLOW_MS))
     }
 
-    /// Refuses the waiting operations for which `refuses` returns true, if their senders can be sent an error. All others stay, and
-    /// their senders wait when the queue is full. Returns the refusals.
+    /// Refuses the waiting operations for which `refuses` returns true, if their senders can be sent an error. All
+    /// others stay, and their senders wait when the queue is full. Returns the refusals.
     pub(super) fn refuse(&mut self, refuses: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
         for Queued { arrival, operation } in self.take_unbegun() {
@@ -263,8 +266,8 @@ impl Member {
         refusals
     }
 
-    /// Refuses or drops the waiting operations for which `sheds` returns true, and those above the size of the queue. So a
-    /// tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
+    /// Refuses or drops the waiting operations for which `sheds` returns true, and those above the size of the queue.
+    /// So a tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
         for Queued { arrival, operation } in self.take_unbegun() {
@@ -336,7 +339,8 @@ impl Member {
         now: Time,
     ) -> Vec<Answer> {
         let mut answers = Vec::new();
-        // One deposed tenant fails the commit for all. `own` tells them apart, so all decide their operations once more.
+        // One deposed tenant fails the commit for all. `own` tells them apart, so all decide their operations once
+        // more.
         let is_deposed = matches!(error, CommitError::Deposed(_));
         let repeats = is_deposed && !self.was_deposed;
         self.was_deposed |= is_deposed;
@@ -360,8 +364,8 @@ impl Member {
         answers
     }
 
-    /// Begins again with the stored rows, not before `from`. Decides `repeated` again, and all operations that are in no commit.
-    /// Returns the statuses of the pulls that end.
+    /// Begins again with the stored rows, not before `from`. Decides `repeated` again, and all operations that are in
+    /// no commit. Returns the statuses of the pulls that end.
     pub(super) fn restart(&mut self, mut repeated: Vec<Operation>, lost: Vec<Answer>, from: Time) -> Vec<Answer> {
         repeated.append(&mut self.decided);
         repeated.extend(self.keeper.take_aside());

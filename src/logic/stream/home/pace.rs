@@ -1,17 +1,20 @@
-//! Paces the commits to the stream store, so that many clients share each disk sync, while a lone client waits only for the disk.
+//! Paces the commits to the stream store, so that many clients share each disk sync, while a lone client waits only for
+//! the disk.
 //!
-//! Each operation in a commit moves the earliest start of the next one a little, like a token bucket. A client that awaits each
-//! answer is slower than that, so it never waits. Under heavy load the commits would follow each other without a pause, and their
-//! syncs would take the processor. There the pause grows with the commits, up to [`COMMIT_PAUSE_US_MAX`].
+//! Each operation in a commit moves the earliest start of the next one a little, like a token bucket. A client that
+//! awaits each answer is slower than that, so it never waits. Under heavy load the commits would follow each other
+//! without a pause, and their syncs would take the processor. There the pause grows with the commits, up to
+//! [`COMMIT_PAUSE_US_MAX`].
 //!
-//! The pause for one operation is the measured fixed cost of a commit: the duration of the fastest recent one. A mean would grow with
-//! the commits, which grow with the pause.
+//! The pause for one operation is the measured fixed cost of a commit: the duration of the fastest recent one. A mean
+//! would grow with the commits, which grow with the pause.
 
 use glocal_core::time::Time;
 
 use crate::limits::COMMIT_PAUSE_US_MAX;
 
-/// Largest fixed cost of a commit, in microseconds. A slower commit waits for the disk, which collects operations without a pause.
+/// Largest fixed cost of a commit, in microseconds. A slower commit waits for the disk, which collects operations
+/// without a pause.
 const COMMIT_COST_US_MAX: u64 = 150;
 /// Time after which a slower commit replaces the fastest one, in milliseconds.
 const COMMIT_COST_MS: u64 = 1000;

@@ -68,7 +68,8 @@ impl Survey {
 }
 
 impl Home {
-    /// Returns the figures of a tenant's MQTT sessions, with the `limit` clients that have the largest backlogs or the most drops.
+    /// Returns the figures of a tenant's MQTT sessions, with the `limit` clients that have the largest backlogs or the
+    /// most drops.
     #[must_use]
     pub fn survey_sessions(
         &self,

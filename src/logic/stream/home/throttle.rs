@@ -1,10 +1,12 @@
 //! Write throttle for the tenants that fill the store faster than its checkpoints empty it.
 //!
-//! While the checkpoints lag behind, the store has a fixed capacity (*room*) left. A tenant is paused (*held*) when it has taken a
-//! fixed fraction of the room that is still free, as with dynamic thresholds in the buffers of switches (Choudhury and Hahne, 1998).
+//! While the checkpoints lag behind, the store has a fixed capacity (*room*) left. A tenant is paused (*held*) when it
+//! has taken a fixed fraction of the room that is still free, as with dynamic thresholds in the buffers of switches
+//! (Choudhury and Hahne, 1998).
 //!
-//! That fraction is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of backlogs stops as a
-//! whole when it has taken half of the room. Any number of floods thus leaves room for small tenants.
+//! That fraction is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of
+//! backlogs stops as a whole when it has taken half of the room. Any number of floods thus leaves room for small
+//! tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +74,8 @@ impl Throttle {
         let written = self.written.entry(changes.tenant).or_default();
         *written += bytes;
         *total += bytes;
-        // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the other tenants.
+        // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the other
+        // tenants.
         let free = BEHIND_ROOM_BYTES.saturating_sub(*total).max(BEHIND_ROOM_BYTES / BEHIND_ROOM_PARTS);
         if *written >= free / BEHIND_ROOM_PARTS {
             self.held.insert(changes.tenant);
@@ -80,12 +83,14 @@ impl Throttle {
     }
 }
 
-/// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight of its rows.
+/// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight
+/// of its rows.
 fn room_for(load: Load) -> u64 {
     load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
 }
 
-/// The same for a commit on the sparse track. Most of its rows replace those of the last one, but it takes a block of the log.
+/// The same for a commit on the sparse track. Most of its rows replace those of the last one, but it takes a block of
+/// the log.
 fn sparse_room_for(load: Load) -> u64 {
     room_for(Load { rows: (load.rows / SPARSE_COMMIT_ROWS).max(SPARSE_COMMIT_ROWS), ..load })
 }

@@ -1,8 +1,8 @@
 //! Counts a tenant's outgoing bytes that are not sent yet, for backpressure.
 //!
-//! A republished message or an advisory is cheap for the keeper, but can go to thousands of subscribers. It counts from the step that
-//! makes it, and not only after its commit. So each message that leaves makes room for one step, and a tenant that waits still makes
-//! steady progress.
+//! A republished message or an advisory is cheap for the keeper, but can go to thousands of subscribers. It counts from
+//! the step that makes it, and not only after its commit. So each message that leaves makes room for one step, and a
+//! tenant that waits still makes steady progress.
 
 use glocal_core::limits::HOME_MESSAGE_OVERHEAD_BYTES;
 

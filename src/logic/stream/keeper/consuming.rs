@@ -1,6 +1,7 @@
 //! Delivers stored messages to consumers, and takes their acknowledgements.
 //!
-//! The work is done by the methods of [`host::Consumers`]. They reach only those parts of the keeper that [`host`] lists.
+//! The work is done by the methods of [`host::Consumers`]. They reach only those parts of the keeper that [`host`]
+//! lists.
 
 pub(super) mod acknowledge;
 pub(super) mod consumer;

@@ -1,4 +1,5 @@
-//! Copies streams between stores: sources and mirrors at the receiver, their origins at the sender, and streams at every site.
+//! Copies streams between stores: sources and mirrors at the receiver, their origins at the sender, and streams at
+//! every site.
 //!
 //! The work is done by the methods of [`host::Copies`]. They reach only those parts of the keeper that [`host`] lists.
 

@@ -1,7 +1,8 @@
-//! Handles the name of a *site*, a tenant's further stream store on one broker, in subjects and responses. NATS clients know this
-//! name as a JetStream domain.
+//! Handles the name of a *site*, a tenant's further stream store on one broker, in subjects and responses. NATS clients
+//! know this name as a JetStream domain.
 //!
-//! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead back to it.
+//! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead
+//! back to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +78,8 @@ impl Keeper {
         Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
     }
 
-    /// Returns the origins of a site's mirrored key-value buckets. A mirror that renames its bucket or its keys is left out.
+    /// Returns the origins of a site's mirrored key-value buckets. A mirror that renames its bucket or its keys is left
+    /// out.
     pub(crate) fn bucket_origins(&self) -> BucketOrigins {
         if self.site().is_none() {
             return BucketOrigins::new();
@@ -94,8 +96,8 @@ impl Keeper {
         origins.collect()
     }
 
-    /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has no
-    /// other responder.
+    /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has
+    /// no other responder.
     pub(in crate::keeper) fn answer_without_bucket(&mut self, operation: &Operation) {
         if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
             return;
@@ -109,7 +111,8 @@ impl Keeper {
         self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
     }
 
-    /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other operation.
+    /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other
+    /// operation.
     pub(in crate::keeper) fn refuse_unknown_site(&mut self, operation: &Operation) -> bool {
         let Some(addressed) = Addressed::parse(&operation.subject) else { return false };
         let error =

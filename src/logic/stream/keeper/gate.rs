@@ -1,8 +1,10 @@
-//! Authorises every message that enters a stream or leaves the store, and charges it to the tenant's rate limits. The code calls this
-//! module *the gate*. This file has the proofs and the checks that its submodules share, and each submodule has one kind of operation.
+//! Authorises every message that enters a stream or leaves the store, and charges it to the tenant's rate limits. The
+//! code calls this module *the gate*. This file has the proofs and the checks that its submodules share, and each
+//! submodule has one kind of operation.
 //!
-//! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its payload. Only this
-//! module makes the one and opens the other. The table says whose rights count, which are checked, and when the rate is charged:
+//! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its
+//! payload. Only this module makes the one and opens the other. The table says whose rights count, which are checked,
+//! and when the rate is charged:
 //!
 //! - *At its broker:* when the client sends the message.
 //! - *In turns:* before the work, which waits until the rate allows it.
@@ -25,11 +27,12 @@
 //! | marker | the store | | with the message that it replaces |
 //! | stored advisory | the store | | afterwards; the consumer pauses |
 //!
-//! The rules in force count, not those of the time at which a setting was made. A message that moves loses the headers that
-//! would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
+//! The rules in force count, not those of the time at which a setting was made. A message that moves loses the headers
+//! that would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
 //!
-//! `claims` guards the other way to get at messages: it decides which subjects a stream may take. `joins` guards the subjects
-//! under which a transform stores the messages of several names. `own` keeps a reader from the consumers of others.
+//! `claims` guards the other way to get at messages: it decides which subjects a stream may take. `joins` guards the
+//! subjects under which a transform stores the messages of several names. `own` keeps a reader from the consumers of
+//! others.
 
 mod claims;
 mod headers;
@@ -177,7 +180,8 @@ impl Keeper {
         self.gate.store.as_ref().map(|store| store.subjects_of_home()).unwrap_or_default()
     }
 
-    /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is removed.
+    /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is
+    /// removed.
     fn with_writer(&self, stream: StreamId, message: Stored, rights: &dyn Rights) -> Result<Stored, ApiError> {
         /// Size of the first line of a header block, and of the line ends.
         const FRAME_BYTES: usize = 16;

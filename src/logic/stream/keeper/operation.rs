@@ -1,5 +1,5 @@
-//! Defines the input and output of a *keeper*, the state machine of one tenant's streams: the operations that it gets, the rights of
-//! their senders, and the messages that it sends.
+//! Defines the input and output of a *keeper*, the state machine of one tenant's streams: the operations that it gets,
+//! the rights of their senders, and the messages that it sends.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ impl<'r> Author<'r> {
 
 /// Rights of the agent that sent a message.
 ///
-/// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a refusal, and is
-/// logged. The other methods only ask.
+/// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a
+/// refusal, and is logged. The other methods only ask.
 pub trait Rights: Send + Sync {
     /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
@@ -65,12 +65,14 @@ pub trait Rights: Send + Sync {
         false
     }
 
-    /// Returns the site at whose broker the message has entered. Unlike a name in its payload, the sender cannot choose it.
+    /// Returns the site at whose broker the message has entered. Unlike a name in its payload, the sender cannot choose
+    /// it.
     fn site(&self) -> Option<glocal_core::name::SiteName> {
         None
     }
 
-    /// Returns true if the store that has got the message may have lost its streams, and the operator has not decided about them.
+    /// Returns true if the store that has got the message may have lost its streams, and the operator has not decided
+    /// about them.
     fn store_awaits_import(&self) -> bool {
         false
     }
@@ -92,7 +94,8 @@ pub trait Rights: Send + Sync {
         None
     }
 
-    /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own rights know that.
+    /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own
+    /// rights know that.
     fn may_have_published(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
         false
     }
@@ -173,7 +176,8 @@ impl Operation {
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
     pub(super) fn cost(&self) -> u64 {
-        // A batch of a migration and a set of changes are read and paid for once, although they take a step for each item.
+        // A batch of a migration and a set of changes are read and paid for once, although they take a step for each
+        // item.
         let is_list = self.subject.starts_with("$JS.API.MIGRATE.STORE.") || self.is_change_set();
         let payload = if is_list { 0 } else { self.payload.len() as u64 };
         // A request is parsed. The payload of a publish is only copied and encrypted.
@@ -248,7 +252,8 @@ pub enum Target {
     Subject(String),
     /// All subscribers of the subject under which a stream republishes a message.
     Republished(Arc<str>),
-    /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes its answers.
+    /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes
+    /// its answers.
     Store {
         /// Store of the origin, or `None` for the home.
         site: Option<SiteName>,

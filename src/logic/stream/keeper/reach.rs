@@ -1,6 +1,7 @@
 //! Authorisation of requests that search or filter a stream by subject.
 //!
-//! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message exists.
+//! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message
+//! exists.
 
 use glocal_core::access::bundle::Extent;
 use glocal_core::home::subject_overlaps;
@@ -15,8 +16,8 @@ use crate::config::literal;
 impl Keeper {
     /// Checks that an agent may search a stream with some filters.
     ///
-    /// A search without a filter, or with `>`, asks about no subject. An agent may make it if it may read a part of the stream. The
-    /// caller must check the subject of each message that it returns.
+    /// A search without a filter, or with `>`, asks about no subject. An agent may make it if it may read a part of the
+    /// stream. The caller must check the subject of each message that it returns.
     pub(super) fn check_search(
         &mut self,
         stream: StreamId,
@@ -53,7 +54,8 @@ impl Keeper {
         Err(refusal(self.catalog.stream(stream)?, rights, filter))
     }
 
-    /// Returns true if a sender may read all messages of a stream that a filter matches. The filter may be wider than the stream.
+    /// Returns true if a sender may read all messages of a stream that a filter matches. The filter may be wider than
+    /// the stream.
     pub(super) fn reads_all(
         &mut self,
         stream: StreamId,
@@ -87,8 +89,8 @@ pub(super) fn check_filters_in(stream: &Stream, rights: &dyn Rights, filters: &[
     if filters.iter().all(may_read) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
-/// Returns the names of MQTT whose retained messages a filter matches in a stream. Rules see these names without their prefix, so
-/// a filter such as `*.*.a` also needs the right on the name `a`.
+/// Returns the names of MQTT whose retained messages a filter matches in a stream. Rules see these names without their
+/// prefix, so a filter such as `*.*.a` also needs the right on the name `a`.
 fn retained_in(stream: &Stream, filter: &RawFilter) -> Option<RawFilter> {
     let config = &stream.row.config;
     let has_retained = config.name == RETAINED_STREAM || config.origins().any(|origin| origin.name == RETAINED_STREAM);

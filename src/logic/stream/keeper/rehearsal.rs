@@ -1,5 +1,5 @@
-//! Tries changes of streams and consumers on a keeper without a store. A command uses this *rehearsal* where it cannot ask the home to check
-//! a set of changes: the home has an earlier release, or the client may only read.
+//! Tries changes of streams and consumers on a keeper without a store. A command uses this *rehearsal* where it cannot
+//! ask the home to check a set of changes: the home has an earlier release, or the client may only read.
 //!
 //! The checks are the home's own. They know neither the client's rights nor the stored messages.
 

@@ -1,7 +1,8 @@
 //! Stores and reads MQTT's retained messages: one for each topic, in a stream that is created at first use.
 //!
-//! The broker of an MQTT session asks for its client without any right on `$JS`. So the keeper checks the true sender's right to write
-//! each name, and to read each message. Rules see these names without their prefix, see [`glocal_core::mqtt`].
+//! The broker of an MQTT session asks for its client without any right on `$JS`. So the keeper checks the true sender's
+//! right to write each name, and to read each message. Rules see these names without their prefix, see
+//! [`glocal_core::mqtt`].
 
 use bytes::Bytes;
 use glocal_core::home::subjects_collide;

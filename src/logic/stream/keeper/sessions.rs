@@ -1,5 +1,5 @@
-//! Stores a tenant's persistent MQTT sessions, their queues and the retained messages. This *session store* also exchanges MQTT
-//! messages with the tenant's stores on other brokers, its *peers*.
+//! Stores a tenant's persistent MQTT sessions, their queues and the retained messages. This *session store* also
+//! exchanges MQTT messages with the tenant's stores on other brokers, its *peers*.
 //!
 //! ```text
 //!   publisher ──► retained table ──► fan-out ──► queue of a client ──► its connection
@@ -7,9 +7,9 @@
 //!   another store ─────┘
 //! ```
 //!
-//! Every receiver has one queue, and every message takes its place in all of them before the next message does. So each receiver
-//! sees the messages in the order in which they have changed the retained table. A clean session has a queue, too, for the messages
-//! that must keep this order. It ends with the connection.
+//! Every receiver has one queue, and every message takes its place in all of them before the next message does. So each
+//! receiver sees the messages in the order in which they have changed the retained table. A clean session has a queue,
+//! too, for the messages that must keep this order. It ends with the connection.
 //!
 //! Each site and the home keep a queue for each other, see `peers`. Two sites exchange their messages through the home.
 //!

@@ -1,7 +1,8 @@
-//! Charges each retained MQTT message to its writer, whichever protocol has brought it, and whether or not sessions are stored.
+//! Charges each retained MQTT message to its writer, whichever protocol has brought it, and whether or not sessions are
+//! stored.
 //!
-//! The gate names the writer in the header [`WRITER_HEADER`]. So the deletion of a message credits the one who has written it, also
-//! if another client replaces it. After a start, the messages are counted in the background.
+//! The gate names the writer in the header [`WRITER_HEADER`]. So the deletion of a message credits the one who has
+//! written it, also if another client replaces it. After a start, the messages are counted in the background.
 //!
 //! A message of an earlier release may lack the header. It is nobody's, and counts only for the limit of all.
 
@@ -23,8 +24,8 @@ use super::{Keeper, MissingRows, Owner, StepError, StreamId};
 use crate::key::{Key, Kind};
 use crate::rows::{Entry, Stored};
 
-/// Header with four hexadecimal numbers: the writer's account, a hash of its client id, its connection, and the beginning of that
-/// connection in milliseconds. Other protocols than MQTT leave the last three 0.
+/// Header with four hexadecimal numbers: the writer's account, a hash of its client id, its connection, and the
+/// beginning of that connection in milliseconds. Other protocols than MQTT leave the last three 0.
 pub(super) const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
 
 /// State of the accounting of retained messages.
@@ -99,8 +100,8 @@ impl Keeper {
         self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.name == RETAINED_STREAM)
     }
 
-    /// Returns the size of the queues of MQTT sessions that counts for the tenant's quota. Entries in flight can exceed the queues'
-    /// limit for a while, but they take no room from streams.
+    /// Returns the size of the queues of MQTT sessions that counts for the tenant's quota. Entries in flight can exceed
+    /// the queues' limit for a while, but they take no room from streams.
     #[inline]
     pub(super) fn queued_bytes(&self) -> u64 {
         let Some(terms) = &self.writers.sessions else { return 0 };
@@ -127,8 +128,8 @@ impl Keeper {
 
     /// Checks the limits of retained messages for a new value. Returns the form in which they admit it.
     ///
-    /// Values without a writer may be above the limits, and their devices must still be able to change them. So a value that is no
-    /// larger replaces such a one in any case, and stays nobody's.
+    /// Values without a writer may be above the limits, and their devices must still be able to change them. So a value
+    /// that is no larger replaces such a one in any case, and stays nobody's.
     pub(super) fn fit_value(&mut self, stream: StreamId, message: Stored) -> Result<Stored, StepError> {
         let replaced = self.replaced_by(stream, &message)?;
         let Some(excess) = self.excess_of(stream, &message, replaced)? else { return Ok(message) };
@@ -172,7 +173,8 @@ impl Keeper {
         Ok(Some(Excess { reason, is_within_share }))
     }
 
-    /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it later.
+    /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it
+    /// later.
     pub(super) fn check_pending(&mut self, message: &Stored) -> Result<(), ApiError> {
         if self.site().is_none() || self.writers.sessions.is_none() {
             return Ok(());
@@ -237,7 +239,8 @@ impl Keeper {
         }
     }
 
-    /// Charges the retained messages in a tenant's rows to a ledger that has none of them, as far as the start has counted them.
+    /// Charges the retained messages in a tenant's rows to a ledger that has none of them, as far as the start has
+    /// counted them.
     pub(super) fn recount_writers(&self, rows: &BTreeMap<Key, Bytes>, ledger: &mut Ledger) {
         let Ok(stream) = self.catalog.stream_id(RETAINED_STREAM) else { return };
         // A purge leaves rows before the first sequence for later steps.

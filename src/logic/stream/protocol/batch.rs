@@ -27,7 +27,8 @@ pub struct CopyBatch {
     pub lag: u64,
     /// Number of matching messages that the origin has deleted since the position before, and that the copy never gets.
     pub missed: u64,
-    /// Streams whose messages the origin has as a mirror, each as `stream@site`. The copy finds loops through mirrors with them.
+    /// Streams whose messages the origin has as a mirror, each as `stream@site`. The copy finds loops through mirrors
+    /// with them.
     pub upstream: Vec<String>,
     /// Messages, with rising sequences up to that of the position.
     pub messages: Vec<Message>,
@@ -93,8 +94,9 @@ impl CopyBatch {
         self.previous == Position::mark(position)
     }
 
-    /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and `restart`. Returns
-    /// `None` if the batch has fewer messages. Unless it stores the rest, too, the copy must then ask with a new number.
+    /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and
+    /// `restart`. Returns `None` if the batch has fewer messages. Unless it stores the rest, too, the copy must then
+    /// ask with a new number.
     #[must_use]
     pub fn position_after(&self, count: usize) -> Option<Position> {
         let through = match count.checked_sub(1) {

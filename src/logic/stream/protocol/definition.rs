@@ -16,7 +16,8 @@ use crate::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX};
 /// Number that stands where a [`super::Request`] has its purpose.
 const PURPOSE: u8 = 4;
 
-/// Key among the settings that has the companions. A site of release 0.8.0 ignores it, like any setting that it does not know.
+/// Key among the settings that has the companions. A site of release 0.8.0 ignores it, like any setting that it does
+/// not know.
 const COMPANIONS_KEY: &str = "glocal_companions";
 /// Key among the settings that marks a definition for such sites only.
 const YIELDING_KEY: &str = "glocal_yielding";
@@ -63,7 +64,8 @@ impl Definition {
         if !self.companions.is_empty() {
             settings.insert(COMPANIONS_KEY.to_owned(), serde_json::to_value(&self.companions).unwrap_or_default());
         }
-        // The site adds its own settings, and the sum must fit into a request. Without companions, it takes one stream after the other.
+        // The site adds its own settings, and the sum must fit into a request. Without companions, it takes one stream
+        // after the other.
         let settings = serde_json::to_vec(&settings)
             .ok()
             .filter(|json| self.is_yielding || json.len() <= STREAM_REQUEST_BYTES_MAX / 4 * 3);

@@ -1,5 +1,5 @@
-//! Encodes the requests with which `glocal migrate` fills a stream with the messages from a nats-server. The stream is *closed* to
-//! clients meanwhile.
+//! Encodes the requests with which `glocal migrate` fills a stream with the messages from a nats-server. The stream is
+//! *closed* to clients meanwhile.
 
 use std::ops::RangeInclusive;
 
@@ -10,7 +10,8 @@ use super::batch::{read_message, write_message};
 use super::{Message, VERSION, digest, list, open};
 use crate::codec::Write;
 
-/// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. A repetition changes nothing.
+/// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. A repetition changes
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationBatch {
     /// Sequence that the stream must have reached. So a lost batch leaves no gap.

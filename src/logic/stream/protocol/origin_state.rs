@@ -1,7 +1,9 @@
-//! Encodes the *origin's state*, an optional trailer of a replication batch with the state of the replicated stream (the *origin*).
+//! Encodes the *origin's state*, an optional trailer of a replication batch with the state of the replicated stream
+//! (the *origin*).
 //!
-//! Release 0.6.0 refuses a batch with a report of the origin's state. So the origin adds it only if the number of the request has
-//! [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK), which an origin of that release takes for a part of the number.
+//! Release 0.6.0 refuses a batch with a report of the origin's state. So the origin adds it only if the number of the
+//! request has [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK), which an origin of that release takes for a
+//! part of the number.
 
 use super::Lives;
 use crate::codec::{Read, Write};
@@ -11,10 +13,12 @@ use crate::codec::{Read, Write};
 pub(crate) struct OriginState {
     /// Time of the clock by which the origin expires its messages, in nanoseconds since 1970.
     pub(crate) clock_ns: u64,
-    /// Upper bound for the matching messages after the request's position that the origin still has from the epochs (*lives*) in that
-    /// position. If the copy awaits more, a restore has lost the rest. Only the first batch of a run has it.
+    /// Upper bound for the matching messages after the request's position that the origin still has from the epochs
+    /// (*lives*) in that position. If the copy awaits more, a restore has lost the rest. Only the first batch of a run
+    /// has it.
     pub(crate) kept: Option<u64>,
-    /// Number of deleted messages of which the origin cannot tell if they have matched the filters. Only a first batch has some.
+    /// Number of deleted messages of which the origin cannot tell if they have matched the filters. Only a first batch
+    /// has some.
     pub(crate) gaps: u64,
     /// Number of messages that the mirror of a bucket may have, if deletions are yet to be reported.
     pub(crate) holds: Option<u64>,

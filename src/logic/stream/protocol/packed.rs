@@ -1,10 +1,10 @@
 //! Compresses the replication batches between stores with Zstandard (RFC 8878).
 //!
-//! A *packed* batch is its unpacked size, and one frame. Each batch is packed alone, so a loss affects no other one, and no state is
-//! shared between tenants.
+//! A *packed* batch is its unpacked size, and one frame. Each batch is packed alone, so a loss affects no other one,
+//! and no state is shared between tenants.
 //!
-//! The receiver knows the cost before it unpacks. The size bounds the memory. Together with the number of blocks it bounds the time:
-//! each block can make the decoder build new tables, however little it contains.
+//! The receiver knows the cost before it unpacks. The size bounds the memory. Together with the number of blocks it
+//! bounds the time: each block can make the decoder build new tables, however little it contains.
 
 use bytes::Bytes;
 
@@ -17,7 +17,8 @@ const PACKED_BYTES_MIN: usize = 256;
 const PACKED_SAVING_PERCENT_MIN: usize = 10;
 /// Maximum number of batches that are not tried after one that has not shrunk. It bounds the work for random payloads.
 const PACKED_PAUSE_BATCHES_MAX: usize = 31;
-/// Unpacked bytes for each further block of a compressed batch. It bounds the time to unpack. Zstandard makes no smaller blocks.
+/// Unpacked bytes for each further block of a compressed batch. It bounds the time to unpack. Zstandard makes no
+/// smaller blocks.
 const PACKED_BLOCK_BYTES_MIN: usize = 8 * 1024;
 
 /// The fastest level that also codes by entropy, which digits need.
@@ -77,7 +78,8 @@ impl Packer {
 }
 
 impl Packed {
-    /// Checks the limits, without unpacking. Returns `None` if one is exceeded, or if the bytes are not exactly one frame.
+    /// Checks the limits, without unpacking. Returns `None` if one is exceeded, or if the bytes are not exactly one
+    /// frame.
     pub(crate) fn parse(encoded: &Bytes) -> Option<Self> {
         let mut read = Read(encoded);
         let unpacked_bytes = usize::try_from(read.number()?).ok()?;
@@ -122,7 +124,8 @@ fn is_within_limits(frame: &[u8], unpacked_bytes: usize) -> bool {
     is_smaller && unpacked_bytes <= COPY_ENCODED_BYTES_MAX && after_frame(frame, blocks_max) == Some(&[])
 }
 
-/// Returns the bytes after a frame, if it has no more blocks than these, and neither a dictionary nor a checksum (RFC 8878, 3.1.1).
+/// Returns the bytes after a frame, if it has no more blocks than these, and neither a dictionary nor a checksum (RFC
+/// 8878, 3.1.1).
 fn after_frame(frame: &[u8], blocks_max: usize) -> Option<&[u8]> {
     const REPEATED_BYTE: u32 = 1;
     let (descriptor, rest) = frame.strip_prefix(&MAGIC)?.split_first()?;

@@ -1,8 +1,9 @@
-//! Splits large replication batches into messages that brokers can carry, and reassembles them. It also recognises whole batches and
-//! refusals.
+//! Splits large replication batches into messages that brokers can carry, and reassembles them. It also recognises
+//! whole batches and refusals.
 //!
-//! After the version, a payload has the size of its batch and its own offset in it. A size of 0 stands for a whole batch, which
-//! follows at once. The parts of a batch have its checksum in front of their contents, so parts of two batches never mix.
+//! After the version, a payload has the size of its batch and its own offset in it. A size of 0 stands for a whole
+//! batch, which follows at once. The parts of a batch have its checksum in front of their contents, so parts of two
+//! batches never mix.
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
@@ -56,7 +57,8 @@ struct Error {
 }
 
 impl CopyBatch {
-    /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a part.
+    /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a
+    /// part.
     #[must_use]
     pub fn encode(&self, payload_bytes_max: usize) -> Vec<Bytes> {
         self.encode_with(None, payload_bytes_max)

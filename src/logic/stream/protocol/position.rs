@@ -1,4 +1,5 @@
-//! Defines the replication cursor, which says how far a source or mirror has read the stream that it replicates (its *origin*).
+//! Defines the replication cursor, which says how far a source or mirror has read the stream that it replicates (its
+//! *origin*).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -19,13 +20,14 @@ pub struct Position {
     pub(crate) lives: Vec<Life>,
     pub(crate) match_count: MatchCount,
     pub(crate) report: Report,
-    /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their messages.
-    /// Other copies with filters have their [`Horizon`] in these two numbers, which release 0.6.0 keeps and ignores.
+    /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their
+    /// messages. Other copies with filters have their [`Horizon`] in these two numbers, which release 0.6.0 keeps and
+    /// ignores.
     pub(crate) erased: Erased,
 }
 
-/// Epoch in the history of a stream, up to the sequence `end`. A new one begins with the first message after the stream's rows were
-/// read, as after a start or a restore.
+/// Epoch in the history of a stream, up to the sequence `end`. A new one begins with the first message after the
+/// stream's rows were read, as after a start or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Life {
     pub(crate) id: u64,

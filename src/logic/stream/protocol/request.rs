@@ -17,7 +17,8 @@ pub struct Request {
     pub store: String,
     /// Name of the stream that copies.
     pub stream: String,
-    /// Time at which that stream was created. The origin deletes the consumers of earlier streams with the same name and store.
+    /// Time at which that stream was created. The origin deletes the consumers of earlier streams with the same name
+    /// and store.
     pub created_ns: u64,
     /// Number that tells the copy from the other sources of its stream. It stays the same for the life of the copy.
     pub copy: u64,
@@ -53,8 +54,8 @@ pub enum Want {
         /// Number of newest messages that stay.
         keep: u64,
     },
-    /// A site's question to the home whether the client `creator` may give a stream of that site the subjects in `filters`. Releases up
-    /// to 0.6.0 refuse it.
+    /// A site's question to the home whether the client `creator` may give a stream of that site the subjects in
+    /// `filters`. Releases up to 0.6.0 refuse it.
     Claim,
 }
 
@@ -84,16 +85,20 @@ pub enum Start {
 }
 
 impl Request {
-    /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions first.
+    /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions
+    /// first.
     pub const NO_ROOM: u64 = 1;
 
-    /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are far lower.
+    /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are
+    /// far lower.
     pub const TAKES_OUTLOOK: u64 = 1 << 62;
 
-    /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of the number.
+    /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of
+    /// the number.
     pub const TAKES_PACKED: u64 = 1 << 59;
 
-    /// Bit in the number of a run over a metered edge. An origin that does not know it keeps the usual timing, which such a copy bears.
+    /// Bit in the number of a run over a metered edge. An origin that does not know it keeps the usual timing, which
+    /// such a copy bears.
     pub const METERED: u64 = 1 << 58;
 
     /// Bit in the number of a run for a stream of the home that exists at every site.
@@ -102,7 +107,8 @@ impl Request {
     /// Bit in the number of a run over a calm edge. While idle, its copy pauses between two requests.
     pub const CALM: u64 = 1 << 56;
 
-    /// Bit in the number of a run whose copy knows the header `Glocal-Origin`. Releases up to 0.8.0 count it for the size of a message.
+    /// Bit in the number of a run whose copy knows the header `Glocal-Origin`. Releases up to 0.8.0 count it for the
+    /// size of a message.
     pub const TAKES_ORIGIN: u64 = 1 << 55;
 
     /// Returns the payload of the request.

@@ -17,7 +17,8 @@ pub(crate) struct Quarantine {
     pub(crate) broker: Option<SiteBroker>,
 }
 
-/// Broker of a site. Each revocation changes this value, so it tells a stolen machine from its replacement without a clock.
+/// Broker of a site. Each revocation changes this value, so it tells a stolen machine from its replacement without a
+/// clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteBroker {
     /// `<region>/<name>`.
@@ -53,8 +54,8 @@ impl SiteBroker {
         broker
     }
 
-    /// Returns the record of this broker as the sender of a message. Its `revoked_before` is a time before which the sender's
-    /// certificate cannot have begun.
+    /// Returns the record of this broker as the sender of a message. Its `revoked_before` is a time before which the
+    /// sender's certificate cannot have begun.
     pub(crate) fn as_sender(&self, certified_from: Option<i64>) -> Self {
         Self { revoked_before: self.revoked_before.max(certified_from), ..self.clone() }
     }

@@ -10,7 +10,8 @@ pub(crate) struct OriginKey {
     pub(crate) stream: String,
     /// Number for the filters, see [`crate::config::Origin::selection`].
     pub(crate) selection: u64,
-    /// Name of the origin's store, or empty for the store of the copy. A row with `*` only keeps the creator for new sites.
+    /// Name of the origin's store, or empty for the store of the copy. A row with `*` only keeps the creator for new
+    /// sites.
     pub(crate) store: String,
 }
 

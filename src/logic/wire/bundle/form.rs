@@ -16,9 +16,11 @@ use glocal_core::time::UnixTime;
 
 /// Encoding version of heads, requests, answers, and sections without extensions. Its bytes never change.
 const PLAIN: u16 = 1;
-/// Encoding version of sections that end with a list of extensions. Sections of the first layout have the versions 1 to 3.
+/// Encoding version of sections that end with a list of extensions. Sections of the first layout have the versions 1
+/// to 3.
 const EXTENDED: u16 = 4;
-/// Encoding version of requests with rules for fleets. The fields are the same, but an earlier re-signer must refuse them.
+/// Encoding version of requests with rules for fleets. The fields are the same, but an earlier re-signer must refuse
+/// them.
 const WITH_FLEETS: u16 = 4;
 
 /// Reason to refuse the bytes of a value.

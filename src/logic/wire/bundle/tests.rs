@@ -147,7 +147,8 @@ fn golden_bytes_stay() {
     let id = "09".repeat(16);
     assert_eq!(
         hex(&encode_head(&head).unwrap()),
-        // form, fabric, epoch, version, roots, nodes, superusers, edges, payload, id form, re-signer, revoked, sections, dates
+        // form, fabric, epoch, version, roots, nodes, superusers, edges, payload, id form, re-signer, revoked,
+        // sections, dates
         format!("01 04{} 01 01 01{root} 00 00 00 fc00001000 00 00 00 01{digest}{id} c8 fb9001", hex(b"demo"))
             .replace(' ', "")
     );
@@ -156,8 +157,8 @@ fn golden_bytes_stay() {
     let nonce = "09".repeat(32);
     assert_eq!(
         hex(&encode_section(&section).unwrap()),
-        // form, tenant, nonce, issuers, edges, grants, weight, sessions, limits, terms, memory, revocations, rules, replies,
-        // administrators, revision, streams
+        // form, tenant, nonce, issuers, edges, grants, weight, sessions, limits, terms, memory, revocations, rules,
+        // replies, administrators, revision, streams
         format!(
             "01 04{}{nonce} 00 00 00 01 00 0000fbe80364640000 0404020100 00000000 00 00 00 00 00 00 00",
             hex(b"acme")

@@ -1,5 +1,5 @@
-//! Bodies of the basic control frames, for clients' sessions and for *bridges* (connections between brokers): handshakes,
-//! subscriptions, acknowledgements and errors.
+//! Bodies of the basic control frames, for clients' sessions and for *bridges* (connections between brokers):
+//! handshakes, subscriptions, acknowledgements and errors.
 
 use bincode::{Decode, Encode};
 
@@ -105,8 +105,8 @@ pub struct Denied {
     pub retry_after_ms: Option<u32>,
 }
 
-/// Acknowledgement of a publish. In a reliable class, every target has the message. A client with `FEATURE_UNREACHED` also gets one in
-/// `live` and `tele`, if the publish has a sequence number and no reply subject.
+/// Acknowledgement of a publish. In a reliable class, every target has the message. A client with `FEATURE_UNREACHED`
+/// also gets one in `live` and `tele`, if the publish has a sequence number and no reply subject.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ack {
     /// Sequence number of the publish.
@@ -126,8 +126,8 @@ pub struct NoResponders {
     pub reply: String,
 }
 
-/// Notice that a publish has missed brokers that are out of reach. Only clients with [`super::FEATURE_UNREACHED`] get it, and
-/// before any other answer to the publish.
+/// Notice that a publish has missed brokers that are out of reach. Only clients with [`super::FEATURE_UNREACHED`] get
+/// it, and before any other answer to the publish.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Unreached {
     /// Sequence number of the publish; 0 if there is none.

@@ -1,5 +1,5 @@
-//! Bodies of the control frames with which neighbouring brokers pass on and apply a new bundle. They travel on the connection's control
-//! stream. Peers that do not know them skip them.
+//! Bodies of the control frames with which neighbouring brokers pass on and apply a new bundle. They travel on the
+//! connection's control stream. Peers that do not know them skip them.
 
 use bincode::{Decode, Encode};
 

@@ -1,5 +1,5 @@
-//! Bodies of the control frames with which brokers acknowledge messages, or report that they were lost or undeliverable. All travel
-//! inside [`super::Routed`].
+//! Bodies of the control frames with which brokers acknowledge messages, or report that they were lost or
+//! undeliverable. All travel inside [`super::Routed`].
 
 use bincode::{Decode, Encode};
 

@@ -1,5 +1,5 @@
-//! Bodies of the control frames that tell which brokers have subscribers of a tenant (*presence*), and with which filters
-//! (*interest*). Presence travels from neighbour to neighbour, interest inside [`super::Routed`].
+//! Bodies of the control frames that tell which brokers have subscribers of a tenant (*presence*), and with which
+//! filters (*interest*). Presence travels from neighbour to neighbour, interest inside [`super::Routed`].
 
 use bincode::{Decode, Encode};
 

@@ -1,5 +1,5 @@
-//! Bodies of the control frames of the link-state protocol, which announce the state of the connections between brokers (*edges*).
-//! They travel on a connection's control stream.
+//! Bodies of the control frames of the link-state protocol, which announce the state of the connections between brokers
+//! (*edges*). They travel on a connection's control stream.
 //!
 //! Peers that do not know them skip them.
 

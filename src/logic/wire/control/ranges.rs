@@ -11,7 +11,8 @@ use glocal_core::name::{Class, ClassSet};
 use super::*;
 use crate::limits::{BUNDLE_TRANSFER_BYTES_MAX, NODE_ID_BYTES_MAX};
 
-/// Largest body of a control message that neighbours route to another broker, in bytes: the frame around it must fit, too.
+/// Largest body of a control message that neighbours route to another broker, in bytes: the frame around it must fit,
+/// too.
 const ROUTED_BYTES_MAX: usize = 60 * 1024;
 /// Maximum number of protocol versions in one hello: neighbours of two releases need two.
 const HELLO_VERSIONS_MAX: usize = 16;

@@ -102,7 +102,8 @@ impl<'a> PlainRelay<'a> {
         let (middle, rest) = rest.split_at_checked(ext_bytes + name_bytes)?;
         let (headers, rest) = rest.split_at_checked(headers_bytes)?;
         let payload = rest.get(..payload_bytes)?;
-        // The lengths of the frame and of its headers are left out, because they vary between messages of one sender and name.
+        // The lengths of the frame and of its headers are left out, because they vary between messages of one sender
+        // and name.
         let fixed = u64::from_le_bytes([kind, class, hops, n0, n1, e0, e1, 0]);
         Some(Self { fixed, middle, seq: u64::from_le_bytes(*seq), headers, payload, frame_bytes })
     }

@@ -1,5 +1,5 @@
-//! Encodes and decodes the extension [`SEAL`](super::SEAL), which has the key id, counter and authentication tag of a data frame
-//! that is encrypted between brokers. Brokers on the way copy it without reading it.
+//! Encodes and decodes the extension [`SEAL`](super::SEAL), which has the key id, counter and authentication tag of a
+//! data frame that is encrypted between brokers. Brokers on the way copy it without reading it.
 //!
 //! ```text
 //! key id [8] · salt [16] · counter u64 · addressees, each: member u8 · incarnation u64 · digest of groups [16] · tag [16]

@@ -1,4 +1,5 @@
-//! Encodes the MQTT packets that a server sends. `properties` are those of a [`PropertyWriter`], and are left out for MQTT 3.1.1.
+//! Encodes the MQTT packets that a server sends. `properties` are those of a [`PropertyWriter`], and are left out for
+//! MQTT 3.1.1.
 
 use bytes::{BufMut as _, BytesMut};
 

@@ -1,7 +1,7 @@
 //! Hashes the contents of a `PUBLISH`, to tell its retransmission from a new message with the same packet id.
 //!
-//! Stores keep the result on disk, so it must be the same in every release. It is not cryptographic: a client can confuse only its own
-//! messages.
+//! Stores keep the result on disk, so it must be the same in every release. It is not cryptographic: a client can
+//! confuse only its own messages.
 
 use glocal_core::hash::xxh64;
 
@@ -9,9 +9,11 @@ use super::packet::Publish;
 use super::properties::{Value, id};
 
 impl Publish<'_> {
-    /// Returns a hash of QoS, retain flag, topic, properties and payload that is never 0. The caller must resolve a topic alias.
+    /// Returns a hash of QoS, retain flag, topic, properties and payload that is never 0. The caller must resolve a
+    /// topic alias.
     ///
-    /// It leaves out two properties that may change in a retransmission: the topic alias, and the Message Expiry Interval.
+    /// It leaves out two properties that may change in a retransmission: the topic alias, and the Message Expiry
+    /// Interval.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut hash = xxh64(self.topic.as_bytes(), (self.qos as u64) << 1 | u64::from(self.retain));

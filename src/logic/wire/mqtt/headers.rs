@@ -1,8 +1,9 @@
 //! Converts the MQTT 5 properties of a message to NATS-style headers, and back.
 //!
-//! A user property is a header of its own name. All other facts have headers that begin with `Glocal-Mqtt-`. A byte that a header
-//! cannot have there becomes `%XX`, and so does a `%` that would look like such an escape. A text that this encoding would not have
-//! produced is taken as it is, so the header `Link: a%20b` of another protocol arrives unchanged.
+//! A user property is a header of its own name. All other facts have headers that begin with `Glocal-Mqtt-`. A byte
+//! that a header cannot have there becomes `%XX`, and so does a `%` that would look like such an escape. A text that
+//! this encoding would not have produced is taken as it is, so the header `Link: a%20b` of another protocol arrives
+//! unchanged.
 
 use std::borrow::Cow;
 
@@ -127,8 +128,8 @@ impl Facts {
     }
 }
 
-/// Appends the properties for a block of any protocol, except the expiry. Leaves out headers that a client could not publish, and
-/// those for which it would have to close its connection.
+/// Appends the properties for a block of any protocol, except the expiry. Leaves out headers that a client could not
+/// publish, and those for which it would have to close its connection.
 pub fn properties_into(block: &[u8], properties: &mut PropertyWriter) {
     let mut seen = Vec::new();
     let mut is_first = |id: u8| {
@@ -172,7 +173,8 @@ fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// Returns true for the headers that ask a broker or a stream for something.
 fn is_reserved(name: &[u8]) -> bool {
     let starts_with = |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
-    // A device may copy the properties of a request into its reply. Its broker then removes the sender's header, as for every client.
+    // A device may copy the properties of a request into its reply. Its broker then removes the sender's header, as for
+    // every client.
     let is_shown = name == b"Nats-Msg-Id" || name == SENDER_HEADER.as_bytes();
     (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_shown
 }

@@ -7,15 +7,16 @@
 //! | `a b/50%`, `*/>` | `a%20b.50%25`, `%2A.%3E` |
 //! | `T/x`, `$aws/x`, `inbox/x`, `advisory/x` | `%54.x`, `%24aws.x`, `%69nbox.x`, `%61dvisory.x` |
 //!
-//! So a topic never becomes a wildcard, a qualified name, or a name of the broker. Each topic has one name, and a name has a topic
-//! only if it is the name of that topic. The caller still parses the names, which checks their length.
+//! So a topic never becomes a wildcard, a qualified name, or a name of the broker. Each topic has one name, and a name
+//! has a topic only if it is the name of that topic. The caller still parses the names, which checks their length.
 
 use glocal_core::limits::{NAME_TOKENS_MAX, RAW_BYTES_MAX};
 use glocal_core::mqtt::ESCAPED_DOLLAR;
 use glocal_core::name::{ADVISORY_TOKEN, INBOX_TOKEN, REPLY_TOKEN, RawFilter, is_special};
 
 const SHARE_PREFIX: &str = "$share/";
-/// A bridge of Mosquitto reports its state below this topic. By default it has its will there, so a refusal would keep it out.
+/// A bridge of Mosquitto reports its state below this topic. By default it has its will there, so a refusal would keep
+/// it out.
 const BRIDGES_PREFIX: &str = "$SYS/broker/connection/";
 /// First levels that mean something else as the first token of a name. Their first letter is escaped.
 const TAKEN_LEVELS: [&str; 3] = ["T", INBOX_TOKEN, ADVISORY_TOKEN];
@@ -83,7 +84,8 @@ pub fn is_reserved(name: &[u8]) -> bool {
         || [REPLY_TOKEN, INBOX_TOKEN, ADVISORY_TOKEN].iter().any(|word| begins_with(name, word, b'.'))
 }
 
-/// Returns true for the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not match it.
+/// Returns true for the name of a topic that begins with `$`. In MQTT, a filter that begins with a wildcard does not
+/// match it.
 #[inline]
 #[must_use]
 pub fn has_dollar(name: &[u8]) -> bool {
@@ -153,7 +155,8 @@ pub fn topic_warning(text: &str) -> Option<String> {
     Some(format!("'{}' looks like a filter of MQTT, and matches no topic; write '{name}'", text.escape_debug()))
 }
 
-/// Returns a warning for a topic with a level that begins or ends with a space, or with a character that editors do not show.
+/// Returns a warning for a topic with a level that begins or ends with a space, or with a character that editors do not
+/// show.
 #[must_use]
 pub fn space_warning(topic: &str) -> Option<String> {
     let is_unseen =
@@ -172,8 +175,8 @@ fn check(text: &str) -> Result<(), TopicError> {
     }
 }
 
-/// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but its client expects
-/// a service of the broker, and must learn that there is none.
+/// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but its
+/// client expects a service of the broker, and must learn that there is none.
 fn is_of_broker(text: &str) -> bool {
     let word = text.split(['/', '.']).next().unwrap_or_default();
     let is_capitals = word.len() > 1 && word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());

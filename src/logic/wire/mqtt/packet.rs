@@ -120,7 +120,8 @@ pub struct Connect<'b> {
     pub version: Version,
     /// True for MQTT 3.1, which has the version [`Version::V3`], too.
     pub is_v31: bool,
-    /// True for a bridge of Mosquitto, which sets the high bit of the version. It wants no echo, and the publishers' retain flags.
+    /// True for a bridge of Mosquitto, which sets the high bit of the version. It wants no echo, and the publishers'
+    /// retain flags.
     pub is_bridge: bool,
     /// Clean Session, or Clean Start in MQTT 5.
     pub is_clean: bool,

@@ -1,4 +1,5 @@
-//! Looks up headers in a NATS header block: `NATS/1.0[ <status>[ <text>]]`, then `Name: value` lines, then an empty line.
+//! Looks up headers in a NATS header block: `NATS/1.0[ <status>[ <text>]]`, then `Name: value` lines, then an empty
+//! line.
 
 /// First line of every header block, without a status and its end.
 pub const HEADER_VERSION: &[u8] = b"NATS/1.0";

@@ -230,8 +230,8 @@ pub(super) fn size(digits: &[u8]) -> Option<usize> {
     (!digits.is_empty()).then_some(size)
 }
 
-/// Returns the header block, the payload and the end of a message after its line. `sizes` are those of the header block,
-/// if the operation has one, and of the whole message. CR LF must follow the message.
+/// Returns the header block, the payload and the end of a message after its line. `sizes` are those of the header
+/// block, if the operation has one, and of the whole message. CR LF must follow the message.
 #[inline(always)]
 pub(super) fn message<'a>(
     name: &'static str,

@@ -1,8 +1,9 @@
 //! Encodes the errors that NATS clients receive as `-ERR`.
 //!
-//! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale connection", after which
-//! it reconnects. The refusal of a single operation therefore begins with "Permissions Violation" and has its reason after a colon. The
-//! exceptions are "Invalid Subject" and "Invalid Publish Subject", for malformed subjects.
+//! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale
+//! connection", after which it reconnects. The refusal of a single operation therefore begins with "Permissions
+//! Violation" and has its reason after a colon. The exceptions are "Invalid Subject" and "Invalid Publish Subject", for
+//! malformed subjects.
 
 use bytes::BytesMut;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX};
@@ -33,7 +34,8 @@ pub enum Refusal<'a> {
     InvalidPublishSubject,
     /// The certificate does not permit a session.
     AuthorizationViolation,
-    /// Another broker must serve the tenant. Clients give up after repeated errors about authorization, but not after this one.
+    /// Another broker must serve the tenant. Clients give up after repeated errors about authorization, but not after
+    /// this one.
     ServedElsewhere,
     /// CONNECT did not arrive in time.
     AuthenticationTimeout,

@@ -1,12 +1,12 @@
 //! Encodes and decodes *delta slices*, which shorten the head of a data frame by references to the lane's previous one.
 //!
-//! The head of a relayed message is often larger than its payload, and differs from the last one in a few bytes. A delta slice begins
-//! with the total size of its *pieces* (`u8`). The pieces follow, and then further bytes of the lane, unchanged. A piece is
-//! `count u8 · literal bytes · offset u8 · len u8`. It stands for its literal bytes, and then for `len` bytes of the previous head.
-//! All pieces together make the new head.
+//! The head of a relayed message is often larger than its payload, and differs from the last one in a few bytes. A
+//! delta slice begins with the total size of its *pieces* (`u8`). The pieces follow, and then further bytes of the
+//! lane, unchanged. A piece is `count u8 · literal bytes · offset u8 · len u8`. It stands for its literal bytes, and
+//! then for `len` bytes of the previous head. All pieces together make the new head.
 //!
-//! The writer refers only to whole fields, and never to a payload. So a size confirms only the guess of a whole field, and
-//! nobody can guess one byte by byte (RFC 7541, section 7.1).
+//! The writer refers only to whole fields, and never to a payload. So a size confirms only the guess of a whole field,
+//! and nobody can guess one byte by byte (RFC 7541, section 7.1).
 
 use std::ops::Range;
 
@@ -45,7 +45,8 @@ struct Reference {
 }
 
 impl DeltaWriter {
-    /// Appends bytes of a lane, with a delta slice for each data frame. They must begin with a frame, and may end anywhere.
+    /// Appends bytes of a lane, with a delta slice for each data frame. They must begin with a frame, and may end
+    /// anywhere.
     ///
     /// # Errors
     /// [`EncodeError::BadSlice`] for lane 0, or if the bytes leave no room for an open header in one slice.

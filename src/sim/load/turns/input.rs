@@ -1,10 +1,11 @@
-//! Describes what simulated clients send in a measurement of a broker's work. Such an *input* can be parsed, printed, generated at
-//! random and mutated.
+//! Describes what simulated clients send in a measurement of a broker's work. Such an *input* can be parsed, printed,
+//! generated at random and mutated.
 //!
-//! An input is a list of steps, `SESSION TIMES OPERATION [+ OPERATION…]`, separated by `;`. A session is the protocol, the number
-//! of its broker and its own number: `nats0.1`. All operations of a step are repeated together. An operation is a verb, a name
-//! and options: `pub load.% reply=r size=100`. In names, `%` is the number of the repetition, `?` is one of two tokens (chosen by
-//! the next bit of that number; `*` and `a` in filters), and `#` is a long piece of a token.
+//! An input is a list of steps, `SESSION TIMES OPERATION [+ OPERATION…]`, separated by `;`. A session is the protocol,
+//! the number of its broker and its own number: `nats0.1`. All operations of a step are repeated together. An operation
+//! is a verb, a name and options: `pub load.% reply=r size=100`. In names, `%` is the number of the repetition, `?` is
+//! one of two tokens (chosen by the next bit of that number; `*` and `a` in filters), and `#` is a long piece of a
+//! token.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -39,7 +40,8 @@ impl Who {
     }
 }
 
-/// Action of a session. After `Deaf` the client reads nothing more, `Idle` waits a minute, and `Close` ends the session.
+/// Action of a session. After `Deaf` the client reads nothing more, `Idle` waits a minute, and `Close` ends the
+/// session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     Hello,

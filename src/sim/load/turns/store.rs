@@ -1,8 +1,8 @@
-//! Measures the cost of each *turn*, the work done without a pause, at the broker that stores a tenant's streams (its *home*). It
-//! runs an arbitrary [`Input`] of one tenant on one broker whose store is a map.
+//! Measures the cost of each *turn*, the work done without a pause, at the broker that stores a tenant's streams (its
+//! *home*). It runs an arbitrary [`Input`] of one tenant on one broker whose store is a map.
 //!
-//! It does what the node's tasks do with the home's actions: a port sends the answers, and an internal session publishes advisories and
-//! republished messages. One session gets them all.
+//! It does what the node's tasks do with the home's actions: a port sends the answers, and an internal session
+//! publishes advisories and republished messages. One session gets them all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Runs NATS clients in a simulation. Each call that waits lets the brokers work, and returns as soon as its result is there.
+//! Runs NATS clients in a simulation. Each call that waits lets the brokers work, and returns as soon as its result is
+//! there.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,5 @@
-//! Draws and runs application scripts. A script has services that run all the time, and *scenes* that use them one after the other.
+//! Draws and runs application scripts. A script has services that run all the time, and *scenes* that use them one
+//! after the other.
 
 use super::apps::{App, Apps};
 use super::layout::{FIRST_MEMBER, GROUP_SHARES, Layout};
@@ -57,7 +58,8 @@ enum Kind {
     Move {
         of_caller: bool,
     },
-    /// The broker restarts while its client and one at `producer` have a backlog for `subscriber`, and a request is open.
+    /// The broker restarts while its client and one at `producer` have a backlog for `subscriber`, and a request is
+    /// open.
     Restart {
         producer: usize,
         subscriber: usize,

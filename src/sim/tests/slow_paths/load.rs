@@ -12,7 +12,8 @@ use crate::world::World;
 
 /// Number of messages that a backlogged publisher writes ahead of its broker's reading.
 const UNREAD_MAX: usize = 8;
-/// The same in bytes, if that allows more. Small messages would otherwise not fill a fast edge in one round of the simulation.
+/// The same in bytes, if that allows more. Small messages would otherwise not fill a fast edge in one round of the
+/// simulation.
 const UNREAD_BYTES: usize = 32 * 1024;
 /// Pause of a backlogged publisher after a refusal.
 const REFUSED_PAUSE_MS: u64 = 500;
@@ -171,7 +172,8 @@ impl Load {
         }
     }
 
-    /// Returns the number of messages that have arrived behind an earlier one that is late or lost. `delivered` lacks them.
+    /// Returns the number of messages that have arrived behind an earlier one that is late or lost. `delivered` lacks
+    /// them.
     pub(super) fn overtaking(&self, world: &World) -> usize {
         self.in_transit.iter().filter(|sent| !world.oracle.messages[&sent.id].got.is_empty()).count()
     }

@@ -16,7 +16,8 @@ use crate::world::World;
 
 /// One second in microseconds.
 pub(super) const SECOND: u64 = 1_000_000;
-/// Default maximum time from one round to the next. On average, rounds are as frequent as a broker's retransmission tick.
+/// Default maximum time from one round to the next. On average, rounds are as frequent as a broker's retransmission
+/// tick.
 const PACE_MICROS: usize = 40_000;
 
 /// Properties of the network below one edge.

@@ -1,4 +1,5 @@
-//! The oracle for fairness. It draws a tree of brokers, lines that their edges share, weights, message sizes and outages.
+//! The oracle for fairness. It draws a tree of brokers, lines that their edges share, weights, message sizes and
+//! outages.
 //!
 //! - **Shares.** Each load gets its weighted max-min share, see [`max_min`].
 //! - **Admission.** A large reliable message arrives, although floods keep the queues of its edge full.

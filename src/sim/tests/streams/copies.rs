@@ -1,7 +1,7 @@
 //! Guarantees of sources and mirrors, with three stores whose messages are lost, late and repeated.
 //!
-//! The site `plant` has the origin, the home has the copy, and the site `mill` mirrors that copy. The checker knows only the
-//! requests and answers of clients.
+//! The site `plant` has the origin, the home has the copy, and the site `mill` mirrors that copy. The checker knows
+//! only the requests and answers of clients.
 
 use std::collections::BTreeSet;
 
@@ -48,9 +48,11 @@ struct Trial {
     /// Confirmed publishes in the origin's present history.
     confirmed: BTreeSet<u64>,
     backups: [Vec<Backup>; 2],
-    /// Sequences that the origin's limit has deleted, and that a restore has brought back. The copy may have missed them for good.
+    /// Sequences that the origin's limit has deleted, and that a restore has brought back. The copy may have missed
+    /// them for good.
     revived: BTreeSet<u64>,
-    /// Number of publishes before the latest first contact. Restores of both ends can undo a contact, and the count with it.
+    /// Number of publishes before the latest first contact. Restores of both ends can undo a contact, and the count
+    /// with it.
     before_contact: u64,
 }
 
@@ -298,7 +300,8 @@ fn run(seed: u64, figures: &mut Figures) {
     trial.check(figures);
 }
 
-/// The default seeds have each kind of copy with each kind of restore. `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses others.
+/// The default seeds have each kind of copy with each kind of restore. `GLOCAL_STREAM_SEEDS=<first>..<end>` chooses
+/// others.
 // tier: complete
 #[test]
 fn copies_keep_their_guarantees_for_many_seeds() {

@@ -26,7 +26,8 @@ fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
     world.backlog_ms = 10;
     let mut sent = Vec::new();
     for round in 0..100 {
-        // An honest tenant publishes once in five rounds. The flood keeps its queue full, however fast the home takes it.
+        // An honest tenant publishes once in five rounds. The flood keeps its queue full, however fast the home takes
+        // it.
         while let Some((subject, payload)) = flood.filter(|_| world.home.has_room(FIRST)) {
             world.send(FIRST, subject, "", payload);
             world.send(FIRST, "q.a", "", "");
@@ -88,8 +89,8 @@ fn a_flood_begins_its_commits_between_those_of_a_small_tenant() {
     assert!(starts(Track::Sparse).count() > 40 && starts(Track::Backlog).count() > 20);
 }
 
-/// Runs a flood beside a small tenant that publishes at this interval, and keeps the starts of the commits in the last 100 ms.
-/// Returns the small tenant's longest wait in this time, in microseconds.
+/// Runs a flood beside a small tenant that publishes at this interval, and keeps the starts of the commits in the last
+/// 100 ms. Returns the small tenant's longest wait in this time, in microseconds.
 fn share_with_flood(world: &mut World, interval_ms: u64, flood: impl Fn(&mut World)) -> u64 {
     let mut sent = Vec::new();
     for round in 0..200 {
@@ -376,7 +377,8 @@ fn tell(world: &mut World, subject: &str) {
     world.home.offer(FIRST, operation);
 }
 
-/// Returns a world with slow commits, in which the queue `Q` has one delivered job, and the queue `B` has 16,000 messages.
+/// Returns a world with slow commits, in which the queue `Q` has one delivered job, and the queue `B` has 16,000
+/// messages.
 fn with_large_stream() -> (World, String) {
     let mut world = World::new(1, 1, &json!({ "ack_wait": 1_000_000_000, "max_deliver": 1 }));
     world.create_queue(FIRST, "B", json!({}));

@@ -1,7 +1,8 @@
-//! Guarantees of stored MQTT sessions, at three stores whose commits fail or arrive late, and whose links lose and repeat messages.
+//! Guarantees of stored MQTT sessions, at three stores whose commits fail or arrive late, and whose links lose and
+//! repeat messages.
 //!
-//! Each store has a publisher with several unanswered messages of QoS 2, and two persistent readers. A crash stands for a kill, and
-//! for a takeover in a cell: a commit of the old home may still reach the store.
+//! Each store has a publisher with several unanswered messages of QoS 2, and two persistent readers. A crash stands for
+//! a kill, and for a takeover in a cell: a commit of the old home may still reach the store.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -248,7 +248,8 @@ impl World {
     }
 }
 
-/// Returns the text after the number in a payload. That of an even number shrinks to almost nothing, and that of an odd one to half.
+/// Returns the text after the number in a payload. That of an even number shrinks to almost nothing, and that of an odd
+/// one to half.
 pub(super) fn padding(number: u64, bytes: usize) -> String {
     let mut random = Random::new(number);
     let letters: &[u8] = if number.is_multiple_of(2) { b"x" } else { b"0123456789abcdef" };

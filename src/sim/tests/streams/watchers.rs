@@ -1,4 +1,5 @@
-//! Ordered consumers under random faults. Their clients act as those of NATS do: after a gap or silence, they make a new one.
+//! Ordered consumers under random faults. Their clients act as those of NATS do: after a gap or silence, they make a
+//! new one.
 
 use glocal_core::home::LISTEN_SUBJECT;
 

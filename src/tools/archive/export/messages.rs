@@ -1,4 +1,5 @@
-//! Exports the messages of one stream. It asks for each by its sequence, so it needs no consumer, and takes no job from a queue.
+//! Exports the messages of one stream. It asks for each by its sequence, so it needs no consumer, and takes no job from
+//! a queue.
 
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -21,7 +22,8 @@ const WINDOW: u64 = 64;
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Time that the responses of one window should take. The store's other responses to this broker wait behind them.
 const WINDOW_DURATION: Duration = Duration::from_secs(10);
-/// Number of times that the export goes on with messages that have come meanwhile. In a bucket, they replace earlier ones.
+/// Number of times that the export goes on with messages that have come meanwhile. In a bucket, they replace earlier
+/// ones.
 const ROUNDS: usize = 3;
 
 /// Returns the number of messages in the file. `find` returns the place of a payload that another file has already.
@@ -89,7 +91,8 @@ fn resume(files: &Files) -> Result<(Opened, u64, u64)> {
     Ok((list, lines.count, lines.last_seq))
 }
 
-/// Returns the messages among the next `window` sequences, or the next one behind them, with the last sequence that this covers.
+/// Returns the messages among the next `window` sequences, or the next one behind them, with the last sequence that
+/// this covers.
 async fn read_after(
     store: &Store<'_>,
     stream: &str,

@@ -1,7 +1,7 @@
 //! Exports a bucket of objects. Each object is a file, and a second one has its name, its digest and its other facts.
 //!
-//! The bucket's messages follow, so that an import can restore their sequences and times. The line of a chunk only names its place in the
-//! object's file.
+//! The bucket's messages follow, so that an import can restore their sequences and times. The line of a chunk only
+//! names its place in the object's file.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;

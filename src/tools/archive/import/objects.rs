@@ -1,7 +1,8 @@
-//! Imports a bucket of objects. An unchanged export fills a new bucket with its messages, which keep their sequences and times.
+//! Imports a bucket of objects. An unchanged export fills a new bucket with its messages, which keep their sequences
+//! and times.
 //!
-//! Otherwise each object is uploaded: into a bucket that exists, by a client that is no administrator, from an export of 0.8.0, or after
-//! somebody has changed the files.
+//! Otherwise each object is uploaded: into a bucket that exists, by a client that is no administrator, from an export
+//! of 0.8.0, or after somebody has changed the files.
 
 use std::io::Read as _;
 

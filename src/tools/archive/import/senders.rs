@@ -1,4 +1,5 @@
-//! Carries the recorded senders of messages over. A store takes only those of its own tenant, so they get that tenant's name.
+//! Carries the recorded senders of messages over. A store takes only those of its own tenant, so they get that tenant's
+//! name.
 
 use bytes::Bytes;
 use glocal_core::limits::HEADERS_BYTES_MAX;

@@ -1,4 +1,5 @@
-//! Classifies the errors of PostgreSQL. Some show that the database accepts no row now. No error shows that a row is at fault.
+//! Classifies the errors of PostgreSQL. Some show that the database accepts no row now. No error shows that a row is at
+//! fault.
 
 use glocal_core::jetstream::forward::{Cause, Note, Sqlstate};
 use glocal_store::SessionError;

@@ -1,6 +1,7 @@
 //! Turns deliveries into the values of an insert, with one array for each column. It does no I/O.
 //!
-//! No message can make these values invalid: headers and payload are bytes, names have no NUL, and each number has a value in its column.
+//! No message can make these values invalid: headers and payload are bytes, names have no NUL, and each number has a
+//! value in its column.
 
 use std::time::{Duration, SystemTime};
 
@@ -77,7 +78,8 @@ fn time_of(time_ns: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(time_ns / 1000)
 }
 
-/// Returns a hash of the identity, so that the key is short whatever the subject is. `docs/internals/formats.md` fixes it.
+/// Returns a hash of the identity, so that the key is short whatever the subject is. `docs/internals/formats.md` fixes
+/// it.
 fn id_of(origin: &Origin) -> Vec<u8> {
     sha256(origin.id().as_bytes()).into_iter().take(ID_BYTES).collect()
 }

@@ -1,7 +1,7 @@
 //! The table of a forward: finds or makes it, and inserts into it. Each call blocks its thread.
 //!
-//! A user may have made the table, with partitions, or for a role that may only insert. So the catalogue decides how a repeat is found.
-//! No statement needs the state of its session, so a pooler may stand in between.
+//! A user may have made the table, with partitions, or for a role that may only insert. So the catalogue decides how a
+//! repeat is found. No statement needs the state of its session, so a pooler may stand in between.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use crate::host::Problem;
 
 pub(super) const TABLE: &str = "glocal_messages";
 
-/// Settings of each transaction, whatever the role and the database have. The commit waits for the disk and for a synchronous standby,
-/// and a warning is the only sign that somebody has cancelled that wait.
+/// Settings of each transaction, whatever the role and the database have. The commit waits for the disk and for a
+/// synchronous standby, and a warning is the only sign that somebody has cancelled that wait.
 const PINS: &str = "pg_catalog.concat(\
     pg_catalog.set_config('synchronous_commit', \
       CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true), \
@@ -32,7 +32,8 @@ const SEARCH_PATH: &str = "\
     SELECT pg_catalog.quote_ident(name), pg_catalog.to_regclass(pg_catalog.format('%I.glocal_messages', name)) IS NOT NULL \
     FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) WITH ORDINALITY AS schemas (name, place) ORDER BY place";
 
-/// Query for the [`Facts`]. A unique index finds repeats if it has `id`, and otherwise only columns that follow from the identity.
+/// Query for the [`Facts`]. A unique index finds repeats if it has `id`, and otherwise only columns that follow from
+/// the identity.
 const FACTS: &str = "\
     WITH own AS (SELECT pg_catalog.to_regclass($1) AS oid), \
     keys AS (\
@@ -168,8 +169,8 @@ impl Table {
         Ok(missing.iter().filter_map(|row| usize::try_from(row.try_get::<_, i64>(0).ok()?).ok()).collect())
     }
 
-    /// Waits until a synchronous standby has all earlier commits. A batch of repeats writes nothing, and so waits for nobody. But its rows
-    /// may be those of a commit whose own wait was cut short.
+    /// Waits until a synchronous standby has all earlier commits. A batch of repeats writes nothing, and so waits for
+    /// nobody. But its rows may be those of a commit whose own wait was cut short.
     fn await_standby(&self) -> Result<(), Failure> {
         let write = format!(
             "SELECT {PINS}, pg_catalog.pg_logical_emit_message(true, 'glocal', ''::text) \

@@ -1,6 +1,8 @@
-//! The view `glocal_json`: creates it, or warns of the flaws of one that 0.9.0 has created. Each call blocks its thread.
+//! The view `glocal_json`: creates it, or warns of the flaws of one that 0.9.0 has created. Each call blocks its
+//! thread.
 //!
-//! An existing view is never changed. Its readers may lack privileges on the table, and indexes may depend on its function.
+//! An existing view is never changed. Its readers may lack privileges on the table, and indexes may depend on its
+//! function.
 
 use glocal_store::{Session, SessionError};
 use tokio_postgres::Row;
@@ -8,12 +10,12 @@ use tokio_postgres::types::Type;
 
 use crate::log::shortened;
 
-/// Parses a payload, without a byte order mark and the NULs that end a C string. Besides wrong syntax and encoding, `jsonb`
-/// refuses `\u0000`, huge numbers and deep nesting. The result is then NULL.
+/// Parses a payload, without a byte order mark and the NULs that end a C string. Besides wrong syntax and encoding,
+/// `jsonb` refuses `\u0000`, huge numbers and deep nesting. The result is then NULL.
 const FUNCTION: &str = include_str!("function.sql");
 
-/// Query for the views of a table, and for one that has taken the name in the first schema. A row has the schema, true for
-/// `security_invoker`, and true for the function of 0.9.0.
+/// Query for the views of a table, and for one that has taken the name in the first schema. A row has the schema, true
+/// for `security_invoker`, and true for the function of 0.9.0.
 const VIEWS: &str = "\
     SELECT relnamespace::regnamespace::text, \
       relkind <> 'v' OR EXISTS (SELECT FROM pg_catalog.pg_options_to_table(reloptions) \

@@ -1,8 +1,8 @@
 //! Lets other subjects pass one that the receiving tenant refuses, as by a rule or for lack of a stream.
 //!
 //! A refused message returns to its stream as [undecided](crate::undecided). Later messages of its subject follow it
-//! without being sent, so each subject keeps its order. When the receiver takes the subject again, the forward *rewinds*:
-//! it begins again with the oldest unacknowledged message.
+//! without being sent, so each subject keeps its order. When the receiver takes the subject again, the forward
+//! *rewinds*: it begins again with the oldest unacknowledged message.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ impl<'f> Bypass<'f> {
         Self { queue, log, refused_since: None, is_exhausted: false, must_rewind: false }
     }
 
-    /// Rewinds if that is due, and returns the first messages that must not pass an undecided one. None may be in flight.
+    /// Rewinds if that is due, and returns the first messages that must not pass an undecided one. None may be in
+    /// flight.
     pub(super) async fn prepare(&mut self) {
         // The later messages of a subject must not keep waiting for a deleted one.
         if self.has_undecided() && self.queue.undecided.borrow_mut().forget_overdue(Instant::now()) {

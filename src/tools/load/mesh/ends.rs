@@ -1,4 +1,5 @@
-//! Checks the publisher and the subscriber before a benchmark: both belong to one tenant, the payload fits, and a first message arrives.
+//! Checks the publisher and the subscriber before a benchmark: both belong to one tenant, the payload fits, and a first
+//! message arrives.
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,9 @@
-//! Generates and measures *floods*: tenants that publish as fast as the brokers accept messages, each to its own subscriber.
+//! Generates and measures *floods*: tenants that publish as fast as the brokers accept messages, each to its own
+//! subscriber.
 //!
-//! In `live` and `tele` a publisher waits only for its own connection. In `ctrl` and `bulk` it also waits for acknowledgements,
-//! with at most [`BENCH_WINDOW_BYTES`] in flight. Messages that a full buffer of the subscriber drops are counted separately.
+//! In `live` and `tele` a publisher waits only for its own connection. In `ctrl` and `bulk` it also waits for
+//! acknowledgements, with at most [`BENCH_WINDOW_BYTES`] in flight. Messages that a full buffer of the subscriber drops
+//! are counted separately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -249,9 +251,10 @@ impl Flooded {
     }
 }
 
-/// Returns the time in which the messages between two readings arrived: from the last arrival before the first reading to the
-/// last arrival before the second one. A part of a message is not counted, which matters when few large ones arrive. If nothing
-/// has arrived for longer than two messages take, the time ends at the second reading, so that a standstill counts.
+/// Returns the time in which the messages between two readings arrived: from the last arrival before the first reading
+/// to the last arrival before the second one. A part of a message is not counted, which matters when few large ones
+/// arrive. If nothing has arrived for longer than two messages take, the time ends at the second reading, so that a
+/// standstill counts.
 fn arriving(before: &Reading, after: &Reading) -> Duration {
     let whole = after.at.saturating_duration_since(before.at);
     let Ok(messages @ 1..) = u32::try_from(after.delivered.saturating_sub(before.delivered)) else { return whole };

@@ -1,8 +1,8 @@
-//! A NATS client for benchmarks, over mutual TLS. It is as lean as the native client, so that its own cost does not distort the
-//! measurement.
+//! A NATS client for benchmarks, over mutual TLS. It is as lean as the native client, so that its own cost does not
+//! distort the measurement.
 //!
-//! It checks that the broker belongs to the fabric, as the native client does. Its send buffer is bounded. It drops nothing: a
-//! full subscription stops reading.
+//! It checks that the broker belongs to the fabric, as the native client does. Its send buffer is bounded. It drops
+//! nothing: a full subscription stops reading.
 
 mod dial;
 mod read;

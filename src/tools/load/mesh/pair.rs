@@ -1,5 +1,5 @@
-//! Measures the throughput from one publisher to one subscriber, and its CPU cost. The number of messages in flight is limited
-//! (closed loop), so nothing is dropped.
+//! Measures the throughput from one publisher to one subscriber, and its CPU cost. The number of messages in flight is
+//! limited (closed loop), so nothing is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

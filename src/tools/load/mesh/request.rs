@@ -1,4 +1,5 @@
-//! Measures request-reply latency, at a fixed rate (open loop) or with a fixed number of requests in flight (closed loop).
+//! Measures request-reply latency, at a fixed rate (open loop) or with a fixed number of requests in flight (closed
+//! loop).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -55,8 +56,8 @@ impl Requester {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends `count` requests when they are due, without waiting for answers. Then waits until all have ended. Returns how late
-    /// this thread woke.
+    /// Sends `count` requests when they are due, without waiting for answers. Then waits until all have ended. Returns
+    /// how late this thread woke.
     pub fn open_loop(&self, runtime: &Runtime, schedule: Schedule, count: u64, progress: Progress<'_>) -> Latency {
         let mut late = Latency::default();
         let mut reported_at = Instant::now();

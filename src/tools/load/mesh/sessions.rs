@@ -34,7 +34,8 @@ pub async fn dial_all(
     Ok(outcomes)
 }
 
-/// Opens `count` connections, `at_once` at a time. Passes each to `take`, with the time from the first packet to the welcome.
+/// Opens `count` connections, `at_once` at a time. Passes each to `take`, with the time from the first packet to the
+/// welcome.
 async fn connect_all(
     place: &Endpoint,
     (count, at_once): (u64, usize),

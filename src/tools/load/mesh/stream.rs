@@ -1,5 +1,5 @@
-//! Publishes numbered benchmark messages from several publishers to one subject, and counts their arrivals. They are sent at a
-//! fixed rate, or as fast as brokers accept them.
+//! Publishes numbered benchmark messages from several publishers to one subject, and counts their arrivals. They are
+//! sent at a fixed rate, or as fast as brokers accept them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,8 +48,8 @@ struct Part {
 }
 
 impl Stream {
-    /// Publishes over all links, each on its own thread. With a rate, returns how long after its due time each message was
-    /// accepted by its connection.
+    /// Publishes over all links, each on its own thread. With a rate, returns how long after its due time each message
+    /// was accepted by its connection.
     pub fn publish(
         &self,
         runtime: &Runtime,

@@ -65,8 +65,8 @@ impl Gets {
         }
     }
 
-    /// Sends one get for each of the first unread sequences. Each asks for the first message at or after its sequence, so a gap of any
-    /// length costs one round.
+    /// Sends one get for each of the first unread sequences. Each asks for the first message at or after its sequence,
+    /// so a gap of any length costs one round.
     async fn round(
         &mut self,
         account: &mut Account,

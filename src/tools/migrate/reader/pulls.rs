@@ -63,7 +63,8 @@ impl Pulls {
             "headers_only": wanted == Wanted::Headers,
             "inactive_threshold": CONSUMER_IDLE_NS.min(idle_ns_max),
             "mem_storage": true,
-            // With retention by interest, the server demands as many replicas as the stream has. The value 0 means that.
+            // With retention by interest, the server demands as many replicas as the stream has. The value 0 means
+            // that.
             "num_replicas": u8::from(stream.is_log()),
         });
         let body = json!({ "stream_name": stream.name(), "config": config });

@@ -1,12 +1,12 @@
-//! Chooses how a migration reads a stream from the NATS server without harm to it: through a temporary consumer, or by JetStream's get
-//! requests.
+//! Chooses how a migration reads a stream from the NATS server without harm to it: through a temporary consumer, or by
+//! JetStream's get requests.
 //!
-//! A consumer is fastest, but in a work queue it would take jobs, so a work queue is always read by gets. With retention by interest, a
-//! consumer holds messages while it exists, so gets come first there, too.
+//! A consumer is fastest, but in a work queue it would take jobs, so a work queue is always read by gets. With
+//! retention by interest, a consumer holds messages while it exists, so gets come first there, too.
 //!
-//! The answer to a get is larger than its message, and a server closes a leaf node's link on which more than its `max_payload` arrives.
-//! So across such a link, gets need a bound for the size of every message. If the stream's total size gives none that fits, a stream
-//! with retention by interest is read through a consumer after all.
+//! The answer to a get is larger than its message, and a server closes a leaf node's link on which more than its
+//! `max_payload` arrives. So across such a link, gets need a bound for the size of every message. If the stream's total
+//! size gives none that fits, a stream with retention by interest is read through a consumer after all.
 
 use crate::info::Stream;
 use crate::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
@@ -22,7 +22,8 @@ pub(super) enum Way {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GetKind {
-    /// True for `DIRECT.GET`, which sends the message as it is. `STREAM.MSG.GET` sends base64, but only the leader answers it.
+    /// True for `DIRECT.GET`, which sends the message as it is. `STREAM.MSG.GET` sends base64, but only the leader
+    /// answers it.
     pub(super) is_direct: bool,
     /// Upper bound for the size of an answer in bytes, or 0 if none is needed.
     pub(super) answer_bytes_max: u64,
@@ -30,8 +31,8 @@ pub(super) struct GetKind {
     pub(super) is_promised: bool,
 }
 
-/// Returns the harmless ways to read about `count` sequences, the best one first. `promised_bytes` is the size that no message
-/// exceeds according to the operator.
+/// Returns the harmless ways to read about `count` sequences, the best one first. `promised_bytes` is the size that no
+/// message exceeds according to the operator.
 pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<Way> {
     let Some(link_bytes_max) = stream.link_bytes_max else {
         let consumer = (stream.is_log() && count >= MIGRATION_GETS_MAX).then_some(Way::Consumer);

@@ -1,5 +1,5 @@
-//! Implements one client connection to the NATS server, with one subscription for all responses. It has no task of its own: only its
-//! caller reads and writes.
+//! Implements one client connection to the NATS server, with one subscription for all responses. It has no task of its
+//! own: only its caller reads and writes.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -161,8 +161,8 @@ impl ServerConnection {
         Ok(self.requests)
     }
 
-    /// Returns the next message that the caller wants, with the number of the request that it answers. A stored message has its
-    /// own subject, and so no number.
+    /// Returns the next message that the caller wants, with the number of the request that it answers. A stored message
+    /// has its own subject, and so no number.
     pub(crate) async fn next(
         &mut self,
         is_wanted: impl Fn(Option<u64>) -> bool,

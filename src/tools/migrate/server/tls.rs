@@ -1,5 +1,5 @@
-//! Configures TLS for the connection to the NATS server. Its certificate is not from Glocal's own CAs, so the usual rules of the web
-//! PKI apply.
+//! Configures TLS for the connection to the NATS server. Its certificate is not from Glocal's own CAs, so the usual
+//! rules of the web PKI apply.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// `openssl req -x509` marks a self-signed certificate as a CA. The rules of the web refuse it for a server, and NATS clients accept it.
+/// `openssl req -x509` marks a self-signed certificate as a CA. The rules of the web refuse it for a server, and NATS
+/// clients accept it.
 #[derive(Debug)]
 pub(super) struct OrListed {
     pub(super) by_ca: Arc<WebPkiServerVerifier>,

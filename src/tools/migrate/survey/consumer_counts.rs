@@ -1,8 +1,9 @@
-//! Predicts how a migration changes each consumer's backlog. It compares the messages that the consumer gets in Glocal with those
-//! that it has not finished on the NATS server.
+//! Predicts how a migration changes each consumer's backlog. It compares the messages that the consumer gets in Glocal
+//! with those that it has not finished on the NATS server.
 //!
-//! The server tells how many messages are *open* (delivered and unacknowledged), but not which. So in Glocal the consumer starts at its
-//! acknowledgement floor, and gets the finished messages after that floor again: all that were delivered, less the open ones.
+//! The server tells how many messages are *open* (delivered and unacknowledged), but not which. So in Glocal the
+//! consumer starts at its acknowledgement floor, and gets the finished messages after that floor again: all that were
+//! delivered, less the open ones.
 
 use std::ops::RangeInclusive;
 

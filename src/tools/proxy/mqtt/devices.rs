@@ -1,4 +1,5 @@
-//! The folders of `glocal enrol` with which the proxy connects. It reads them at each dial, and renews one certificate at a time.
+//! The folders of `glocal enrol` with which the proxy connects. It reads them at each dial, and renews one certificate
+//! at a time.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -86,7 +87,8 @@ impl Devices {
         device_options(&self.folder(name))
     }
 
-    /// Returns the files of a login, unless they are known to be an administrator's. A broker since 0.9.0 checks that, too.
+    /// Returns the files of a login, unless they are known to be an administrator's. A broker since 0.9.0 checks that,
+    /// too.
     pub(super) async fn credentials(&self, name: &str) -> Result<ConnectOptions, Unusable> {
         let options = self.options(name);
         let folder = self.folder(name);

@@ -1,7 +1,8 @@
 //! Takes new connections, from the accept to the check of the password.
 //!
-//! All this work, which strangers can cause, runs on one thread. So a flood takes at most one core, and no time of the threads that relay.
-//! A connection holds a place in a pool of handshakes meanwhile, in which the network with most places gives way.
+//! All this work, which strangers can cause, runs on one thread. So a flood takes at most one core, and no time of the
+//! threads that relay. A connection holds a place in a pool of handshakes meanwhile, in which the network with most
+//! places gives way.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +31,8 @@ use crate::ACCEPT_PAUSE;
 use crate::limits::PROXY_DEVICE_GREETINGS_MAX;
 
 const MQTT: Service = Service { name: "MQTT", subprotocols: &["mqtt", "mqttv3.1"] };
-/// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that gives way.
+/// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that
+/// gives way.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
 /// Size of the unsent records of one connection, in bytes.
 const TLS_BUFFER_BYTES: usize = 16 * 1024;
@@ -153,7 +155,8 @@ impl Gate {
         }
     }
 
-    /// Makes the port's handshakes. Returns `None` for a check of health, which sends nothing, and for a refused origin.
+    /// Makes the port's handshakes. Returns `None` for a check of health, which sends nothing, and for a refused
+    /// origin.
     async fn wrap(&self, port: Port, tcp: TcpStream, place: &HandshakeSlot) -> io::Result<Option<Stream>> {
         tcp.set_nodelay(true)?;
         let mut first = [0];

@@ -1,4 +1,5 @@
-//! The logins in force. They follow their file. A connection ends when its login leaves the file, or its password no longer fits.
+//! The logins in force. They follow their file. A connection ends when its login leaves the file, or its password no
+//! longer fits.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};

@@ -60,8 +60,8 @@ fn answer(request: &Request<Incoming>, parts: &Parts) -> Response<Full<Bytes>> {
     response
 }
 
-/// Returns the page in the text format of Prometheus. The library writes OpenMetrics, which describes a counter under its name without
-/// `_total`. There, `connections` and `connections_total` would be one family.
+/// Returns the page in the text format of Prometheus. The library writes OpenMetrics, which describes a counter under
+/// its name without `_total`. There, `connections` and `connections_total` would be one family.
 fn page(parts: &Parts) -> Result<String, fmt::Error> {
     let (mut page, mut of_counters) = (String::new(), String::new());
     encode_registry(&mut page, &gauges(parts))?;

@@ -35,7 +35,8 @@ pub(super) fn foreign<'r>(caller: Caller<'r>, listed: &[String]) -> Option<&'r [
     caller.origins.iter().copied().find(|origin| !is_allowed(&String::from_utf8_lossy(origin)))
 }
 
-/// Returns true for the address that the client has dialled, which paho sends. The proxy serves no page that could have it.
+/// Returns true for the address that the client has dialled, which paho sends. The proxy serves no page that could have
+/// it.
 fn is_own(origin: &str, caller: Caller<'_>) -> bool {
     let address = origin.split_once("://").map_or(origin, |(_, address)| address);
     // A reverse proxy often passes the host on without its port.

@@ -28,11 +28,12 @@ use crate::limits::{PROXY_DEVICE_GREETINGS_MAX, PROXY_DIALS_MAX};
 const PROXY_DEVICES_MAX: usize = 50_000;
 /// Longest wait for the broker's `CONNACK`, in milliseconds. A takeover or a busy store can delay it.
 const PROXY_CONNACK_MS_MAX: u64 = 30_000;
-/// Longest time for which one side takes no byte, in milliseconds. The broker's limits are far shorter, so this ends only connections
-/// whose close the proxy cannot see behind their unread bytes.
+/// Longest time for which one side takes no byte, in milliseconds. The broker's limits are far shorter, so this ends
+/// only connections whose close the proxy cannot see behind their unread bytes.
 const PROXY_STALL_MS_MAX: u64 = 300_000;
 
-/// Time for the last bytes of one direction after the other has ended. A close with unread bytes would reset the connection.
+/// Time for the last bytes of one direction after the other has ended. A close with unread bytes would reset the
+/// connection.
 const LINGER: Duration = Duration::from_secs(2);
 const CLOSE_LOOK: Duration = Duration::from_millis(10);
 /// Sizes of a direction's buffer in bytes: while messages are small, and after a read has filled that.

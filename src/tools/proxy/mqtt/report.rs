@@ -1,4 +1,5 @@
-//! The log lines and figures of the MQTT proxy. Neither has a password or an unknown user name, which may be a password in the wrong field.
+//! The log lines and figures of the MQTT proxy. Neither has a password or an unknown user name, which may be a password
+//! in the wrong field.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};

@@ -1,6 +1,8 @@
-//! The certificate of the proxy's TLS ports. It is the operator's, and follows its files, so a renewal needs no restart.
+//! The certificate of the proxy's TLS ports. It is the operator's, and follows its files, so a renewal needs no
+//! restart.
 //!
-//! The devices judge it, so the proxy only checks that it belongs to its key. Mosquitto's manual makes one of X.509 version 1.
+//! The devices judge it, so the proxy only checks that it belongs to its key. Mosquitto's manual makes one of X.509
+//! version 1.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

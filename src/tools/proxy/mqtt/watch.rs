@@ -23,7 +23,8 @@ impl Watch {
         Self { known: Mutex::new(stamps(&files)), files }
     }
 
-    /// Waits for a change, and then until the files rest. Editors and `mosquitto_passwd` leave a file empty for a moment.
+    /// Waits for a change, and then until the files rest. Editors and `mosquitto_passwd` leave a file empty for a
+    /// moment.
     pub(super) async fn changed(&self) {
         let mut last = stamps(&self.files);
         loop {

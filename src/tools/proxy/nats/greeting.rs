@@ -1,5 +1,5 @@
-//! Checks and rewrites the NATS `INFO` and `CONNECT` lines for `glocal proxy`. These first lines in each direction are all that the
-//! proxy reads and changes. No I/O happens here.
+//! Checks and rewrites the NATS `INFO` and `CONNECT` lines for `glocal proxy`. These first lines in each direction are
+//! all that the proxy reads and changes. No I/O happens here.
 
 use std::net::SocketAddr;
 
@@ -7,8 +7,8 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use glocal_core::text::printable;
 use serde_json::{Map, Value, json};
 
-/// Keys of `CONNECT` with a login. The login is meant for the proxy, or for the NATS server that the client used earlier, so no broker gets
-/// it.
+/// Keys of `CONNECT` with a login. The login is meant for the proxy, or for the NATS server that the client used
+/// earlier, so no broker gets it.
 const LOGIN: [&str; 6] = ["user", "pass", "auth_token", "jwt", "nkey", "sig"];
 
 /// Reason why a client gets no session.

@@ -1,4 +1,5 @@
-//! Serves one NATS client of `glocal proxy`: exchanges `INFO` and `CONNECT`, and then relays bytes between the client and a broker.
+//! Serves one NATS client of `glocal proxy`: exchanges `INFO` and `CONNECT`, and then relays bytes between the client
+//! and a broker.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,9 +20,11 @@ use super::greeting::{self, Refusal};
 use crate::Tell;
 use crate::error::explain;
 
-/// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy machines.
+/// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy
+/// machines.
 const PROXY_GREETING_MS_MAX: u64 = 10_000;
-/// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that nats.js waits.
+/// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that
+/// nats.js waits.
 const PROXY_REDIAL_MS_MAX: u64 = 20_000;
 
 /// Line with which a client asks whether its `CONNECT` was accepted.
@@ -131,7 +134,8 @@ impl Relay {
 
     /// Dials until a broker answers, for a refused client that has sent `PING` and nothing else.
     ///
-    /// Most clients close after the refusal, and try again soon. nats.js waits for its `PONG`, also on a closed connection.
+    /// Most clients close after the refusal, and try again soon. nats.js waits for its `PONG`, also on a closed
+    /// connection.
     async fn redial(&self, client: &mut BufReader<TcpStream>) -> io::Result<NatsSession> {
         let mut line = [0; PING.len()];
         client.read_exact(&mut line).await?;

@@ -187,7 +187,8 @@ pub(super) async fn ask<T: AsRef<str>>(link: &mut Link, requests: &[(T, T)]) -> 
     Ok(last)
 }
 
-/// Waits for input, and calls `take` with the reply subject and payload of each message, and the output. A status is an error.
+/// Waits for input, and calls `take` with the reply subject and payload of each message, and the output. A status is an
+/// error.
 pub(super) async fn receive(
     link: &mut Link,
     mut take: impl FnMut(&[u8], &[u8], &mut BytesMut) -> Result<()>,

@@ -1,7 +1,8 @@
 //! The queue as a PostgreSQL table with `SKIP LOCKED`, leases and prepared statements.
 //!
-//! The publisher inserts all messages that are due in one transaction. A worker deletes its finished messages and leases the
-//! next ones in one transaction and one round trip. It polls while the queue is empty. Every commit is synchronous.
+//! The publisher inserts all messages that are due in one transaction. A worker deletes its finished messages and
+//! leases the next ones in one transaction and one round trip. It polls while the queue is empty. Every commit is
+//! synchronous.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

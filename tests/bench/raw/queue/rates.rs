@@ -1,4 +1,5 @@
-//! Rates of one connection on the log `RATES`: publishes with a number of them in flight, or a worker that awaits each answer.
+//! Rates of one connection on the log `RATES`: publishes with a number of them in flight, or a worker that awaits each
+//! answer.
 //!
 //! The run fails if a request is refused, or if the stream does not have exactly the answered messages at the end.
 

@@ -1,7 +1,7 @@
 //! Times of searches in the large log `LOG` of a tenant: `METRICS`, new consumers, and the last message of a subject.
 //!
-//! The log begins with one message on `log.first`, and ends with one message for each of 100 consumers. One of 997 messages is
-//! deleted. A run fails if a search has a wrong result.
+//! The log begins with one message on `log.first`, and ends with one message for each of 100 consumers. One of 997
+//! messages is deleted. A run fails if a search has a wrong result.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -44,7 +44,8 @@ pub(crate) struct Searches {
 }
 
 impl Searches {
-    /// Returns the two tokens after `log.` in the subject of a message between the first one and those of the consumers.
+    /// Returns the two tokens after `log.` in the subject of a message between the first one and those of the
+    /// consumers.
     fn tokens(&self, seq: u64) -> (u64, u64) {
         let scatter = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let random = scatter(scatter(seq) >> 20) >> 20;

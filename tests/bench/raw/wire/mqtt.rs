@@ -12,7 +12,8 @@ const PUBLISH: u8 = 0x30;
 const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 
-/// Number of clients in this process. Each needs a unique name: a broker closes the older of two clients with the same name.
+/// Number of clients in this process. Each needs a unique name: a broker closes the older of two clients with the same
+/// name.
 static CLIENTS: AtomicU32 = AtomicU32::new(0);
 
 pub(super) fn connect() -> Result<Vec<u8>> {

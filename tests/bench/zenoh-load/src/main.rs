@@ -1,5 +1,5 @@
-//! The measurements of `raw-load` with zenoh's own crate, for `run/bench/peers.sh`. Options and output are the same where they
-//! apply.
+//! The measurements of `raw-load` with zenoh's own crate, for `run/bench/peers.sh`. Options and output are the same
+//! where they apply.
 
 mod beside;
 

@@ -1,7 +1,7 @@
 //! Common parts of all scenarios: arguments, connections, facts, time limits, and communication with the test harness.
 //!
-//! Each scenario prints one line of JSON. A scenario records facts, which are compared between servers, and notes, which are only
-//! shown. Every wait has a deadline, and a watchdog ends the program if all else fails.
+//! Each scenario prints one line of JSON. A scenario records facts, which are compared between servers, and notes,
+//! which are only shown. Every wait has a deadline, and a watchdog ends the program if all else fails.
 
 use std::ops::Deref;
 use std::path::PathBuf;

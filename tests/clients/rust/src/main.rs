@@ -1,4 +1,5 @@
-//! Scenarios of the NATS client protocol with async-nats, and the roles of a matrix test. See `tests/clients/README.md`.
+//! Scenarios of the NATS client protocol with async-nats, and the roles of a matrix test. See
+//! `tests/clients/README.md`.
 
 mod connections;
 mod harness;

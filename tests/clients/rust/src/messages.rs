@@ -290,7 +290,8 @@ async fn drain_subscription(s: &mut Scenario) -> Outcome {
         other.publish(s.subject("d"), "x".into()).await?;
     }
     other.sync().await?;
-    // This client's drain does not wait for the server. Messages that the client has not read by then are lost, with any server.
+    // This client's drain does not wait for the server. Messages that the client has not read by then are lost, with
+    // any server.
     client.sync().await?;
     subscriber.drain().await?;
     let mut processed = 0;

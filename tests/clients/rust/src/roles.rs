@@ -52,7 +52,8 @@ async fn subscriber(s: &Scenario, client: &Link) -> Result<async_nats::Subscribe
     Ok(subscriber)
 }
 
-/// Ends after all expected messages have arrived and no more follow for a while, or at a line or the end of standard input.
+/// Ends after all expected messages have arrived and no more follow for a while, or at a line or the end of standard
+/// input.
 async fn subscribe(s: &Scenario) -> Told {
     let client = s.connect().await?;
     let mut subscriber = subscriber(s, &client).await?;

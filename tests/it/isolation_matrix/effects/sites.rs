@@ -11,9 +11,11 @@ use crate::support::{PATIENCE, eventually, message};
 /// Owner, narrow agent, holder of a grant for all names, and superuser.
 const AGENTS: [&str; 4] = ["alice", "andy", "bob", "chief"];
 
-/// Names, with the answers for the owner and for the narrow agent, which may write `$JS.>`. Other tenants are always refused.
+/// Names, with the answers for the owner and for the narrow agent, which may write `$JS.>`. Other tenants are always
+/// refused.
 ///
-/// The site has the bucket `b`, and the stream `s` with a secret. The home has `copy`, a mirror of `s`, and a bucket `b`, too.
+/// The site has the bucket `b`, and the stream `s` with a secret. The home has `copy`, a mirror of `s`, and a bucket
+/// `b`, too.
 const NAMES: &[(&str, &str, [&str; 2])] = &[
     ("$JS.north.API.INFO", "", ["ok"; 2]),
     ("$JS.north.API.STREAM.PURGE.KV_b", "", ["ok", "refused"]),

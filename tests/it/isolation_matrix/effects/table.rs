@@ -1,11 +1,12 @@
 //! Cells for headers and requests, with the answers for the owner, a narrow agent and the holder of a grant.
 //!
-//! `#` is the stream, and `~` the beginning of its subjects. Its first message has the subject `~.secret` and the id `secret`.
-//! `<ack>` acknowledges the owner's delivery of this message. All senders may use `~.in.>`.
+//! `#` is the stream, and `~` the beginning of its subjects. Its first message has the subject `~.secret` and the id
+//! `secret`. `<ack>` acknowledges the owner's delivery of this message. All senders may use `~.in.>`.
 //!
 //! At a site, each name below `$JS.` gets the site's form.
 //!
-//! An answer is `stored`, `duplicate`, `ok`, a status, the number of an error, `silent`, or `refused` by the client's own broker.
+//! An answer is `stored`, `duplicate`, `ok`, a status, the number of an error, `silent`, or `refused` by the client's
+//! own broker.
 
 use std::fmt;
 

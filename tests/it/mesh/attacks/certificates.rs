@@ -1,5 +1,5 @@
-//! Certificates that are malformed, stolen, or presented on the wrong port: the TLS port, the QUIC port and the bridge port
-//! (attacks 3, 9, 11, 15, 19, 20, 21).
+//! Certificates that are malformed, stolen, or presented on the wrong port: the TLS port, the QUIC port and the bridge
+//! port (attacks 3, 9, 11, 15, 19, 20, 21).
 //!
 //! tier: complete
 

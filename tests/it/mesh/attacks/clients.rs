@@ -281,8 +281,8 @@ async fn foreign_names_look_like_missing_ones(mode: Mode) {
     bob.flush().await.unwrap();
     alice.send(Ping { token: 1 }).await.unwrap();
     assert!(matches!(alice.control().await, Control::Pong(_)), "nothing of another tenant came before it");
-    // Metrics are for operators only: clients' ports do not serve them, and the operators' port does not speak the native
-    // protocol.
+    // Metrics are for operators only: clients' ports do not serve them, and the operators' port does not speak the
+    // native protocol.
     let ops = node.at().ops.unwrap();
     let (status, body) = tokio::task::spawn_blocking(move || http(ops, "/metrics").unwrap()).await.unwrap();
     assert_eq!(status, 200);

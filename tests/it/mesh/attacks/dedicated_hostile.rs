@@ -1,5 +1,5 @@
-//! Hostile broker at the other end of a dedicated edge: with and without a bridge, with a certificate of another tenant, and with
-//! lanes on the wrong connections.
+//! Hostile broker at the other end of a dedicated edge: with and without a bridge, with a certificate of another
+//! tenant, and with lanes on the wrong connections.
 //!
 //! tier: complete
 
@@ -24,7 +24,8 @@ const EDGE: &str = "global-region-a";
 const EVERYBODY: Opening<'static> =
     Opening { node: REGION_A, edge: EDGE, tenants: &["tenantA", "tenantB", "cresco-system", "guests"] };
 
-/// Returns a fabric with a dedicated edge to region a. It carries the two tenants and the superusers, but not the guests.
+/// Returns a fabric with a dedicated edge to region a. It carries the two tenants and the superusers, but not the
+/// guests.
 fn fabric() -> Fabric {
     let tenants = "\"tenantA\", \"tenantB\", \"cresco-system\"";
     let fabric = Fabric::shaped(&Shape { edge_tenants: [tenants, "\"*\""], ..Shape::default() });
@@ -122,7 +123,8 @@ async fn a_lane_of_another_tenant_is_skipped_and_repeats_close_that_connection_a
     is_up(&global, "tenantB").await;
     let admin = fabric.client(global.at(), "admin").await;
     let mut all = admin.subscribe("T.*.*.>", None).await.unwrap();
-    // The tenant's own lane works. Another tenant's lane on the same connection does not, although the edge allows that tenant.
+    // The tenant's own lane works. Another tenant's lane on the same connection does not, although the edge allows that
+    // tenant.
     a.lane("tenantB", Class::Live, &forged("tenantB", 1, "forged")).await;
     a.lane("tenantA", Class::Live, &forged("tenantA", 1, "true")).await;
     assert_eq!(message(&mut all).await.subject(), "T.tenantA.live.true");

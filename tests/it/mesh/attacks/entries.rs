@@ -1,5 +1,5 @@
-//! All entry points for reading and writing, each with a test that access to another tenant is denied (case RB-23). The lists are
-//! compared with the sources and types, so a new entry point fails here until it has a row.
+//! All entry points for reading and writing, each with a test that access to another tenant is denied (case RB-23). The
+//! lists are compared with the sources and types, so a new entry point fails here until it has a row.
 //!
 //! tier: complete
 
@@ -34,10 +34,11 @@ enum Place {
     Client,
     /// Sent to clients, or before a session. From a client it ends the session; `states.rs` tests this for every kind.
     Told,
-    /// On a bridge's control stream. It belongs to no tenant, except for sections, which `a_section_crosses_only_edges_it_names`
-    /// tests.
+    /// On a bridge's control stream. It belongs to no tenant, except for sections, which
+    /// `a_section_crosses_only_edges_it_names` tests.
     Stream,
-    /// First frame on a tenant's own connection beside a bridge. `mesh/attacks/dedicated_hostile.rs` tests it for forbidden tenants.
+    /// First frame on a tenant's own connection beside a bridge. `mesh/attacks/dedicated_hostile.rs` tests it for
+    /// forbidden tenants.
     Connection,
     /// In a lane, for that lane's tenant. Tested by [`lanes`].
     Lane,
@@ -164,8 +165,8 @@ fn every_entry_point_has_its_row() {
     assert_eq!(samples, &expected - &BTreeSet::from([0x1e]));
 }
 
-/// Returns the name of a NATS client's operation. A new operation does not compile until it has a name here, and then needs an
-/// attack.
+/// Returns the name of a NATS client's operation. A new operation does not compile until it has a name here, and then
+/// needs an attack.
 const fn name_of(op: &Op<'_>) -> &'static str {
     match op {
         Op::Connect(_) => "CONNECT",
@@ -178,8 +179,8 @@ const fn name_of(op: &Op<'_>) -> &'static str {
     }
 }
 
-/// Commands of a NATS client against another tenant. True if the command is refused, false if it affects only the client's own
-/// tenant.
+/// Commands of a NATS client against another tenant. True if the command is refused, false if it affects only the
+/// client's own tenant.
 const NATS: &[(&str, bool)] = &[
     ("CONNECT {\"verbose\":false,\"headers\":true,\"user\":\"tenantB\",\"account\":\"tenantB\"}\r\n", false),
     ("SUB T.tenantB.live.> 1\r\n", true),
@@ -321,11 +322,11 @@ fn listeners(at: &Listening) -> Vec<std::net::SocketAddr> {
         ops,
         socket: _,
     } = at;
-    // WebSocket uses the same machine as TCP. `lanes` tests the bridge port, and the operators' port is not for tenants.
-    // HTTP is a client of the native machine, and run/tests/http_test.sh tries each of its routes.
-    // `isolation_matrix/devices.rs` and run/tests/mqtt_test.sh try the packets of MQTT.
-    // The single port passes native sessions to the same listener, and `mesh/bridges/single_port.rs` tries each of its protocols.
-    // The proxy for enrolment has no sessions, and run/tests/enroll_proxy_test.sh shows that it leads to none.
+    // WebSocket uses the same machine as TCP. `lanes` tests the bridge port, and the operators' port is not for
+    // tenants. HTTP is a client of the native machine, and run/tests/http_test.sh tries each of its routes.
+    // `isolation_matrix/devices.rs` and run/tests/mqtt_test.sh try the packets of MQTT. The single port passes native
+    // sessions to the same listener, and `mesh/bridges/single_port.rs` tries each of its protocols. The proxy for
+    // enrolment has no sessions, and run/tests/enroll_proxy_test.sh shows that it leads to none.
     let others = [*nats_ws, *http, *mqtt, *single, *enroll_proxy, Some(*bridge), *ops];
     assert!(others.iter().flatten().all(|other| other != native_tcp));
     [Some(*native_tcp), Some(*native_quic), *nats].into_iter().flatten().collect()
@@ -353,7 +354,8 @@ async fn as_one_tenant_no_entry_point_leads_to_another() {
     }
     nats(&fabric, &node).await;
     operators(&node).await;
-    // Bob has received none of these messages, his subscriptions still exist, and no other client has received his messages.
+    // Bob has received none of these messages, his subscriptions still exist, and no other client has received his
+    // messages.
     quiet(&bob, &mut of_bob).await;
     quiet(&bob, &mut answers).await;
     // Copies are counted when they are made, deliveries just after they are written.

@@ -1,6 +1,6 @@
-//! Clients with valid certificates that send cheap but costly input: key updates, records of one byte or none, alerts, pings
-//! (case RB-65). The broker either closes the connection by a rule, or processes everything in bounded memory and on one core.
-//! Other clients are not affected.
+//! Clients with valid certificates that send cheap but costly input: key updates, records of one byte or none, alerts,
+//! pings (case RB-65). The broker either closes the connection by a rule, or processes everything in bounded memory and
+//! on one core. Other clients are not affected.
 //!
 //! `GLOCAL_FLOOD_RECORDS` sets the number of records of each kind (100 000 in a long run).
 //!
@@ -29,7 +29,8 @@ fn records() -> u64 {
 
 fn cpu(pid: u32) -> Duration {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // After the name in parentheses. Fields 14 and 15 of the whole line are user and system time in hundredths of a second.
+    // After the name in parentheses. Fields 14 and 15 of the whole line are user and system time in hundredths of a
+    // second.
     let (_, rest) = text.rsplit_once(')').unwrap();
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let ticks: u64 = [fields[11], fields[12]].iter().map(|field| field.parse::<u64>().unwrap()).sum();
@@ -154,7 +155,8 @@ fn a_ping(nats: bool) -> Vec<u8> {
     if nats { b"PING\r\n".to_vec() } else { frame(Ping { token: 7 }).to_vec() }
 }
 
-/// Sends a ping between key updates, so that no rule about successive updates applies. Reads the answers only at the end.
+/// Sends a ping between key updates, so that no rule about successive updates applies. Reads the answers only at the
+/// end.
 fn key_updates_and_pings(mut session: Session, count: u64, nats: bool) -> Outcome {
     for _ in 0..count {
         session.tls.refresh_traffic_keys().unwrap();
@@ -270,7 +272,8 @@ async fn floods_of_records_close_the_bridge_or_cost_little() {
     assert!(!node.log().contains("panicked"));
 }
 
-/// Watches memory during a flood, and checks that another client gets answers in time. Returns the maximum resident memory.
+/// Watches memory during a flood, and checks that another client gets answers in time. Returns the maximum resident
+/// memory.
 async fn watch(node: &Process, witness: &Client, is_over: impl Fn() -> bool) -> u64 {
     let mut most = 0;
     let deadline = Instant::now() + 6 * PATIENCE;

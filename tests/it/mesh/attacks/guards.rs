@@ -1,5 +1,6 @@
-//! Tests of single guards: an attack is refused with the guard, and succeeds without it. A test that passes in both cases would
-//! prove nothing. Only in the test build, `GLOCAL_GUARDS_BUILD=1 cargo test --test it mesh::attacks::guards`.
+//! Tests of single guards: an attack is refused with the guard, and succeeds without it. A test that passes in both
+//! cases would prove nothing. Only in the test build,
+//! `GLOCAL_GUARDS_BUILD=1 cargo test --test it mesh::attacks::guards`.
 //!
 //! tier: complete
 
@@ -99,8 +100,8 @@ async fn brokers_are_identified_by_the_node_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_guard_a_composite_name_is_one_literal_name() {
-    // Attack 1 cannot succeed by design, because names are never split. The guard only refuses a surprising name of the own
-    // tenant.
+    // Attack 1 cannot succeed by design, because names are never split. The guard only refuses a surprising name of the
+    // own tenant.
     let fabric = Fabric::new();
     let composite = "T.tenantA.live.x,T.tenantB.live.y";
     for off in ["", "composite"] {

@@ -1,5 +1,5 @@
-//! Hostile broker of the fabric, with a valid certificate and a bridge, that sends forbidden frames (attacks 3, 12, 28 and 30).
-//! Its frames are skipped and counted, and the bridge is closed after repeated violations.
+//! Hostile broker of the fabric, with a valid certificate and a bridge, that sends forbidden frames (attacks 3, 12, 28
+//! and 30). Its frames are skipped and counted, and the bridge is closed after repeated violations.
 //!
 //! tier: complete
 
@@ -345,10 +345,11 @@ async fn attack_30_more_streams_than_a_bridge_has_are_not_taken() {
     assert_eq!(subjects(&admin, &mut all, "mark").await, [""; 0]);
 }
 
-/// RB-21: codes and signatures for one connection and edge are invalid on another. The codes of an allowed set are replayed from
-/// an earlier bridge of the same edge, and computed for another edge. In both cases the edge carries no tenant. Heads of other
-/// versions and issuers: `older_forged_and_equivocating_heads_are_refused_by_name_and_change_nothing`. Signed statements about
-/// other edges: `no_two_statements_have_the_same_bytes`.
+/// RB-21: codes and signatures for one connection and edge are invalid on another. The codes of an allowed set are
+/// replayed from an earlier bridge of the same edge, and computed for another edge. In both cases the edge carries no
+/// tenant. Heads of other versions and issuers:
+/// `older_forged_and_equivocating_heads_are_refused_by_name_and_change_nothing`. Signed statements about other edges:
+/// `no_two_statements_have_the_same_bytes`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_allowed_set_of_another_connection_or_edge_opens_nothing() {
     let fabric = Fabric::new();

@@ -1,5 +1,5 @@
-//! Broker with a valid certificate that sends false bundles (attack 22). They are verified, refused and counted. Parts that were
-//! not requested close the bridge.
+//! Broker with a valid certificate that sends false bundles (attack 22). They are verified, refused and counted. Parts
+//! that were not requested close the bridge.
 //!
 //! tier: complete
 

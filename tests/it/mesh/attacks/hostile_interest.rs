@@ -1,5 +1,5 @@
-//! Broker of the fabric that sends false interest: requests and lists in `Routed` for tenants, origins and streams that it must
-//! not use. Also observers, which must neither slow publishers nor count as responders (attack 33).
+//! Broker of the fabric that sends false interest: requests and lists in `Routed` for tenants, origins and streams that
+//! it must not use. Also observers, which must neither slow publishers nor count as responders (attack 33).
 //!
 //! tier: complete
 
@@ -59,7 +59,8 @@ fn list(stream: u64, changes: Vec<InterestChange>) -> InterestUpdate {
     InterestUpdate { stream, number: 0, start: 1, changes, complete }
 }
 
-/// Global broker with one edge that carries only tenantA, and a hostile region a that announces subscribers of all tenants.
+/// Global broker with one edge that carries only tenantA, and a hostile region a that announces subscribers of all
+/// tenants.
 struct Attack {
     fabric: Fabric,
     global: Local,
@@ -116,8 +117,8 @@ impl Attack {
         self.global.metric("glocal_dropped_total", &["tenantA", &format!("reason=\"{reason}\"")]).await
     }
 
-    /// Waits until everything sent so far has been processed: two later messages, in a lane of another stream, have arrived. The
-    /// control half gets commands after the messages of the same read, and before the next read.
+    /// Waits until everything sent so far has been processed: two later messages, in a lane of another stream, have
+    /// arrived. The control half gets commands after the messages of the same read, and before the next read.
     async fn settled(&mut self, number: u64, watch: &mut glocal_client::Subscription) {
         if number == 1 {
             self.hostile.lane("tenantA", Class::Live, &lane_of("tenantA")).await;
@@ -316,7 +317,8 @@ fn acknowledged(subject: &str, payload: Vec<u8>) -> Publish {
     Publish { class: Some(Class::Ctrl), ack: true, ..Publish::new(subject, payload) }
 }
 
-/// Size of a payload. 150 of these messages exceed a session's lane (8 MiB) and the buffers of its socket (up to 10 MiB).
+/// Size of a payload. 150 of these messages exceed a session's lane (8 MiB) and the buffers of its socket (up to 10
+/// MiB).
 const FILLING_BYTES: usize = 160 * 1024;
 
 /// Publishes messages to a reader, and checks that each is acknowledged without delay.

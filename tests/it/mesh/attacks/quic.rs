@@ -1,8 +1,8 @@
-//! QUIC under attack and with changing addresses: gaps in streams, garbage at the ports, replayed packets, and new addresses of
-//! peers (cases RB-61, RB-62, RB-63, RB-64).
+//! QUIC under attack and with changing addresses: gaps in streams, garbage at the ports, replayed packets, and new
+//! addresses of peers (cases RB-61, RB-62, RB-63, RB-64).
 //!
-//! `GLOCAL_FUZZ_DATAGRAMS` sets the number of garbage datagrams for each port (1 000 000 in a long run), and `GLOCAL_REBINDS` the
-//! number of address changes of a bridge (50 in a long run).
+//! `GLOCAL_FUZZ_DATAGRAMS` sets the number of garbage datagrams for each port (1 000 000 in a long run), and
+//! `GLOCAL_REBINDS` the number of address changes of a bridge (50 in a long run).
 //!
 //! tier: complete
 

@@ -1,5 +1,5 @@
-//! Stolen key of a broker. Link state signed with it becomes invalid with the certificate, at every broker and without a restart.
-//! Also a broker with a wrong clock.
+//! Stolen key of a broker. Link state signed with it becomes invalid with the certificate, at every broker and without
+//! a restart. Also a broker with a wrong clock.
 //!
 //! tier: complete
 
@@ -121,8 +121,8 @@ async fn a_region_reconnects_once_its_stolen_key_is_revoked_and_replaced() {
     assert_eq!(global.metric("glocal_duplicate_nodes_total", &[]).await, 0);
 }
 
-/// The clock was three days ahead at the start and has been corrected since. Neighbours refuse the incarnation with a reason, and
-/// the broker chooses an earlier one.
+/// The clock was three days ahead at the start and has been corrected since. Neighbours refuse the incarnation with a
+/// reason, and the broker chooses an earlier one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_started_with_its_clock_ahead_begins_an_earlier_incarnation() {
     let fabric = Fabric::new();

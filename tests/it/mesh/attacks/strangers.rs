@@ -1,5 +1,5 @@
-//! Connections that violate the protocol, stay silent, or send one byte at a time. Each is closed, with a reason if the peer can
-//! receive one, and other sessions are not affected.
+//! Connections that violate the protocol, stay silent, or send one byte at a time. Each is closed, with a reason if the
+//! peer can receive one, and other sessions are not affected.
 //!
 //! tier: complete
 

@@ -1,5 +1,5 @@
-//! Links that fail during a handshake, at twenty different points. The dialling side must notice it in time and try again (case
-//! RB-75). A failed link drops all data silently.
+//! Links that fail during a handshake, at twenty different points. The dialling side must notice it in time and try
+//! again (case RB-75). A failed link drops all data silently.
 //!
 //! tier: complete
 
@@ -68,8 +68,8 @@ async fn a_client_that_loses_its_link_in_the_tls_handshake_gets_an_error_in_time
             let client = eventually("a handshake within the timeout", dial).await;
             drop(first_turn);
             let mut events = client.events();
-            // From now on every new connection fails at this point. The last tenth of the bytes belongs to the end of the
-            // complete connection.
+            // From now on every new connection fails at this point. The last tenth of the bytes belongs to the end of
+            // the complete connection.
             let budget = bytes * 9 / 10 * point / POINTS;
             link.limit(budget);
             let error = attempt(&format!("{budget} bytes"), options(fabric, Scheme::Tls, link.at, node)).await;

@@ -1,4 +1,5 @@
-//! Edges that carry only some tenants. Messages of other tenants never cross them, as seen at both ends and on the wire.
+//! Edges that carry only some tenants. Messages of other tenants never cross them, as seen at both ends and on the
+//! wire.
 //!
 //! tier: complete
 
@@ -67,7 +68,8 @@ async fn an_edge_without_a_tenant_carries_none_of_its_frames() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_configuration_narrows_and_never_widens() {
-    // The effective set is the intersection of the bundle and region a's own configuration. '*' adds nothing to the bundle.
+    // The effective set is the intersection of the bundle and region a's own configuration. '*' adds nothing to the
+    // bundle.
     for (edges, own, expected) in [
         (["\"*\"", "\"*\""], "tenants = [\"tenantA\"]", 1),
         (["\"tenantA\"", "\"*\""], "tenants = [\"*\"]", 1),

@@ -1,8 +1,8 @@
 //! Dead and half-dead peers.
 //!
 //! - FB-42: a silent peer is detected in time, even while writes to it are blocked.
-//! - RB-43: a half-dead peer answers probes, but does not read data streams. Routes avoid it, and a minute later the broker
-//!   reports the edge as down with this reason, counts it, and accepts a new bridge.
+//! - RB-43: a half-dead peer answers probes, but does not read data streams. Routes avoid it, and a minute later the
+//!   broker reports the edge as down with this reason, counts it, and accepts a new bridge.
 //!
 //! tier: complete
 

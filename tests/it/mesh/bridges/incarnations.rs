@@ -75,7 +75,8 @@ async fn a_killed_global_comes_back_and_interest_with_it() {
         later.push(anna.subscribe(&format!("later.{round}"), None).await.unwrap());
         a.knows_filters("tenantA", 1 + later.len()).await;
     }
-    // Only a message of the same class proves that no earlier one is still on its way. And `live` is not sent again if a route is late.
+    // Only a message of the same class proves that no earlier one is still on its way. And `live` is not sent again if
+    // a route is late.
     alice.publish_with(Publish { class: Some(Class::Ctrl), ..Publish::new("news", "last") }).await.unwrap();
     assert_eq!(payload(&mut news).await, "last", "and no message came twice");
     assert!(news.try_next().is_none());
@@ -110,9 +111,10 @@ fn impostor(credential: &Credential) -> (quinn::Endpoint, SocketAddr) {
     (endpoint, at)
 }
 
-/// RB-45: a wrong CA, an expired certificate, a wrong name and a missing peer have separate states in `status` and metrics. For
-/// the frequency of attempts and the log, see `an_edge_that_stays_down_is_tried_less_and_less_and_logged_once`; for the jitter
-/// and the cap, `pauses_double_up_to_a_cap_and_are_jittered`.
+/// RB-45: a wrong CA, an expired certificate, a wrong name and a missing peer have separate states in `status` and
+/// metrics. For the frequency of attempts and the log, see
+/// `an_edge_that_stays_down_is_tried_less_and_less_and_logged_once`; for the jitter and the cap,
+/// `pauses_double_up_to_a_cap_and_are_jittered`.
 #[tokio::test(flavor = "multi_thread")]
 async fn why_an_edge_is_down_has_a_state_of_its_own() {
     let fabric = Fabric::new();
@@ -174,8 +176,8 @@ async fn why_an_edge_is_down_has_a_state_of_its_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_refused_side_of_a_dial_knows_why() {
-    // The dialling broker's certificate has expired. The accepting broker refuses it, and the dialling broker reports this
-    // reason.
+    // The dialling broker's certificate has expired. The accepting broker refuses it, and the dialling broker reports
+    // this reason.
     let fabric = Fabric::new();
     let global = Local::start(&fabric, GLOBAL).await;
     fabric.point(REGION_A, global.at().bridge);
@@ -374,8 +376,8 @@ async fn a_tenant_has_as_many_sessions_on_a_broker_as_its_section_allows() {
     fabric.client(node.at(), "andy").await.flush().await.unwrap();
 }
 
-/// Region a's broker loses its disk, and its clock goes back. It starts with an incarnation that the fabric has already seen. It
-/// then chooses a higher one and recovers its edges and traffic. Sessions stay open.
+/// Region a's broker loses its disk, and its clock goes back. It starts with an incarnation that the fabric has already
+/// seen. It then chooses a higher one and recovers its edges and traffic. Sessions stay open.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
     /// Difference to the clock in milliseconds: one hour ahead.
@@ -447,8 +449,8 @@ async fn an_edge_that_stays_down_is_tried_less_and_less_and_logged_once() {
     assert!(said[0].contains("WARN") && said[0].contains("unreachable"), "{}", said[0]);
 }
 
-/// RB-38: two brokers have the same name and different keys. The second is refused once and waits; the first is not affected. For
-/// the minimum wait of 30 s, see `a_duplicate_waits_for_half_a_minute_at_least`.
+/// RB-38: two brokers have the same name and different keys. The second is refused once and waits; the first is not
+/// affected. For the minimum wait of 30 s, see `a_duplicate_waits_for_half_a_minute_at_least`.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_brokers_of_one_name_leave_the_first_alone_and_the_second_waits() {
     const EDGE: &str = "global-region-a";
@@ -474,8 +476,8 @@ async fn two_brokers_of_one_name_leave_the_first_alone_and_the_second_waits() {
     assert_eq!((first.edge(EDGE).ups.value(), global.edge(EDGE).ups.value()), (1, 1), "undisturbed");
 }
 
-/// On processors with slow copies in glibc, a broker selects faster ones. It restarts itself in the same process for this, and
-/// never overrides an existing setting.
+/// On processors with slow copies in glibc, a broker selects faster ones. It restarts itself in the same process for
+/// this, and never overrides an existing setting.
 #[test]
 fn a_broker_restarts_itself_with_tunables_of_the_c_library_unless_they_are_set() {
     let environment = |process: &Process| {

@@ -1,4 +1,5 @@
-//! Metered edges: the plan switches them, they are quiet, they repeat no subject, and unanswered data finds a lost peer.
+//! Metered edges: the plan switches them, they are quiet, they repeat no subject, and unanswered data finds a lost
+//! peer.
 //!
 //! tier: complete
 

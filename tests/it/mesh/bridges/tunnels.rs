@@ -135,7 +135,8 @@ async fn a_firewall_that_passes_only_handshakes_leads_to_the_tunnel() {
     assert_eq!(transport(&site, EDGE).await, Transport::Tcp);
 }
 
-/// Starts a server with the certificate of a device that inspects TLS. The task returns true if a handshake was completed.
+/// Starts a server with the certificate of a device that inspects TLS. The task returns true if a handshake was
+/// completed.
 async fn inspector() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());

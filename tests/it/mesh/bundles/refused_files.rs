@@ -1,5 +1,5 @@
-//! Files that a running broker refuses at first, or that have the same time and size as their predecessors. They take effect
-//! without an operator's action.
+//! Files that a running broker refuses at first, or that have the same time and size as their predecessors. They take
+//! effect without an operator's action.
 //!
 //! tier: complete
 

@@ -1,4 +1,5 @@
-//! Changes of bundles and configurations while brokers run. They take effect without disturbing other tenants and edges.
+//! Changes of bundles and configurations while brokers run. They take effect without disturbing other tenants and
+//! edges.
 //!
 //! tier: complete
 
@@ -68,7 +69,8 @@ impl Steady {
     }
 }
 
-/// Starts a mesh in which each broker reads a copy of its bundle, so that the test decides which broker gets a newer file.
+/// Starts a mesh in which each broker reads a copy of its bundle, so that the test decides which broker gets a newer
+/// file.
 async fn start(fabric: &Fabric) -> (Local, Local, Local) {
     for node in [GLOBAL, REGION_A, REGION_B] {
         let file = fabric.config(node);
@@ -457,8 +459,8 @@ async fn a_new_metric_changes_the_cost_at_both_ends_and_keeps_the_bridge() {
     assert_eq!(a.edge(EDGE_A).ups.value(), ups);
 }
 
-/// A newer bundle adds a broker. Running brokers accept its signed link state without a restart, because they use the current
-/// bundle and not that of their start.
+/// A newer bundle adds a broker. Running brokers accept its signed link state without a restart, because they use the
+/// current bundle and not that of their start.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_edges_of_a_later_broker_are_accepted_by_earlier_ones() {
     let fabric = Fabric::new();
@@ -477,7 +479,8 @@ async fn the_edges_of_a_later_broker_are_accepted_by_earlier_ones() {
     fabric.edit_plan(|_| whole);
     fabric.point(REGION_B, global.at().bridge);
     for node in [&global, &a] {
-        // The configuration and the bundle with the new edge change at the same time. The first reload only accepts the bundle.
+        // The configuration and the bundle with the new edge change at the same time. The first reload only accepts the
+        // bundle.
         let context = node.0.context();
         context.reloader.reload(context).await;
         let report = context.reloader.reload(context).await;

@@ -20,7 +20,8 @@ use crate::support::peer::{BRIDGE, NATIVE, quic, server_name, tls_of};
 use crate::support::{eventually, soon};
 
 const EDGE_A: &str = "global-region-a";
-/// Lifetime of the old certificate in seconds. Three brokers must start and connect in this time, even on a busy machine.
+/// Lifetime of the old certificate in seconds. Three brokers must start and connect in this time, even on a busy
+/// machine.
 const OLD_SECONDS: i64 = 12;
 
 /// Issues a certificate with a new key for region a's broker, which expires in `seconds`.
@@ -52,8 +53,8 @@ async fn payload(subscription: &mut Subscription) -> String {
     String::from_utf8(message.payload().to_vec()).unwrap()
 }
 
-/// The broker presents the new certificate, and sessions stay open. Another broker that starts after the old certificate has
-/// expired accepts link state signed under the new one.
+/// The broker presents the new certificate, and sessions stay open. Another broker that starts after the old
+/// certificate has expired accepts link state signed under the new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewed_certificate_takes_the_old_ones_place_without_a_restart() {
     let fabric = Fabric::new();
@@ -144,7 +145,8 @@ async fn a_broker_with_an_expired_certificate_is_not_ready_and_says_why() {
     eventually("readiness", async || (readiness().0 == 200).then_some(())).await;
 }
 
-/// A renewal ends all bridges, and waits for one edge after the other. A peer that reconnects meanwhile must not hold up the other edges.
+/// A renewal ends all bridges, and waits for one edge after the other. A peer that reconnects meanwhile must not hold
+/// up the other edges.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewal_at_a_relay_completes_although_one_peer_reconnects_early() {
     let fabric = Fabric::new();

@@ -1,5 +1,5 @@
-//! Re-signer of the bundle. A mesh continues after the expiry of its bundle without an operator, and invalid bundles are never
-//! signed. Bundles expire after a few seconds here. The tests of core check the rules themselves.
+//! Re-signer of the bundle. A mesh continues after the expiry of its bundle without an operator, and invalid bundles
+//! are never signed. Bundles expire after a few seconds here. The tests of core check the rules themselves.
 //!
 //! tier: complete
 
@@ -132,7 +132,8 @@ async fn a_wrong_clock_and_a_bundle_that_cannot_be_taken_sign_nothing_and_say_so
     failed(&a, "clock-behind").await;
     assert_eq!(version(&a), version_on_file(&fabric));
     a.0.leave().await;
-    // The operator has removed this broker, which cannot accept that bundle. Signing a newer version would add the broker again.
+    // The operator has removed this broker, which cannot accept that bundle. Signing a newer version would add the
+    // broker again.
     live_for(&fabric, 17, 32);
     let a = Local::start_with(&fabric, REGION_A, &[("log_level", "info")]).await;
     let before = version(&a);

@@ -1,5 +1,5 @@
-//! A revocation takes effect, or `glocal status` says that it has not. Operators' commands and brokers are processes here, and
-//! bundles reach a broker only when they are copied.
+//! A revocation takes effect, or `glocal status` says that it has not. Operators' commands and brokers are processes
+//! here, and bundles reach a broker only when they are copied.
 //!
 //! tier: complete
 

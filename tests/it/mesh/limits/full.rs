@@ -13,10 +13,12 @@ use crate::support::node::{Process, REGION_A, http, metric};
 use crate::support::peer::{NATIVE, Peer, tls_of};
 use crate::support::{bounds, eventually_blocking, soon};
 
-/// Soft and hard limits of file descriptors. With them, a broker accepts about 15 unfinished handshakes and 250 sessions.
+/// Soft and hard limits of file descriptors. With them, a broker accepts about 15 unfinished handshakes and 250
+/// sessions.
 const LIMITS: [u32; 2] = [100, 400];
 
-/// Returns the longest time to open a session. It is always less than the ten seconds for which a silent connection stays open.
+/// Returns the longest time to open a session. It is always less than the ten seconds for which a silent connection
+/// stays open.
 fn time_to_open() -> Duration {
     bounds::or_generous(Duration::from_secs(2), Duration::from_secs(8))
 }

@@ -1,5 +1,6 @@
-//! Readers that stop reading. Their queues are limited by their tenant's and the node's memory. Other readers are not affected,
-//! except that an acknowledged class may wait for up to five seconds. Also writers that stop within a message.
+//! Readers that stop reading. Their queues are limited by their tenant's and the node's memory. Other readers are not
+//! affected, except that an acknowledged class may wait for up to five seconds. Also writers that stop within a
+//! message.
 //!
 //! tier: complete
 
@@ -24,7 +25,8 @@ use crate::support::{bounds, eventually, eventually_blocking, message, resident,
 const MIB: u64 = 1024 * 1024;
 const LARGE: usize = 1024 * 1024;
 
-/// Returns the number of hostile sessions in a crowd. For two hundred, a busy machine needs longer than the broker waits for them.
+/// Returns the number of hostile sessions in a crowd. For two hundred, a busy machine needs longer than the broker
+/// waits for them.
 fn crowd() -> usize {
     if bounds::are_checked() { 200 } else { 50 }
 }
@@ -46,8 +48,8 @@ async fn publish(client: &Client, class: Class, name: &str, payload: Vec<u8>) {
     soon("a publish", client.publish_with(publish)).await.unwrap();
 }
 
-/// Publishes alternately in `live` and `tele` until stopped, and reads each message. Returns the number of messages and the
-/// longest delay.
+/// Publishes alternately in `live` and `tele` until stopped, and reads each message. Returns the number of messages and
+/// the longest delay.
 async fn steady(
     client: Client,
     mut reader: Subscription,
@@ -68,7 +70,8 @@ async fn steady(
     (count, longest)
 }
 
-/// Returns the delay from which a message counts as held back. It is always less than the wait for a reader that has stopped.
+/// Returns the delay from which a message counts as held back. It is always less than the wait for a reader that has
+/// stopped.
 fn held_after() -> Duration {
     bounds::or_generous(Duration::from_secs(1), Duration::from_millis(SLOW_CONSUMER_MS_MAX * 4 / 5))
 }
@@ -191,7 +194,8 @@ async fn the_largest_tenant_gives_way_on_a_node_with_little_memory() {
         |tenant: &str, class| context.shared.tenant(tenant).unwrap().counters().class(class).drops(DropReason::Memory);
     assert!(drops("tenantA", Class::Tele) > 0);
     assert_eq!(node.metric("glocal_sessions", &[]).await, 22);
-    // A newer bundle lowers the limit of the first tenant. It gives up the excess, and the other tenant keeps its memory.
+    // A newer bundle lowers the limit of the first tenant. It gives up the excess, and the other tenant keeps its
+    // memory.
     let before = used("tenantB");
     fabric.edit_plan(|text| text.replacen("id = \"tenantA\"\n", "id = \"tenantA\"\nmemory_bytes = \"2 MiB\"\n", 1));
     eventually("the first one to give way", async || (used("tenantA") <= 2 << 20).then_some(())).await;
@@ -249,7 +253,8 @@ async fn two_hundred_that_do_not_read_hold_at_most_their_tenants_memory() {
     }
     assert_eq!(read("glocal_dropped_total", &["tenantA", "lane-full"]), 0);
     assert_eq!(read("glocal_dropped_total", &["tenantB"]), 0);
-    // Readers that lose only droppable classes are not disconnected. Acknowledged classes wait for them for at most five seconds.
+    // Readers that lose only droppable classes are not disconnected. Acknowledged classes wait for them for at most
+    // five seconds.
     assert_eq!(read("glocal_sessions", &[]), readers as u64 + 3);
     let began = Instant::now();
     // More than a reader's share of the memory, which is larger if there are fewer readers.
@@ -347,8 +352,8 @@ async fn a_tenant_that_floods_a_slow_edge_in_every_class_is_held_to_its_memory_a
     assert!(mesh.a.metric("glocal_edge_dropped_total", &labels).await > 0);
 }
 
-/// Sends a message of 1 MiB without its last byte, and waits for the broker to accept it. Returns the connection, and the code if
-/// the broker refuses.
+/// Sends a message of 1 MiB without its last byte, and waits for the broker to accept it. Returns the connection, and
+/// the code if the broker refuses.
 async fn begin(fabric: Arc<Fabric>, at: std::net::SocketAddr) -> (Peer, Option<String>) {
     let tls = tls_of(&fabric, Some(&fabric.agent("alice")), NATIVE);
     let mut peer = Peer::tcp(at, tls).await.unwrap();
@@ -395,7 +400,8 @@ async fn two_hundred_that_stop_within_a_message_hold_only_the_share_of_their_nam
     .await;
     println!("{} KiB charged, {} MiB resident", most / 1024, grown / MIB);
     assert!(most > TENANT / 8, "{most} bytes are not much");
-    // Half of the tenant's memory is for input, and one name gets half of that. The rest is the margin for other memory.
+    // Half of the tenant's memory is for input, and one name gets half of that. The rest is the margin for other
+    // memory.
     assert!(most <= TENANT / 4 + MIB, "{most} bytes");
     bounds::check!(grown < 64 * MIB, "{} MiB more", grown / MIB);
     // Writers without room get an error and are counted. The other writers can finish their messages.
@@ -410,7 +416,8 @@ async fn two_hundred_that_stop_within_a_message_hold_only_the_share_of_their_nam
             }
         }
     }
-    // The small buffers of the writers without room take their part of that share, more or less by the order of arrival.
+    // The small buffers of the writers without room take their part of that share, more or less by the order of
+    // arrival.
     assert!(begun.len() >= 2 && (begun.len() * LARGE) as u64 <= TENANT / 4, "{} have begun", begun.len());
     assert_eq!(begun.len() + refused, count);
     let labels = &["tenantA", "access=\"write\"", "reason=\"memory\""];

@@ -1,5 +1,5 @@
-//! Rate limits for publishes of tenants and sessions. A limit is exact, does not affect other tenants, slows reliable classes
-//! without loss, and can change during sessions.
+//! Rate limits for publishes of tenants and sessions. A limit is exact, does not affect other tenants, slows reliable
+//! classes without loss, and can change during sessions.
 //!
 //! tier: complete
 

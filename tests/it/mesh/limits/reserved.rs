@@ -1,5 +1,5 @@
-//! Clients that open as many sessions and subscriptions as possible. Their tenant's memory limits them, and other tenants are not
-//! affected.
+//! Clients that open as many sessions and subscriptions as possible. Their tenant's memory limits them, and other
+//! tenants are not affected.
 //!
 //! tier: complete
 
@@ -22,8 +22,8 @@ async fn connect(fabric: &Fabric, node: &Process) -> Peer {
     Peer::tcp(node.at.native_tcp, tls_of(fabric, Some(&fabric.agent("alice")), NATIVE)).await.unwrap()
 }
 
-/// Requests `count` subscriptions with the longest names. Returns the number of successful ones, and the code of the first
-/// refusal.
+/// Requests `count` subscriptions with the longest names. Returns the number of successful ones, and the code of the
+/// first refusal.
 async fn subscribe_many(peer: &mut Peer, count: u32) -> (u32, Option<String>) {
     let mut frames = BytesMut::new();
     let mut made = 0;
@@ -97,8 +97,8 @@ async fn sessions_and_subscriptions_take_no_more_than_their_tenants_memory() {
     assert!(matches!(next.subscribe(1, "again").await, Control::Subscribed(_)));
 }
 
-/// Sends a large message without its last byte over QUIC. The broker has no room for most of these messages and does not read
-/// them.
+/// Sends a large message without its last byte over QUIC. The broker has no room for most of these messages and does
+/// not read them.
 async fn begin(mut peer: Peer) -> Peer {
     let whole = publish(Class::Tele, b"large", b"", &vec![7; 1 << 20]);
     // Bytes beyond the flow-control windows are not sent.
@@ -112,7 +112,8 @@ async fn unread_bytes_of_quic_sessions_are_charged_to_their_tenant() {
     let node = Process::start_with(&fabric, REGION_A, &[("memory_bytes", &NODE_BYTES.to_string())], &[]);
     let before = resident(node.child.id());
     let mut most = 0;
-    // All sessions open before the first one sends. Otherwise their number depends on how many messages are charged by then.
+    // All sessions open before the first one sends. Otherwise their number depends on how many messages are charged by
+    // then.
     let tls = tls_of(&fabric, Some(&fabric.agent("alice")), NATIVE);
     let mut admitted = Vec::new();
     for _ in 0..150 {

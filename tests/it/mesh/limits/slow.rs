@@ -53,7 +53,8 @@ async fn a_reader_that_never_reads_slows_no_publisher_and_holds_little() {
     bounds::check!(most < 2 * BUDGET, "{} MiB more", most / 1024 / 1024);
     let dropped = tokio::task::block_in_place(|| metric(ops, "glocal_dropped_total", &["tenantA", "lane-full"]));
     assert!(dropped > 500, "{dropped}");
-    // Acknowledged classes are not dropped. Clients that do not read them are disconnected, and other clients continue meanwhile.
+    // Acknowledged classes are not dropped. Clients that do not read them are disconnected, and other clients continue
+    // meanwhile.
     for number in 0..600u32 {
         let payload = [&number.to_le_bytes()[..], &[1; 64 * 1024]].concat();
         let publish = Publish { class: Some(Class::Ctrl), ack: true, ..Publish::new("flood.x", payload) };

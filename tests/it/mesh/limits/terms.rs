@@ -1,5 +1,5 @@
-//! Terms of a tenant on edges. Caps are enforced, do not affect other tenants, lose no acknowledged message, and can change at
-//! any time.
+//! Terms of a tenant on edges. Caps are enforced, do not affect other tenants, lose no acknowledged message, and can
+//! change at any time.
 //!
 //! tier: complete
 

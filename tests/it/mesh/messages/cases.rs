@@ -1,5 +1,5 @@
-//! Known failures of other federated brokers: loops in rings, parallel links, reflected interest, names that change on the way,
-//! log rotation, publishers that stay blocked (cases RB-35, RB-39, RB-40, RB-41, RB-47, RB-70).
+//! Known failures of other federated brokers: loops in rings, parallel links, reflected interest, names that change on
+//! the way, log rotation, publishers that stay blocked (cases RB-35, RB-39, RB-40, RB-41, RB-47, RB-70).
 //!
 //! `GLOCAL_STRESS_SECONDS` sets the duration of the stress test for publishers (60 in a long run).
 //!
@@ -83,8 +83,8 @@ async fn copies(nodes: &[&Local]) -> (u64, u64) {
     sums
 }
 
-/// Cases RB-35 and RB-39: a triangle of brokers with two parallel edges between two of them. Both ends dial one of these edges at
-/// the same time. `run/tests/federation_ring_test.sh` tests a ring of five and a full mesh of four.
+/// Cases RB-35 and RB-39: a triangle of brokers with two parallel edges between two of them. Both ends dial one of
+/// these edges at the same time. `run/tests/federation_ring_test.sh` tests a ring of five and a full mesh of four.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_once() {
     const EACH: usize = 200;
@@ -147,8 +147,8 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
             }
         }
     }
-    // A duplicate or looping message arrives after its first copy. Therefore each client publishes one more message, and nothing
-    // else may arrive.
+    // A duplicate or looping message arrives after its first copy. Therefore each client publishes one more message,
+    // and nothing else may arrive.
     for from in 0..3 {
         clients[from].0.publish("ring.mark", "mark").await.unwrap();
         for (_, subscription) in &mut clients {
@@ -161,7 +161,8 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
     for node in nodes {
         again += node.metric("glocal_dropped_total", &["repeat"]).await;
     }
-    // A busy machine may acknowledge too late, so that a copy is retransmitted. A looping message would pass sixteen hops.
+    // A busy machine may acknowledge too late, so that a copy is retransmitted. A looping message would pass sixteen
+    // hops.
     let most = if again == 0 { most } else { 2 * most };
     assert!(out - before.0 <= most, "{} copies for edges, {most} are needed, {again} again", out - before.0);
     assert!(taken - before.1 <= most, "{} copies from edges", taken - before.1);
@@ -337,7 +338,8 @@ async fn a_destination_is_the_same_on_every_hop_and_after_every_break() {
     assert!(above_count > 0);
 }
 
-/// Case RB-47: fifty SIGHUPs under traffic, without changes to the configuration, interrupt no bridge and lose no message.
+/// Case RB-47: fifty SIGHUPs under traffic, without changes to the configuration, interrupt no bridge and lose no
+/// message.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hangup_with_nothing_changed_costs_no_bridge_and_no_message() {
     let fabric = Fabric::new();
@@ -396,7 +398,8 @@ impl Drop for Stress {
     }
 }
 
-/// Case RB-70: publishers of large messages, one in each class, lose some under stress. Five seconds later they lose none.
+/// Case RB-70: publishers of large messages, one in each class, lose some under stress. Five seconds later they lose
+/// none.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_stress_every_publisher_delivers_everything() {
     const BYTES: usize = 1024 * 1024 - 1024;
@@ -434,7 +437,8 @@ async fn after_stress_every_publisher_delivers_everything() {
             let class = *class;
             let client = client.clone();
             tokio::spawn(async move {
-                // Thirty messages per second, if the machine is fast enough. Messages refused for lack of room are lost here.
+                // Thirty messages per second, if the machine is fast enough. Messages refused for lack of room are lost
+                // here.
                 let mut beat = tokio::time::interval(Duration::from_millis(33));
                 let mut number = 0;
                 while Instant::now() < until {
@@ -500,8 +504,8 @@ async fn goes_over(from: &Local, to: &str, edge: &str) {
     .await;
 }
 
-/// If one end removes a tenant from an edge in its own configuration, distant brokers stop using this edge for the tenant. They
-/// use it again when the tenant is restored. No acknowledged message is lost or duplicated.
+/// If one end removes a tenant from an edge in its own configuration, distant brokers stop using this edge for the
+/// tenant. They use it again when the tenant is restored. No acknowledged message is lost or duplicated.
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_brokers_avoid_edges_that_an_end_excludes_in_its_configuration() {
     let fabric = Fabric::shaped(&Shape { more: TRIANGLE, ..Shape::default() });

@@ -112,7 +112,8 @@ impl Pair {
         ran
     }
 
-    /// Waits until the site no longer keeps messages for the hub. Without an acknowledgement, `pub` would wait for them.
+    /// Waits until the site no longer keeps messages for the hub. Without an acknowledgement, `pub` would wait for
+    /// them.
     async fn await_giving_up(&self, subject: &str) {
         let client = self.client(&self.site).await;
         let dropped = || sum(&self.site, "glocal_dropped_total", &["class=\"bulk\"", "no-route"]);

@@ -1,5 +1,5 @@
-//! Brokers that must not start. They print one line that names the key and the file, return an exit code, and leave no files
-//! behind.
+//! Brokers that must not start. They print one line that names the key and the file, return an exit code, and leave no
+//! files behind.
 //!
 //! tier: complete
 
@@ -18,7 +18,8 @@ use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{GLOBAL, Process, REGION_A, REGION_B, run_command};
 use crate::support::{bounds, eventually_blocking};
 
-/// Maximum time until a broker reports that it cannot start. It waits two seconds for a state directory that another broker uses.
+/// Maximum time until a broker reports that it cannot start. It waits two seconds for a state directory that another
+/// broker uses.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 struct Refused {

@@ -1,4 +1,5 @@
-//! Busy polling of sessions: it starts during a dialogue, loses no messages, and ends when the configuration disables it.
+//! Busy polling of sessions: it starts during a dialogue, loses no messages, and ends when the configuration disables
+//! it.
 //!
 //! tier: complete
 

@@ -15,8 +15,8 @@ use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, ask};
 use crate::support::{PATIENCE, soon};
 
-/// Returns a unit that runs the built program through a link in `directory`. The program's own path may have spaces, quotes or `%`,
-/// which all have a meaning in a unit.
+/// Returns a unit that runs the built program through a link in `directory`. The program's own path may have spaces,
+/// quotes or `%`, which all have a meaning in a unit.
 fn with_built_program(unit: &str, directory: &Path) -> String {
     let link = directory.join("program");
     if !link.exists() {

@@ -75,8 +75,8 @@ async fn shows(node: &Local, request: &str, what: &str, found: impl Fn(&Value) -
     eventually(what, async || Some(asked(node, request).await).filter(&found)).await
 }
 
-/// A frozen target acknowledges nothing. The report shows the waiting messages, only to their own tenant, until the target
-/// continues.
+/// A frozen target acknowledges nothing. The report shows the waiting messages, only to their own tenant, until the
+/// target continues.
 #[tokio::test(flavor = "multi_thread")]
 async fn windows_show_unacknowledged_messages_and_their_age() {
     let fabric = Fabric::new();

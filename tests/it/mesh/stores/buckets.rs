@@ -1,5 +1,5 @@
-//! Buckets of the client library with real brokers: conditions, restarts, lost deliveries, and chunks that nobody needs.
-//! `run/tests/buckets_test.sh` covers the commands and NATS clients.
+//! Buckets of the client library with real brokers: conditions, restarts, lost deliveries, and chunks that nobody
+//! needs. `run/tests/buckets_test.sh` covers the commands and NATS clients.
 //!
 //! tier: complete
 

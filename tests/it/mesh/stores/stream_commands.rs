@@ -1,4 +1,5 @@
-//! The commands of `glocal stream` for tenants, two hops from the home. `docs/develop/streams.md` covers their ordinary use.
+//! The commands of `glocal stream` for tenants, two hops from the home. `docs/develop/streams.md` covers their ordinary
+//! use.
 //!
 //! tier: complete
 

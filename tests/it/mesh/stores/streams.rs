@@ -1,5 +1,5 @@
-//! The home of streams in a mesh of real brokers: isolation, rights, failures of the home and of its clients, and changes of the
-//! bundle.
+//! The home of streams in a mesh of real brokers: isolation, rights, failures of the home and of its clients, and
+//! changes of the bundle.
 
 use std::time::{Duration, Instant};
 

@@ -13,8 +13,8 @@ use crate::edit::{CaFile, home_value};
 /// Values by their keys in a table of the plan.
 type Settings = BTreeMap<&'static str, Value>;
 
-/// Returns the keys of a tenant's own table, except those with their default. With `inherits_limits`, the plan has limits of MQTT for
-/// all tenants.
+/// Returns the keys of a tenant's own table, except those with their default. With `inherits_limits`, the plan has
+/// limits of MQTT for all tenants.
 pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Settings {
     // The tenant's table has no keys for the ignored fields. Extensions are read through their methods.
     let Section {

@@ -1,4 +1,5 @@
-//! Names the routes that the plan's rates, metrics and drains move. Round trips are unknown here, so they count as equal.
+//! Names the routes that the plan's rates, metrics and drains move. Round trips are unknown here, so they count as
+//! equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
-//! Fills in the defaults of a fabric's *plan* that depend on earlier applies: each tenant's *home*, which stores its streams, and the
-//! *re-signer*, which renews the signed rules.
+//! Fills in the defaults of a fabric's *plan* that depend on earlier applies: each tenant's *home*, which stores its
+//! streams, and the *re-signer*, which renews the signed rules.
 //!
 //! A default never takes a tenant's streams away, and never gives a running fabric a re-signer.
 //!
-//! The file `bundle/default-homes` lists the tenants, one per line, that got their home when the plan had only one broker.
+//! The file `bundle/default-homes` lists the tenants, one per line, that got their home when the plan had only one
+//! broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Warns of the effects of optional features (*extensions*) in a tenant's *section*, its part of the signed rules. Older brokers may be
-//! unable to read them, and a tenant's own CA may expire.
+//! Warns of the effects of optional features (*extensions*) in a tenant's *section*, its part of the signed rules.
+//! Older brokers may be unable to read them, and a tenant's own CA may expire.
 
 use glocal_core::access::bundle::{Bundle, Section};
 
@@ -15,7 +15,8 @@ use crate::words::{join, some};
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.
     pub(super) fn warn_of_extensions(&mut self, known: &Known, next: &Bundle) {
-        // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an administrator's rules.
+        // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an
+        // administrator's rules.
         if let Some(last) = known.bundles().max_by_key(|bundle| bundle.head().version) {
             self.warn_of_types(last, next);
             self.warn_of_traffic(last, next);

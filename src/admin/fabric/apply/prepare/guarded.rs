@@ -14,7 +14,8 @@ use crate::pki;
 use crate::safeguard::{Hazards, Protection, lacks_rules};
 
 impl Work<'_> {
-    /// Refuses the hazards of the `next` bundle that the user has not accepted, and warns of administrators without rules.
+    /// Refuses the hazards of the `next` bundle that the user has not accepted, and warns of administrators without
+    /// rules.
     pub(super) fn guard(&mut self, known: &Known, next: &Bundle, revokes: bool) -> Result<(), Hazards> {
         let newest = known.bundles().max_by_key(|bundle| bundle.head().version);
         let mut hazards = Vec::new();

@@ -1,8 +1,8 @@
-//! Issues and renews the leaf certificates of brokers and clients (*agents*) when a fabric's plan is applied, and warns of old or revoked
-//! ones.
+//! Issues and renews the leaf certificates of brokers and clients (*agents*) when a fabric's plan is applied, and warns
+//! of old or revoked ones.
 //!
-//! A renewal certifies the key of the old certificate again, so it needs only the key of the CA. A revoked certificate is never
-//! renewed, because its key may be stolen.
+//! A renewal certifies the key of the old certificate again, so it needs only the key of the CA. A revoked certificate
+//! is never renewed, because its key may be stolen.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -169,8 +169,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Returns the request for the renewal of a certificate outside the plan. Returns `None` if the file has another name than
-    /// `glocal pki issue` gave it, or if brokers would refuse it for another reason than its age.
+    /// Returns the request for the renewal of a certificate outside the plan. Returns `None` if the file has another
+    /// name than `glocal pki issue` gave it, or if brokers would refuse it for another reason than its age.
     fn request_of(&self, leaf: &Leaf, bundle: &Bundle) -> Option<LeafRequest> {
         let Leaf { path, name, issuer, .. } = leaf;
         let region = name.region.clone()?;
@@ -205,7 +205,8 @@ impl Work<'_> {
         is_ageing(start, name.not_after, self.now)
     }
 
-    /// Returns true if the plan has a controller, and the leaf names another one or other hosts, or is from a clock that was ahead.
+    /// Returns true if the plan has a controller, and the leaf names another one or other hosts, or is from a clock
+    /// that was ahead.
     fn is_outdated(&self, name: &LeafName, der: &CertificateDer<'_>, request: &LeafRequest) -> bool {
         let named = glocal_pki::controller::of(der);
         let Some(controller) = self.plan.renewed_controller_address(named.as_ref()) else { return false };
@@ -230,8 +231,8 @@ impl Work<'_> {
             }
             return Ok(None);
         };
-        // The certificate may be revoked without the directory knowing: by administrators, or after a backup. With the same start of
-        // validity, that revocation covers the renewal, too.
+        // The certificate may be revoked without the directory knowing: by administrators, or after a backup. With the
+        // same start of validity, that revocation covers the renewal, too.
         let is_own = name.node.is_some() && name.node == self.plan.resigner;
         let is_in_doubt = !is_own && self.options.running.as_ref().is_some_and(|running| running.is_in_doubt);
         let start = if (is_in_doubt || has_administrators(name, bundle)) && name.not_before <= self.now {

@@ -1,7 +1,7 @@
 //! Reports the certificate revocations that earlier bundles have, but the fabric's *plan*, their source file, lacks.
 //!
-//! A plan from a backup, or one without `administrators`, lifts revocations although nobody meant to. The opposite happens, too: once
-//! a tenant's administrators have changed its section, its revocations stay whatever the plan says.
+//! A plan from a backup, or one without `administrators`, lifts revocations although nobody meant to. The opposite
+//! happens, too: once a tenant's administrators have changed its section, its revocations stay whatever the plan says.
 
 use std::collections::BTreeSet;
 

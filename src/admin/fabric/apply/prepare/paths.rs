@@ -1,7 +1,7 @@
 //! Compares a tenant's paths and confinement before and after an apply.
 //!
-//! A new site confines its whole region, and so can take paths away that the operator has not touched. That is a hazard.
-//! A path that ends with a removed edge or broker only causes a warning.
+//! A new site confines its whole region, and so can take paths away that the operator has not touched. That is a
+//! hazard. A path that ends with a removed edge or broker only causes a warning.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,8 @@ impl<'b> Placed<'b> {
 }
 
 impl Work<'_> {
-    /// Warns of lost paths and of the limits of confinement, and returns the hazards. A new tenant has no state `before`.
+    /// Warns of lost paths and of the limits of confinement, and returns the hazards. A new tenant has no state
+    /// `before`.
     pub(super) fn check_paths(&mut self, before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
         let (lost, side_effects) = before.map(|before| losses(before, after)).unwrap_or_default();
         self.warnings.extend(lost.iter().map(|paths| format!("this change cuts off {paths}")));

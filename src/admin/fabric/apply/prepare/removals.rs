@@ -1,5 +1,5 @@
-//! Records the tenants that are removed from a fabric's plan, so that a later tenant with the same name inherits neither their certificates
-//! nor their grants.
+//! Records the tenants that are removed from a fabric's plan, so that a later tenant with the same name inherits
+//! neither their certificates nor their grants.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -101,7 +101,8 @@ fn predecessor_removed(tenant: &TenantPlan, known: &Known, removed: &Removed) ->
     bundles.sort_by_key(|bundle| Reverse(bundle.head().version));
     let mut sections = bundles.iter().filter_map(|bundle| bundle.section(id.as_str()));
     let is_new = |time: &UnixTime| {
-        // After a crash or a restore, the last bundle may still have the predecessor. It then lacks the revocation of the removal.
+        // After a crash or a restore, the last bundle may still have the predecessor. It then lacks the revocation of
+        // the removal.
         let is_of_removal =
             |one: &Revocation| matches!(one, Revocation::IssuedBefore { agent: None, before, .. } if before == time);
         let is_revoked = sections.clone().any(|section| section.revocations.iter().any(is_of_removal));

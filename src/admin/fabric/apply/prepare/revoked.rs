@@ -1,8 +1,8 @@
-//! Finds the known certificates that the new revocations in a fabric's plan match (*hit*), and warns of revocations that look like
-//! mistakes.
+//! Finds the known certificates that the new revocations in a fabric's plan match (*hit*), and warns of revocations
+//! that look like mistakes.
 //!
-//! A revocation with a misspelt name is valid, and revokes nothing. Certificates can be issued elsewhere, so a revocation without
-//! a hit is only a warning.
+//! A revocation with a misspelt name is valid, and revokes nothing. Certificates can be issued elsewhere, so a
+//! revocation without a hit is only a warning.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,8 @@ const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the 
                                for a stolen key, use agent and before instead of serial";
 
 impl Work<'_> {
-    /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was meant.
+    /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was
+    /// meant.
     pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &Issuers) -> Vec<NewRevocation> {
         let mut found = Vec::new();
         for (index, planned) in self.plan.revocations.iter().enumerate() {

@@ -1,8 +1,8 @@
-//! Keeps or replaces the encryption keys of *sealed* tenants, whose payloads only chosen brokers (the *members*) may read, for the next
-//! version of the signed rules.
+//! Keeps or replaces the encryption keys of *sealed* tenants, whose payloads only chosen brokers (the *members*) may
+//! read, for the next version of the signed rules.
 //!
-//! A tenant keeps the key of the newest bundle while its members and their leaf keys stay. In every other case it gets a new one:
-//! the signer cannot decrypt the old key, and a key that was replaced must never return.
+//! A tenant keeps the key of the newest bundle while its members and their leaf keys stay. In every other case it gets
+//! a new one: the signer cannot decrypt the old key, and a key that was replaced must never return.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -118,7 +118,8 @@ impl Work<'_> {
     }
 }
 
-/// Returns true if a certificate is that of `node`, and is not revoked. Its expiry does not count, because a renewal keeps the key.
+/// Returns true if a certificate is that of `node`, and is not revoked. Its expiry does not count, because a renewal
+/// keeps the key.
 fn is_unrevoked(der: &CertificateDer<'_>, node: &NodeId, issuers: &Issuers, revocations: &[Revocation]) -> bool {
     let Ok(name) = leaf_name(der) else { return false };
     let is_revoked = |issuer| revocations.iter().any(|revocation| revocation.covers(&name, issuer));

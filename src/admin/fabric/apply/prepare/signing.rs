@@ -1,4 +1,5 @@
-//! Builds and signs the bundle when a fabric's plan is applied. It also reads earlier bundles, and provides the signing keys.
+//! Builds and signs the bundle when a fabric's plan is applied. It also reads earlier bundles, and provides the signing
+//! keys.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -265,8 +266,8 @@ impl Work<'_> {
         administered(held).filter(|id| planned.contains(id)).collect()
     }
 
-    /// Returns the reason why the plan must not replace the directory's bundle. Only brokers know the changes of the tenant
-    /// `at_risk`.
+    /// Returns the reason why the plan must not replace the directory's bundle. Only brokers know the changes of the
+    /// tenant `at_risk`.
     fn objection(&self, held: &Bundle, at_risk: Option<&TenantId>) -> Option<String> {
         let old = held.head().resigner.as_ref()?;
         let new = self.plan.resigner.as_ref().filter(|new| *new != old)?;

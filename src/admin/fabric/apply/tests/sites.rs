@@ -4,7 +4,8 @@ use glocal_core::access::bundle::{SITES, TenantPart};
 
 use super::*;
 
-/// Returns a plan in which edges carry `t` along `r/a`, `r/b`, `r/c` and `r/db`. `r/lone` has no edge, and `s/far` lacks the tenant.
+/// Returns a plan in which edges carry `t` along `r/a`, `r/b`, `r/c` and `r/db`. `r/lone` has no edge, and `s/far`
+/// lacks the tenant.
 fn with(keys: &str, sites: &[(&str, &str)]) -> Result<Plan, String> {
     let site = |(name, broker): &(&str, &str)| format!("[[tenant.site]]\nname = '{name}'\nbroker = '{broker}'\n");
     let mut text = "fabric = 'f'\noperator = 'o'\nregion = [{ name = 'r' }, { name = 's' }]\n".to_owned();

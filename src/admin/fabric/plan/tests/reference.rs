@@ -1,4 +1,5 @@
-//! The table of all keys of a plan, from which `docs/reference/plan.md` is made. Tests compare its keys, defaults and ranges with the parser.
+//! The table of all keys of a plan, from which `docs/reference/plan.md` is made. Tests compare its keys, defaults and
+//! ranges with the parser.
 
 use std::fmt::Write as _;
 

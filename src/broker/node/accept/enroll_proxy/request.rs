@@ -30,7 +30,8 @@ pub(super) async fn read(stream: &mut TcpStream) -> Result<HostPort, Outcome> {
     }
 }
 
-/// Returns the length of a complete head, with its target if it is a `CONNECT`. Returns `None` if more bytes are needed.
+/// Returns the length of a complete head, with its target if it is a `CONNECT`. Returns `None` if more bytes are
+/// needed.
 fn parse(bytes: &[u8]) -> Result<Option<(usize, Option<HostPort>)>, Outcome> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);

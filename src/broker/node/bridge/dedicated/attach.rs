@@ -1,5 +1,5 @@
-//! Verifies a QUIC connection that another broker has opened for a single tenant, and attaches it to the *bridge*, the main
-//! connection to that broker.
+//! Verifies a QUIC connection that another broker has opened for a single tenant, and attaches it to the *bridge*, the
+//! main connection to that broker.
 
 use std::sync::Arc;
 

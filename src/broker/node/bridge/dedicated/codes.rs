@@ -1,6 +1,6 @@
-//! Derives the codes that bind a tenant's own QUIC connection to the *bridge*, the main connection between two brokers. All codes
-//! derive from keys that TLS exports (RFC 8446 section 7.5). They are valid on one connection only, and do not reveal the tenant's
-//! name.
+//! Derives the codes that bind a tenant's own QUIC connection to the *bridge*, the main connection between two brokers.
+//! All codes derive from keys that TLS exports (RFC 8446 section 7.5). They are valid on one connection only, and do
+//! not reveal the tenant's name.
 //!
 //! The name and certificate of a broker do not prove that it holds the bridge: a tenant's certificate has a key of its
 //! own, and two brokers may have one name. TLS must choose a certificate before the first frame, so the dialler asks

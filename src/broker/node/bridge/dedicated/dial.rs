@@ -1,5 +1,5 @@
-//! Dials one tenant's own QUIC connection to another broker, and dials again whenever it is down. This runs at the broker that
-//! dialled the *bridge*, their main connection.
+//! Dials one tenant's own QUIC connection to another broker, and dials again whenever it is down. This runs at the
+//! broker that dialled the *bridge*, their main connection.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};

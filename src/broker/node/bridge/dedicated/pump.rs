@@ -1,9 +1,9 @@
-//! Moves outgoing frames from the scheduler to the tenants' connections, on a link between two brokers (*edge*) that has a QUIC
-//! connection for each tenant.
+//! Moves outgoing frames from the scheduler to the tenants' connections, on a link between two brokers (*edge*) that
+//! has a QUIC connection for each tenant.
 //!
-//! One scheduler serves the whole edge, so weights apply when its rate or memory is scarce. It skips a tenant that has no
-//! connection, or whose connection has not written its last batch yet. Each connection therefore runs at the speed of its
-//! own path, and delays no other tenant.
+//! One scheduler serves the whole edge, so weights apply when its rate or memory is scarce. It skips a tenant that has
+//! no connection, or whose connection has not written its last batch yet. Each connection therefore runs at the speed
+//! of its own path, and delays no other tenant.
 
 use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};

@@ -1,5 +1,5 @@
-//! Runs one tenant's own QUIC connection between two brokers, once it is admitted. It carries that tenant's messages in both
-//! directions, and checks the peer's certificate again at intervals.
+//! Runs one tenant's own QUIC connection between two brokers, once it is admitted. It carries that tenant's messages in
+//! both directions, and checks the peer's certificate again at intervals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,8 @@ pub(super) fn check_certificate(bridge: &Bridge, chain: &PeerChain, tenant: &Ten
     Ok(!is_own)
 }
 
-/// Carries the tenant's lanes until something ends the connection. After that, no data of this connection is read or sent.
+/// Carries the tenant's lanes until something ends the connection. After that, no data of this connection is read or
+/// sent.
 pub(super) async fn serve(
     bridge: &Bridge,
     attached: Attached,
@@ -88,8 +89,8 @@ pub(super) async fn serve(
     let peer = Arc::clone(&point.peer);
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
-    // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not read it.
-    // Its window may grow with any peer, because a write that waits for the peer delays no other tenant.
+    // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not
+    // read it. Its window may grow with any peer, because a write that waits for the peer delays no other tenant.
     let (path, _) =
         Path::new(connection, FEATURE_WIDE_STREAMS, 1, context.config().bridge_grace_ms, link.edge().pace());
     let path = Arc::new(path);

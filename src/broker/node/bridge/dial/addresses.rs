@@ -1,4 +1,5 @@
-//! Makes one attempt to connect to another broker. It orders the transports, UDP and TCP tunnels, and races the addresses of each.
+//! Makes one attempt to connect to another broker. It orders the transports, UDP and TCP tunnels, and races the
+//! addresses of each.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,7 +65,8 @@ impl<'d> Dial<'d> {
         Self { context, status, configured, timers: Timers { pace, has_rare_acks: configured.path.is_asymmetric() } }
     }
 
-    /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have failed.
+    /// Returns the first connection. With a proxy or with `prefers_tunnel`, UDP is tried only when all tunnels have
+    /// failed.
     pub(super) async fn any(&self, prefers_tunnel: bool) -> Result<Candidate, Failed> {
         let EdgeConfig { addresses, tunnels, .. } = self.configured;
         if tunnels.is_empty() {
@@ -174,7 +176,8 @@ fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
     Failed { ended, ..of_udp }
 }
 
-/// Ranks a failure by how informative it is: an answer of the peer, then one of a proxy or a TLS inspector, then no answer.
+/// Ranks a failure by how informative it is: an answer of the peer, then one of a proxy or a TLS inspector, then no
+/// answer.
 const fn weight(ended: &Ended) -> u8 {
     match ended.failure {
         Failure::Unreachable => 0,

@@ -1,5 +1,5 @@
-//! Connects to another broker through a *tunnel*: it opens TLS over TCP, directly or through the HTTP proxy, and then QUIC inside
-//! it.
+//! Connects to another broker through a *tunnel*: it opens TLS over TCP, directly or through the HTTP proxy, and then
+//! QUIC inside it.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub(super) fn is_proxied(config: &Config, address: &HostPort) -> bool {
     config.proxy.as_ref().is_some_and(|proxy| proxy.serves(address.host(), address.port()))
 }
 
-/// Connects to `peer` through a new tunnel. `inner` and `name` are the QUIC configuration and the server name, as for a dial over UDP.
+/// Connects to `peer` through a new tunnel. `inner` and `name` are the QUIC configuration and the server name, as for a
+/// dial over UDP.
 pub(in super::super) async fn connect(
     context: &Context,
     peer: &NodeId,

@@ -1,7 +1,7 @@
 //! Memory limit of the process's control group, in both versions of cgroups(7).
 //!
-//! The limit of a group also holds for all groups below it. A container often sees only its own part of the tree: the path in
-//! `/proc/self/cgroup` then begins with the root of the mount.
+//! The limit of a group also holds for all groups below it. A container often sees only its own part of the tree: the
+//! path in `/proc/self/cgroup` then begins with the root of the mount.
 
 use std::path::{Component, Path, PathBuf};
 

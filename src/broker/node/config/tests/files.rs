@@ -1,4 +1,5 @@
-//! Tests with the configurations in `mesh-configs/`: good ones compile, and bad ones cause exactly the errors in their comments.
+//! Tests with the configurations in `mesh-configs/`: good ones compile, and bad ones cause exactly the errors in their
+//! comments.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! Catalogue of the reasons for which a broker has a problem. Equal reasons of many brokers are one entry at the controller.
+//! Catalogue of the reasons for which a broker has a problem. Equal reasons of many brokers are one entry at the
+//! controller.
 
 use serde::{Deserialize, Serialize};
 

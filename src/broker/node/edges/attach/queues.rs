@@ -1,5 +1,5 @@
-//! Queues of outgoing data, from the scheduler to each tenant's connection on a *dedicated edge*: a link between two brokers with a
-//! QUIC connection for each tenant.
+//! Queues of outgoing data, from the scheduler to each tenant's connection on a *dedicated edge*: a link between two
+//! brokers with a QUIC connection for each tenant.
 
 use glocal_core::keys::TenantKey;
 use glocal_engine::bridge::lane_writer::StreamWrite;
@@ -35,7 +35,8 @@ struct Queue {
 }
 
 impl TenantQueues {
-    /// Opens the queue to a connection, and returns its receiving end. `cancel` ends the connection if the queue is full.
+    /// Opens the queue to a connection, and returns its receiving end. `cancel` ends the connection if the queue is
+    /// full.
     pub(crate) fn open(&self, link: &Link, tenant: TenantKey, cancel: CancellationToken) -> mpsc::Receiver<Writes> {
         let (sender, batches) = mpsc::channel(TENANT_BATCHES_MAX);
         {

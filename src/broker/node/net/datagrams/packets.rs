@@ -1,6 +1,8 @@
-//! Splits a datagram that has several coalesced QUIC packets (RFC 9000, sections 12.2 and 17), and zeroes its trailing garbage.
+//! Splits a datagram that has several coalesced QUIC packets (RFC 9000, sections 12.2 and 17), and zeroes its trailing
+//! garbage.
 //!
-//! quinn then keeps each part in an allocation of its own, so a small packet that waits for earlier ones cannot pin a large datagram.
+//! quinn then keeps each part in an allocation of its own, so a small packet that waits for earlier ones cannot pin a
+//! large datagram.
 
 const LONG_HEADER: u8 = 0x80;
 const TYPE_BITS: u8 = 0x30;
@@ -11,8 +13,9 @@ const ID_AT: usize = 5;
 
 /// Returns the length of the first part of a datagram. The rest is a datagram of its own.
 ///
-/// A part ends before a Handshake packet or one with a short header. So the first datagram of a connection keeps its padding,
-/// without which it is refused. Bytes that are no packet of the same connection are such padding, and become zeros.
+/// A part ends before a Handshake packet or one with a short header. So the first datagram of a connection keeps its
+/// padding, without which it is refused. Bytes that are no packet of the same connection are such padding, and become
+/// zeros.
 pub(super) fn separate(datagram: &mut [u8]) -> usize {
     let mut end = 0;
     while let Some(rest) = datagram.get(end..)

@@ -1,4 +1,5 @@
-//! Finds the maximum TLS record size that a client asks for in its ClientHello. rustls does not expose these extensions.
+//! Finds the maximum TLS record size that a client asks for in its ClientHello. rustls does not expose these
+//! extensions.
 
 use bytes::Buf as _;
 
@@ -45,7 +46,8 @@ impl Hello {
     }
 }
 
-/// Returns the smallest size in the extensions. The record may end within the hello; TLS itself refuses a malformed one.
+/// Returns the smallest size in the extensions. The record may end within the hello; TLS itself refuses a malformed
+/// one.
 fn asked(record: &[u8]) -> Option<usize> {
     let mut rest = record.get(FIXED_BYTES..)?;
     let _session_id = take_list(&mut rest, 1)?;

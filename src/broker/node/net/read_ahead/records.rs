@@ -34,8 +34,8 @@ impl Records {
         self.begun
     }
 
-    /// Returns the number of bytes up to the end of the current header, or else of the current record. An invalid header
-    /// counts as a whole record, so that TLS refuses it at once.
+    /// Returns the number of bytes up to the end of the current header, or else of the current record. An invalid
+    /// header counts as a whole record, so that TLS refuses it at once.
     pub(super) fn missing_bytes(&self) -> usize {
         let [kind, version, _, high, low] = self.header;
         let body = usize::from(u16::from_be_bytes([high, low]));

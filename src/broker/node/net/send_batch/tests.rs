@@ -64,7 +64,8 @@ struct Write {
 
 const FULL: Write = Write { port: 1, datagram_bytes: 1472, bytes: 14_720 };
 
-/// Makes two writes in each poll, as quinn does, and returns the system calls. The socket is full in the polls that `stalls` marks.
+/// Makes two writes in each poll, as quinn does, and returns the system calls. The socket is full in the polls that
+/// `stalls` marks.
 fn calls(writes: &[Write], stalls: &[bool], is_batching: bool) -> Vec<Vec<Datagram>> {
     let kernel = Arc::new(Kernel::default());
     let socket: Arc<dyn AsyncUdpSocket> = if is_batching { Arc::new(Batching(kernel.clone())) } else { kernel.clone() };

@@ -1,7 +1,7 @@
 //! The TCP connection that tunnels QUIC between two brokers. It switches its congestion control between Cubic and BBR.
 //!
-//! Cubic adds no delay of its own, but takes each lost packet for congestion. BBR fills a lossy link, but needs a queue in
-//! the socket, and nearly stops for 200 ms every 10 s. So a tunnel uses BBR only while its send window sees losses.
+//! Cubic adds no delay of its own, but takes each lost packet for congestion. BBR fills a lossy link, but needs a queue
+//! in the socket, and nearly stops for 200 ms every 10 s. So a tunnel uses BBR only while its send window sees losses.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Congestion control algorithms for links without and with losses, each with the effect on tunnels if the kernel refuses it.
+/// Congestion control algorithms for links without and with losses, each with the effect on tunnels if the kernel
+/// refuses it.
 const FOR_CLEAN_LINKS: (&str, &str) = ("cubic", "may add delay");
 const FOR_LOSSY_LINKS: (&str, &str) = ("bbr", "are slow on a link that loses packets");
 
@@ -60,7 +61,8 @@ impl Outer {
         outer
     }
 
-    /// Asks the kernel, which may lack an algorithm or reserve it for root. The connection then keeps the one that it has.
+    /// Asks the kernel, which may lack an algorithm or reserve it for root. The connection then keeps the one that it
+    /// has.
     fn choose_congestion_control(&self) {
         let (name, _) = if self.was_lossy { FOR_LOSSY_LINKS } else { FOR_CLEAN_LINKS };
         if let Err(error) = set_congestion_control(&socket2::SockRef::from(&self.stream), name) {

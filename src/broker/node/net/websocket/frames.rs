@@ -15,7 +15,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpC
 use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, answer_close};
 use crate::net::read_ahead::Transport;
 
-/// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (RFC 6455 section 5.5.3).
+/// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (RFC 6455 section
+/// 5.5.3).
 const ANSWERS_BYTES: usize = 1024;
 /// Maximum payload of a sent frame in bytes.
 const FRAME_BYTES: usize = 64 * 1024;

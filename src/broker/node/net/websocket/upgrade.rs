@@ -1,5 +1,5 @@
-//! Server side of the opening handshake of a WebSocket (RFC 6455 section 4.2). A refused request gets an HTTP answer that says what
-//! is wrong.
+//! Server side of the opening handshake of a WebSocket (RFC 6455 section 4.2). A refused request gets an HTTP answer
+//! that says what is wrong.
 
 use std::io;
 use std::time::Duration;

@@ -1,12 +1,13 @@
-//! Answers a question of the controller's operator, if this broker's own configuration allows it. A site may belong to another
-//! organisation, so nothing in the plan or the bundle can give that consent.
+//! Answers a question of the controller's operator, if this broker's own configuration allows it. A site may belong to
+//! another organisation, so nothing in the plan or the bundle can give that consent.
 
 use super::report;
 use crate::context::Context;
 use crate::controller::questions::{ANSWER_BYTES_MAX, Query};
 use crate::ops::protocol::{Refusal, RefusalCode, Request, encode};
 
-/// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` for a question of a later release.
+/// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` for a question of a later
+/// release.
 pub async fn answer(context: &Context, query: Option<Query>) -> String {
     consented(context, query).await.unwrap_or_else(|refusal| encode(&refusal))
 }

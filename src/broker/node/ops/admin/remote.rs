@@ -1,5 +1,5 @@
-//! Passes an operator's question to another broker, at the controller. It decides how long the operator should wait, and says why
-//! there is no answer.
+//! Passes an operator's question to another broker, at the controller. It decides how long the operator should wait,
+//! and says why there is no answer.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use crate::ops::protocol::{Refusal, RefusalCode};
 const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
 /// Longest wait of one request on the socket. The command then asks again.
 const HOLD: Duration = Duration::from_secs(2);
-/// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a handshake.
+/// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a
+/// handshake.
 const CALL_MS: u64 = 30_000;
 /// Time that a broker has for its answer, in milliseconds. A whole log takes over half a minute at 64 kbit/s.
 const ANSWER_MS: u64 = 90_000;
@@ -87,7 +88,8 @@ fn check_state(status: &BrokerStatus) -> Result<(), Refusal> {
     }
 }
 
-/// `rest_s` is the time until the next call of a resting broker that cannot be woken. Such a broker is given up when it becomes silent.
+/// `rest_s` is the time until the next call of a resting broker that cannot be woken. Such a broker is given up when it
+/// becomes silent.
 fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Result<Progress, Refusal> {
     let late = |what: &str, millis: u64| {
         Refusal::new(RefusalCode::Unreachable, format!("{broker} is unreachable: {what} within {} s", millis / 1000))

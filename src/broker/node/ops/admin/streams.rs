@@ -142,8 +142,8 @@ async fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, S
     Ok(Confirmed { confirmed: settled.iter().map(TenantId::to_string).collect() })
 }
 
-/// Removes one tenant, or all, from the list of missing streams, and reopens them so that their publishes succeed again. Returns
-/// those that were in the list.
+/// Removes one tenant, or all, from the list of missing streams, and reopens them so that their publishes succeed
+/// again. Returns those that were in the list.
 async fn settle(context: &Context, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
     let settled = context.streams.missing.settle(only)?;
     for tenant in settled.iter().filter_map(|id| context.shared.tenant(id.as_str())) {

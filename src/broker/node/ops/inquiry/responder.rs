@@ -1,7 +1,8 @@
-//! Responds to *inquiries*, diagnostic requests about a tenant, that arrive as messages from clients of any broker. A queue has a
-//! task only while it has requests, so idle tenants cost nothing.
+//! Responds to *inquiries*, diagnostic requests about a tenant, that arrive as messages from clients of any broker. A
+//! queue has a task only while it has requests, so idle tenants cost nothing.
 //!
-//! A response is routed like those of the stream store: to the session that asked, and to no other subscriber of its reply subject.
+//! A response is routed like those of the stream store: to the session that asked, and to no other subscriber of its
+//! reply subject.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -104,7 +105,8 @@ fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     Refusal::new(RefusalCode::Role, "only the tenant's administrators and superusers may ask this")
 }
 
-/// Encodes a report. Its lists of sessions and agents are halved until it has at most `bytes_max`, or until they have one row.
+/// Encodes a report. Its lists of sessions and agents are halved until it has at most `bytes_max`, or until they have
+/// one row.
 fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
     loop {
         let payload = serde_json::to_vec(&report).unwrap_or_default();

@@ -16,7 +16,8 @@ use super::Job;
 /// Estimated time in which the home ranks one session.
 const SESSION_NANOS: u64 = 200;
 
-/// Time for which the end of sessions waits for its commit. The refusal must arrive within the 5 s for which commands wait.
+/// Time for which the end of sessions waits for its commit. The refusal must arrive within the 5 s for which commands
+/// wait.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Job<'_> {

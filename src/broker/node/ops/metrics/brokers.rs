@@ -1,5 +1,5 @@
-//! Metrics of this broker's problems and backups. The *controller*, which manages the fabric, also exports the health of the other brokers. No
-//! label contains text that one of those brokers has chosen.
+//! Metrics of this broker's problems and backups. The *controller*, which manages the fabric, also exports the health
+//! of the other brokers. No label contains text that one of those brokers has chosen.
 
 use std::collections::BTreeMap;
 use std::fmt;

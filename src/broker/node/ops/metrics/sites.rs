@@ -1,5 +1,5 @@
-//! Metrics of stream sources and mirrors (*copies*), and of *sites*, a tenant's further stream stores. Everybody who reaches the
-//! listener can read them, so no label names a stream.
+//! Metrics of stream sources and mirrors (*copies*), and of *sites*, a tenant's further stream stores. Everybody who
+//! reaches the listener can read them, so no label names a stream.
 
 use std::fmt;
 
@@ -11,7 +11,8 @@ use super::{NodeCollector, Samples, gauges, happened, one};
 use crate::ops::protocol::status::SiteOutlook;
 
 impl NodeCollector {
-    /// Adds the sums of each tenant's copies, by the store of their origins. They fall when a copy is deleted, so none is a counter.
+    /// Adds the sums of each tenant's copies, by the store of their origins. They fall when a copy is deleted, so none
+    /// is a counter.
     pub(super) fn copies(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let tenants = self.context.shared.tenants();
         let mut all = Vec::new();

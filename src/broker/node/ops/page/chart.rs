@@ -44,7 +44,8 @@ impl Chart {
         self.0.back().is_none_or(|last| now >= last.at.plus_millis(PAGE_SAMPLE_MS_MIN))
     }
 
-    /// Returns the ages of the samples, their totals, and the lines of the parts with the highest peaks or the latest lead.
+    /// Returns the ages of the samples, their totals, and the lines of the parts with the highest peaks or the latest
+    /// lead.
     pub(super) fn report(&self, now: Time) -> Value {
         let points: Vec<_> = self.0.iter().filter(|point| now < point.at.plus_millis(PAGE_HISTORY_MS)).collect();
         let line = |name: &str| {
@@ -67,7 +68,8 @@ impl Point {
     }
 }
 
-/// Returns the names of the lines. The present leader is always one, so that a past flood cannot hide a smaller one that runs.
+/// Returns the names of the lines. The present leader is always one, so that a past flood cannot hide a smaller one
+/// that runs.
 fn shown<'p>(points: &[&'p Point]) -> Vec<&'p str> {
     let mut peaks = BTreeMap::new();
     for (name, value) in points.iter().flat_map(|point| &point.leaders) {

@@ -1,4 +1,5 @@
-//! Builds the web page's map of brokers and its table of *edges*, the links between them, with the load of this broker's own edges.
+//! Builds the web page's map of brokers and its table of *edges*, the links between them, with the load of this
+//! broker's own edges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -163,7 +164,8 @@ fn tenants_of(context: &Context, tenants: &Tenants, own: &OwnEdge) -> Arc<Tenant
     Arc::new(tenants.iter().filter(|tenant| should_carry(tenant)).map(|tenant| tenant.key()).collect())
 }
 
-/// Names some tenants of an edge. A tenant that the operator searches for is the first, so that the search finds its edges.
+/// Names some tenants of an edge. A tenant that the operator searches for is the first, so that the search finds its
+/// edges.
 fn carried(tenants: &Tenants, set: &TenantSet, wanted: Option<TenantKey>) -> String {
     let first = wanted.filter(|wanted| set.contains(*wanted));
     let keys = first.into_iter().chain(set.iter().filter(|key| Some(*key) != first));

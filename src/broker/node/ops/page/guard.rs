@@ -1,5 +1,5 @@
-//! Guards the operators' HTTP port and web page: checks the host, origin and secret of requests, and sets the browser's security
-//! headers.
+//! Guards the operators' HTTP port and web page: checks the host, origin and secret of requests, and sets the browser's
+//! security headers.
 
 use std::net::IpAddr;
 
@@ -33,7 +33,8 @@ const OF_BROWSERS: [&str; 4] = ["origin", "referer", "sec-fetch-site", "sec-fetc
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalAddress(pub(crate) IpAddr);
 
-/// Refuses malformed requests on all routes, and those of a browser under a foreign name. Prometheus and probes may use any name.
+/// Refuses malformed requests on all routes, and those of a browser under a foreign name. Prometheus and probes may use
+/// any name.
 pub(crate) async fn screen(State(context): State<Context>, request: Request, next: Next) -> Response {
     if let Err(error) = check_plain_head(&request) {
         return refuse(&context, error.status(), &error.to_string());
@@ -94,8 +95,9 @@ pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Respo
 
 /// Returns true if a request has the marks of a browser.
 ///
-/// After DNS rebinding, a page asks its own origin without TLS. The browser then sends neither `Origin` nor `Sec-Fetch-Site`, and
-/// the page can switch `Referer` off. It can change `Accept-Language`, but not remove it. Runtimes of JavaScript send `*` there.
+/// After DNS rebinding, a page asks its own origin without TLS. The browser then sends neither `Origin` nor
+/// `Sec-Fetch-Site`, and the page can switch `Referer` off. It can change `Accept-Language`, but not remove it.
+/// Runtimes of JavaScript send `*` there.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let has_browser_name = text_of(headers, header::USER_AGENT).starts_with("Mozilla/");
     OF_BROWSERS.iter().any(|name| headers.contains_key(*name))
@@ -113,8 +115,8 @@ fn text_of(headers: &HeaderMap, name: HeaderName) -> &str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns true if `Host` names this machine. Other names are refused, because their owners can point them at any address (DNS
-/// rebinding). Any port is accepted, because an SSH tunnel may use another one.
+/// Returns true if `Host` names this machine. Other names are refused, because their owners can point them at any
+/// address (DNS rebinding). Any port is accepted, because an SSH tunnel may use another one.
 fn is_own_host(host: &str, local: Option<IpAddr>) -> bool {
     let Some(authority) = host.parse::<Authority>().ok().filter(|_| !host.contains('@')) else { return false };
     let name = authority.host();

@@ -21,8 +21,8 @@ pub(super) fn choices(context: &Context, query: &Query) -> Value {
     json!(ids)
 }
 
-/// Returns the tenant's brokers and edges by the bundle, or `null` if this broker has no such tenant. `without_path` has
-/// those of its brokers that the bundle does not connect to this one.
+/// Returns the tenant's brokers and edges by the bundle, or `null` if this broker has no such tenant. `without_path`
+/// has those of its brokers that the bundle does not connect to this one.
 pub(super) fn of_tenant(context: &Context, tenant: &str) -> Value {
     let trust = context.trust();
     let bundle = trust.bundle();

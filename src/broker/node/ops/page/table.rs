@@ -1,5 +1,5 @@
-//! Searches, sorts and truncates the tables of the operators' web page. The broker does this, so a response is small however many
-//! rows there are.
+//! Searches, sorts and truncates the tables of the operators' web page. The broker does this, so a response is small
+//! however many rows there are.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -66,8 +66,8 @@ impl<'r> Cell<'r> {
     }
 }
 
-/// Returns `{"total", "found", "omitted", "rows"}`. The first column decides between rows with equal cells. `omitted` is the number
-/// of further rows that the caller does not have.
+/// Returns `{"total", "found", "omitted", "rows"}`. The first column decides between rows with equal cells. `omitted`
+/// is the number of further rows that the caller does not have.
 pub(super) fn select<R>(
     rows: impl Iterator<Item = R>,
     columns: &[Column<R>],

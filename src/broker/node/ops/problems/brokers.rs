@@ -1,4 +1,5 @@
-//! Finds the problems of the other brokers at the *controller*, to which they report. Equal problems of many brokers are one entry.
+//! Finds the problems of the other brokers at the *controller*, to which they report. Equal problems of many brokers
+//! are one entry.
 //!
 //! A broker's own words appear only in a cause and under its own name, never in a command.
 

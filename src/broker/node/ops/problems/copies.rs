@@ -1,5 +1,5 @@
-//! Finds problems in sources and mirrors (*copies*). Those that collect the messages of sites at the home matter most: while one has
-//! stopped, acknowledged readings pile up at its site.
+//! Finds problems in sources and mirrors (*copies*). Those that collect the messages of sites at the home matter most:
+//! while one has stopped, acknowledged readings pile up at its site.
 
 use glocal_core::name::SiteName;
 use glocal_stream::keeper::{CopyReport, CopyState, Gap};
@@ -115,7 +115,8 @@ fn maybe_missed(owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     Some(about(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
 }
 
-/// Returns true if a copy brings the messages of a site to the home. Any client can make other copies, and make them fail.
+/// Returns true if a copy brings the messages of a site to the home. Any client can make other copies, and make them
+/// fail.
 const fn collects(copy: &CopyReport) -> bool {
     copy.is_at_sites && !copy.is_mirror
 }

@@ -351,8 +351,8 @@ impl Store {
 }
 
 impl Owner {
-    /// Returns a command for a client of the tenant. The reader must fill in the context, because the current one may be that of
-    /// another tenant.
+    /// Returns a command for a client of the tenant. The reader must fill in the context, because the current one may
+    /// be that of another tenant.
     pub(super) fn command(&self, words: &str, name: Option<&str>) -> Step {
         let separator = if name.is_some_and(|name| name.starts_with('-')) { " --" } else { "" };
         let name = name.map(|name| format!(" {}", shell_word(name))).unwrap_or_default();

@@ -12,7 +12,8 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     unstated(facts).into_iter().chain(ignored(facts))
 }
 
-/// Returns a problem if several edges are full together, or if one of them loses as many packets as many bridges in one buffer do.
+/// Returns a problem if several edges are full together, or if one of them loses as many packets as many bridges in one
+/// buffer do.
 fn unstated(facts: &Facts) -> Option<Problem> {
     // The total rate would tell one tenant about the traffic of others.
     if facts.is_for_one_tenant {

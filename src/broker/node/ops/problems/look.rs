@@ -33,7 +33,8 @@ use crate::streams::HomeRefusal;
 use crate::trust::{Trust, unix_now};
 use crate::watch::absences::Grace;
 
-/// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the request.
+/// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the
+/// request.
 const SHORT: Duration = Duration::from_secs(1);
 
 /// Time for which a look waits for a busy store.
@@ -70,7 +71,8 @@ struct Answers {
     outlook: Option<Outlook>,
 }
 
-/// Looks whenever nobody else has done so for a while, until the node ends. So refusals have their times, and a site its growth.
+/// Looks whenever nobody else has done so for a while, until the node ends. So refusals have their times, and a site
+/// its growth.
 pub(crate) async fn keep_looking(context: Context) {
     let looking = async {
         loop {
@@ -86,7 +88,8 @@ pub(crate) async fn keep_looking(context: Context) {
     context.stop.run_until_cancelled(Box::pin(both)).await;
 }
 
-/// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the broker ends.
+/// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the
+/// broker ends.
 pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience: Patience) -> Option<Look> {
     let began = context.clock.now();
     let (survey, refusals, outlook, edges) = tokio::join!(

@@ -5,7 +5,8 @@ use super::problem::{Level, Problem, Step, counted};
 use crate::controller::health::Reason;
 
 const DAY_S: u64 = 86_400;
-/// Age above which a backup is old, in days. A daily backup may fail once. The alert `GlocalBackupOld` has the same limit.
+/// Age above which a backup is old, in days. A daily backup may fail once. The alert `GlocalBackupOld` has the same
+/// limit.
 const BACKUP_AGE_DAYS_MAX: u64 = 2;
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {

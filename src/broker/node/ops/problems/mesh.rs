@@ -1,7 +1,7 @@
 //! Finds problems in the links between brokers (*edges*).
 //!
-//! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one. Otherwise one
-//! site that is cut off would turn all others red.
+//! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one.
+//! Otherwise one site that is cut off would turn all others red.
 
 use glocal_core::limits::{PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
@@ -108,7 +108,8 @@ pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level 
     if lasted_ms < grace_ms { Level::Note } else { Level::Warning }
 }
 
-/// Returns the problem of the lost brokers that are no neighbours. The problem of its edge already tells of a neighbour.
+/// Returns the problem of the lost brokers that are no neighbours. The problem of its edge already tells of a
+/// neighbour.
 fn far_brokers(facts: &Facts) -> Option<Problem> {
     let is_far = |broker: &&String| facts.mesh.own_edges.iter().all(|edge| edge.peer != **broker);
     let is_untold = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);

@@ -1,5 +1,5 @@
-//! Takes the facts from the status of a broker before release 0.9.0. After an upgrade, the command line is newer than the broker until
-//! that restarts. Such a broker tells nothing about its refusals.
+//! Takes the facts from the status of a broker before release 0.9.0. After an upgrade, the command line is newer than
+//! the broker until that restarts. Such a broker tells nothing about its refusals.
 
 use glocal_core::time::UnixTime;
 

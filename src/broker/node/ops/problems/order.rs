@@ -1,5 +1,5 @@
-//! Orders problems so that a list can be cut anywhere: by severity, and then in turns. No tenant, cause or client with many problems
-//! can push the only problem of another far down.
+//! Orders problems so that a list can be cut anywhere: by severity, and then in turns. No tenant, cause or client with
+//! many problems can push the only problem of another far down.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ pub(super) fn fair(problems: Vec<Problem>) -> Vec<Problem> {
     problems
 }
 
-/// Returns the one other broker that a problem is about, or else its tenant. A broker chooses the tenants in its report by itself, so
-/// these must not give it more turns.
+/// Returns the one other broker that a problem is about, or else its tenant. A broker chooses the tenants in its report
+/// by itself, so these must not give it more turns.
 fn party(problem: &Problem) -> Option<String> {
     match problem.brokers.as_slice() {
         [broker] => Some(broker.clone()),

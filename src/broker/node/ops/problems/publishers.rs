@@ -37,7 +37,8 @@ fn describe(reason: Reason, title: String, tenant: &str, publishers: &[FailingPu
     Problem::new(Level::Warning, reason, title, cause, step).tenant(tenant).clients(&clients)
 }
 
-/// Quotes one topic for each first level, the most common level first. So a single client cannot hide the mistake of a fleet.
+/// Quotes one topic for each first level, the most common level first. So a single client cannot hide the mistake of a
+/// fleet.
 fn examples(publishers: &[FailingPublisher]) -> String {
     let mut groups = BTreeMap::<_, Vec<&[u8]>>::new();
     for FailingPublisher { subject, .. } in publishers {

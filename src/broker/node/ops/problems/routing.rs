@@ -1,4 +1,5 @@
-//! Finds problems in the routes. Each is reported by a broker at the edge that causes it, so a controller shows it once.
+//! Finds problems in the routes. Each is reported by a broker at the edge that causes it, so a controller shows it
+//! once.
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::time::UnixTime;

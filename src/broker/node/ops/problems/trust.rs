@@ -9,7 +9,8 @@ use super::problem::{Level, Problem, Step, counted};
 use crate::controller::health::Reason;
 use crate::ops::protocol::status::{AwaitedSection, BundleStatus, EndingCertificates};
 
-/// Remaining validity below which the end of the broker's certificate or of the bundle is critical, in seconds. Both stop every client.
+/// Remaining validity below which the end of the broker's certificate or of the bundle is critical, in seconds. Both
+/// stop every client.
 const URGENT_S: i64 = 24 * 60 * 60;
 const PLAN_MACHINE: &str = "on the machine with the plan";
 

@@ -1,4 +1,5 @@
-//! JSON types of the report for `glocal edges`: a broker's links to other brokers (*edges*), and its unacknowledged messages.
+//! JSON types of the report for `glocal edges`: a broker's links to other brokers (*edges*), and its unacknowledged
+//! messages.
 
 use serde::{Deserialize, Serialize};
 

@@ -35,7 +35,8 @@ pub struct Problem {
     pub clients_omitted: usize,
     /// At a controller, the other brokers that it is about. It is empty for a problem of this broker.
     pub brokers: Vec<String>,
-    /// Cause and next step in one line. Its figures change seldom, because each change costs a report to the controller.
+    /// Cause and next step in one line. Its figures change seldom, because each change costs a report to the
+    /// controller.
     pub text: String,
     /// Headline for the page.
     pub title: String,

@@ -21,7 +21,7 @@ pub struct Remote {
 pub enum Progress {
     /// There is no answer yet, for the reason in this text.
     Waiting(String),
-    /// The broker's answer, which should be the JSON that its own socket would give. It is wrapped in a string, so that a hostile
-    /// broker cannot speak in the controller's name.
+    /// The broker's answer, which should be the JSON that its own socket would give. It is wrapped in a string, so that
+    /// a hostile broker cannot speak in the controller's name.
     Answered(String),
 }

@@ -1,4 +1,5 @@
-//! JSON types of the report for `glocal routes`: the links between brokers, and each tenant's routes, as one broker knows them.
+//! JSON types of the report for `glocal routes`: the links between brokers, and each tenant's routes, as one broker
+//! knows them.
 
 use serde::{Deserialize, Serialize};
 

@@ -38,7 +38,8 @@ pub struct Status {
     pub summary: Option<Summary>,
     /// Bundle in force.
     pub bundle: BundleStatus,
-    /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one tenant.
+    /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one
+    /// tenant.
     #[serde(default)]
     pub pending: Vec<String>,
     /// Advice if the broker's certificate is not valid yet, expires soon, or has expired.
@@ -64,13 +65,15 @@ pub struct Status {
     /// True while the store refuses messages because its disk is full.
     #[serde(default)]
     pub disk_full: bool,
-    /// Damaged rows that the store has met since the broker's start. Absent without any, and in a report for one tenant.
+    /// Damaged rows that the store has met since the broker's start. Absent without any, and in a report for one
+    /// tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_rows: Option<u64>,
     /// A line for each queue of MQTT messages for another store that has lately dropped some.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropping_queues: Vec<String>,
-    /// A line for each limit of stored MQTT sessions that is nearly used up, and for a client that was lately refused room.
+    /// A line for each limit of stored MQTT sessions that is nearly used up, and for a client that was lately refused
+    /// room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub session_shortages: Vec<String>,
     /// A line for each stream about which a home and a site disagree.
@@ -91,7 +94,8 @@ pub struct Status {
     /// The last backup. Absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<LastBackup>,
-    /// At a controller, the other brokers. Absent in a report for one tenant, because their problems can name any tenant.
+    /// At a controller, the other brokers. Absent in a report for one tenant, because their problems can name any
+    /// tenant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub brokers: Vec<BrokerStatus>,
     /// `null` unless the broker has `stream_store`.

@@ -1,7 +1,8 @@
-//! Types of operators' commands on stored streams, such as export and import, and of the responses on the operators' socket.
+//! Types of operators' commands on stored streams, such as export and import, and of the responses on the operators'
+//! socket.
 //!
-//! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import follow its request
-//! line. An export and the progress of a check come before the answer, as [`Interim`] lines.
+//! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import
+//! follow its request line. An export and the progress of a check come before the answer, as [`Interim`] lines.
 
 use std::fmt;
 
@@ -34,7 +35,8 @@ impl fmt::Debug for Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Replace a key. When the old one is not needed any more, the answer is [`Done`], or [`TenantCount`] for the master key.
+    /// Replace a key. When the old one is not needed any more, the answer is [`Done`], or [`TenantCount`] for the
+    /// master key.
     Rotate,
     /// Delete all streams. The answer is [`Done`].
     Erase,

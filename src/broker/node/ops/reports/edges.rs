@@ -1,4 +1,5 @@
-//! Builds the report for `glocal edges`: this broker's links to other brokers (*edges*), and its unacknowledged messages.
+//! Builds the report for `glocal edges`: this broker's links to other brokers (*edges*), and its unacknowledged
+//! messages.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Builds the report for `glocal routes`: the links between brokers (*edges*) and each tenant's routes, as this broker knows them.
+//! Builds the report for `glocal routes`: the links between brokers (*edges*) and each tenant's routes, as this broker
+//! knows them.
 
 use std::sync::Arc;
 

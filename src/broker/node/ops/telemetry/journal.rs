@@ -51,7 +51,8 @@ fn entry_of(event: &str) -> String {
     text.lines().flat_map(|line| [prefix(level), line, "\n"]).collect()
 }
 
-/// Returns the level of an event, and its text without the timestamp. JSON stays whole, because programs read its fields.
+/// Returns the level of an event, and its text without the timestamp. JSON stays whole, because programs read its
+/// fields.
 fn parse(event: &str) -> Option<(Level, &str)> {
     if event.starts_with('{') {
         let (_, rest) = event.split_once(r#""level":""#)?;

@@ -1,4 +1,5 @@
-//! Keeps the end of the log in memory, for `glocal status --log`. The broker may not be able to read its own log, as under systemd.
+//! Keeps the end of the log in memory, for `glocal status --log`. The broker may not be able to read its own log, as
+//! under systemd.
 
 use std::collections::VecDeque;
 

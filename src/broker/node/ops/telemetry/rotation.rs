@@ -8,10 +8,12 @@ use std::path::Path;
 
 use glocal_files::SECRET;
 
-/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older file.
+/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older
+/// file.
 const LOG_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Gives standard error a new file at `path`, if its present one is full. So the broker's final error is in the newest file, too.
+/// Gives standard error a new file at `path`, if its present one is full. So the broker's final error is in the newest
+/// file, too.
 pub(super) fn rotate_standard_error(path: &Path) -> io::Result<()> {
     if let Some(next) = rotate(io::stderr(), path)? {
         rustix::stdio::dup2_stderr(next)?;

@@ -1,4 +1,5 @@
-//! Describes in words, for the audit log, which rules, grants and revocations a tenant's administrator has added or removed.
+//! Describes in words, for the audit log, which rules, grants and revocations a tenant's administrator has added or
+//! removed.
 
 use std::collections::BTreeSet;
 

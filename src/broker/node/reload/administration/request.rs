@@ -1,5 +1,5 @@
-//! Authenticates and answers one request of a tenant's administrator to read or change the tenant's rules. Only its signature
-//! authenticates it, not the connection on which it came.
+//! Authenticates and answers one request of a tenant's administrator to read or change the tenant's rules. Only its
+//! signature authenticates it, not the connection on which it came.
 
 use std::sync::Arc;
 
@@ -92,8 +92,8 @@ async fn answer(
     Ok(answer)
 }
 
-/// Refuses a tenant's first rule for a fleet while a broker may not know such rules. That broker would refuse each bundle file of the
-/// controller, also for its other tenants. Without a controller, it refuses only this section.
+/// Refuses a tenant's first rule for a fleet while a broker may not know such rules. That broker would refuse each
+/// bundle file of the controller, also for its other tenants. Without a controller, it refuses only this section.
 async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), String> {
     if context.config().controller.is_none() {
         return Ok(());
@@ -107,7 +107,8 @@ async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), Stri
     }
 }
 
-/// Refuses `confine_sites` while the home or a neighbour of a site would ignore it. Only a controller knows their releases.
+/// Refuses `confine_sites` while the home or a neighbour of a site would ignore it. Only a controller knows their
+/// releases.
 async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String> {
     if context.config().controller.is_none() {
         return Ok(());
@@ -121,7 +122,8 @@ async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String
     }
 }
 
-/// Returns revocations for the known certificates that begin too late for these ones. Only a controller knows certificates.
+/// Returns revocations for the known certificates that begin too late for these ones. Only a controller knows
+/// certificates.
 async fn missed_by(
     context: &Context,
     tenant: &TenantId,
@@ -165,7 +167,8 @@ async fn submit(
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
     if change.is_check() {
-        // A check needs the same room in the rate as its change. It reads no records, so it leaves the room to that change.
+        // A check needs the same room in the rate as its change. It reads no records, so it leaves the room to that
+        // change.
         if let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
             rate.refund(TENANT_CHANGE_SECONDS);
         }

@@ -1,8 +1,8 @@
-//! Receives and answers the requests with which one tenant's administrators manage its rules, through an internal session of this
-//! broker.
+//! Receives and answers the requests with which one tenant's administrators manage its rules, through an internal
+//! session of this broker.
 //!
-//! The session belongs to the node's own principal for the tenant, and speaks the native protocol with the engine, like a client
-//! without a connection. So requests arrive from all brokers, at the tenant's expense.
+//! The session belongs to the node's own principal for the tenant, and speaks the native protocol with the engine, like
+//! a client without a connection. So requests arrive from all brokers, at the tenant's expense.
 
 use std::future::poll_fn;
 use std::sync::Arc;

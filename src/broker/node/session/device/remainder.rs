@@ -1,7 +1,8 @@
-//! Runs an MQTT session after its connection has ended: it publishes the will, waits in memory for its client (is *parked*), or
-//! passes to a new connection.
+//! Runs an MQTT session after its connection has ended: it publishes the will, waits in memory for its client (is
+//! *parked*), or passes to a new connection.
 //!
-//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the bundle no longer admits that.
+//! It has no socket and no buffers. It keeps the certificate of its last connection, and ends when the bundle no longer
+//! admits that.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -54,8 +55,8 @@ impl Drop for Listed {
     }
 }
 
-/// The slot that a remainder occupies: that of its connection, or one for parked sessions. So a tenant has a limited number of
-/// remainders, also while their wills wait for its rate limit.
+/// The slot that a remainder occupies: that of its connection, or one for parked sessions. So a tenant has a limited
+/// number of remainders, also while their wills wait for its rate limit.
 pub(super) enum Reservation {
     Connection(Arc<Presence>),
     Parked { _ticket: Ticket },
@@ -113,7 +114,8 @@ impl Remainder {
         }
     }
 
-    /// Ends the session if its client is no longer admitted, or if the node shuts down. Returns the time of the next check.
+    /// Ends the session if its client is no longer admitted, or if the node shuts down. Returns the time of the next
+    /// check.
     fn look(&mut self, now: Time) -> Time {
         let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
         if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {

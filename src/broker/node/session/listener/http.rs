@@ -1,7 +1,8 @@
 //! Listener for HTTP clients.
 //!
-//! A connection is a native session on a pipe, and `glocal-http` is the client at its other end. Both run in one task, so all the
-//! work counts against the tenant's share of the processor. The session decides how long the connection lives.
+//! A connection is a native session on a pipe, and `glocal-http` is the client at its other end. Both run in one task,
+//! so all the work counts against the tenant's share of the processor. The session decides how long the connection
+//! lives.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -132,8 +133,8 @@ impl AsyncWrite for Pipe {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Also waits until the last HTTP answer is written. That answer thus gets the time that a session has for its last frames, and
-    /// no more.
+    /// Also waits until the last HTTP answer is written. That answer thus gets the time that a session has for its last
+    /// frames, and no more.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
         Pin::new(&mut self.served).poll(cx).map(|_| Ok(()))

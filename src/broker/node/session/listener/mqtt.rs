@@ -19,7 +19,8 @@ use crate::os::random::rand_u64;
 use crate::session::device;
 use crate::trust::tls::{OldestTls, TlsError, mqtt_server_config};
 
-/// Silence after which the system probes a connection. It is longer than common keep-alives, so few devices ever get a probe.
+/// Silence after which the system probes a connection. It is longer than common keep-alives, so few devices ever get a
+/// probe.
 const TCP_PROBE_AFTER: Duration = Duration::from_secs(1_800);
 
 /// Accepts MQTT clients until the shutdown begins.
@@ -43,8 +44,8 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
 }
 
 async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
-    // An MQTT broker cannot ping, and a client may turn its keep-alive off. If this call fails, only the loss of such a client goes
-    // undetected.
+    // An MQTT broker cannot ping, and a client may turn its keep-alive off. If this call fails, only the loss of such a
+    // client goes undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
     let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;

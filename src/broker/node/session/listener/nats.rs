@@ -1,5 +1,5 @@
-//! Listener for NATS clients, always with TLS. One port supports both orders of the handshake: TLS first, or the server's INFO
-//! first.
+//! Listener for NATS clients, always with TLS. One port supports both orders of the handshake: TLS first, or the
+//! server's INFO first.
 //!
 //! The first byte shows that a client begins with TLS. A client that waits receives INFO in clear text, and must then
 //! begin with TLS. The broker reads no other bytes in clear text.
@@ -90,8 +90,8 @@ pub(super) async fn serve_proxy(
     session::run(context, stream, machine, chain, place, now, 0).await;
 }
 
-/// Waits for the first byte of TLS. Sends INFO in clear text if no byte arrives within `wait`. Returns true if the client
-/// began before that.
+/// Waits for the first byte of TLS. Sends INFO in clear text if no byte arrives within `wait`. Returns true if the
+/// client began before that.
 async fn begin(stream: &mut TcpStream, wait: Duration, info: &ServerInfo) -> std::io::Result<bool> {
     let mut first = [0];
     let early = tokio::time::timeout(wait, stream.peek(&mut first)).await;

@@ -1,5 +1,5 @@
-//! Listener for NATS clients over WebSocket. It uses the same TLS and the same state machine as NATS over TCP, with binary
-//! messages.
+//! Listener for NATS clients over WebSocket. It uses the same TLS and the same state machine as NATS over TCP, with
+//! binary messages.
 //!
 //! A browser presents its client certificate for every page that opens a WebSocket, including pages of other origins. A
 //! request with an origin is therefore refused unless the configuration lists this origin.

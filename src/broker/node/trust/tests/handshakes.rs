@@ -366,7 +366,8 @@ async fn clients_cannot_open_bridges() {
     );
 }
 
-/// Client's choice of a certificate that, like those of Go and Java, withholds it unless the server names its CA or none.
+/// Client's choice of a certificate that, like those of Go and Java, withholds it unless the server names its CA or
+/// none.
 #[derive(Debug)]
 struct Choosy(Arc<rustls::sign::CertifiedKey>);
 

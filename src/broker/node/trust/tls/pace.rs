@@ -1,9 +1,10 @@
-//! QUIC settings for the [`Pace`] of a bridge. A calm edge has rarer keep-alives. A metered one has very rare ones, and no path MTU
-//! discovery. An asymmetric edge has rarer acknowledgements, by QUIC's extension for their frequency.
+//! QUIC settings for the [`Pace`] of a bridge. A calm edge has rarer keep-alives. A metered one has very rare ones, and
+//! no path MTU discovery. An asymmetric edge has rarer acknowledgements, by QUIC's extension for their frequency.
 //!
-//! quinn fixes the timers of a connection before its handshake, when the accepter does not know the edge yet. So the dialler asks
-//! for these timers with a mark in the connection id of its first packet. The handshake authenticates that id (RFC 9000,
-//! section 7.3). An accepter that does not know the mark keeps its own keep-alives, which show both ends that the other one lives.
+//! quinn fixes the timers of a connection before its handshake, when the accepter does not know the edge yet. So the
+//! dialler asks for these timers with a mark in the connection id of its first packet. The handshake authenticates that
+//! id (RFC 9000, section 7.3). An accepter that does not know the mark keeps its own keep-alives, which show both ends
+//! that the other one lives.
 
 use std::sync::Arc;
 use std::time::Duration;

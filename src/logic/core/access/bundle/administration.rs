@@ -1,13 +1,13 @@
-//! Requests with which a tenant's administrators change its *section* (its part of the signed rules) without the fabric's operator,
-//! and the checks of these requests.
+//! Requests with which a tenant's administrators change its *section* (its part of the signed rules) without the
+//! fabric's operator, and the checks of these requests.
 //!
-//! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the tenant itself.
-//! A request cannot express any other change. The re-signer (the broker that renews the signed rules) verifies each request, signs
-//! the changed section, and spreads it like every newer bundle.
+//! The operator names the administrators in the plan. They may change only the [`TenantPart`], which belongs to the
+//! tenant itself. A request cannot express any other change. The re-signer (the broker that renews the signed rules)
+//! verifies each request, signs the changed section, and spreads it like every newer bundle.
 //!
-//! A change names the digest of the section that it replaces. Each change gives the section another revision, so this digest was in
-//! force only once. A request therefore takes effect at most once, and never undoes the change of another administrator.
-//! By the same revision, `glocal fabric apply` recognises that it must keep the tenant's rules.
+//! A change names the digest of the section that it replaces. Each change gives the section another revision, so this
+//! digest was in force only once. A request therefore takes effect at most once, and never undoes the change of another
+//! administrator. By the same revision, `glocal fabric apply` recognises that it must keep the tenant's rules.
 
 use std::collections::HashSet;
 
@@ -17,8 +17,8 @@ use crate::limits::{TENANT_FREE_REVOCATIONS_MAX, TENANT_REQUEST_SECONDS_MAX};
 use crate::name::{NodeId, REPLY_TOKEN, RawName};
 use crate::time::UnixTime;
 
-/// Raw name to which administrators send their requests. It is an inbox without an owner, because no region begins with `$`.
-/// Agents of the tenant can therefore write to it, but only the re-signer and superusers can read it.
+/// Raw name to which administrators send their requests. It is an inbox without an owner, because no region begins with
+/// `$`. Agents of the tenant can therefore write to it, but only the re-signer and superusers can read it.
 pub const TENANT_REQUESTS: &str = "inbox.$fabric.tenant";
 
 /// Time that a command may take between dating a revocation and dating its request, in seconds.
@@ -29,14 +29,16 @@ const PREPARATION_SECONDS: i64 = 5;
 pub struct Administrators {
     /// Agents of the tenant, `<region>/<agent>`.
     pub agents: Vec<NodeId>,
-    /// Number that grows with each of their changes. No two versions of the section are therefore equal, so that no request can be
-    /// repeated. The lower 32 bits count the changes, and the upper ones are the [`Self::revocation_bytes`].
+    /// Number that grows with each of their changes. No two versions of the section are therefore equal, so that no
+    /// request can be repeated. The lower 32 bits count the changes, and the upper ones are the
+    /// [`Self::revocation_bytes`].
     pub revision: u64,
 }
 
 impl Administrators {
-    /// Returns the size of the revocations that administrators have added. The list does not say who has added an entry. The sum is
-    /// part of the revision, because every release keeps the revision together with the tenant's part.
+    /// Returns the size of the revocations that administrators have added. The list does not say who has added an
+    /// entry. The sum is part of the revision, because every release keeps the revision together with the tenant's
+    /// part.
     #[must_use]
     pub const fn revocation_bytes(&self) -> u64 {
         self.revision >> u32::BITS
@@ -152,8 +154,8 @@ impl TenantRequest {
         if is_timely { Ok(()) } else { Err(TenantRefusal::Time(self.at)) }
     }
 
-    /// Returns the new revocations that mean all certificates so far, one for each name. Their date has reached the sender's clock.
-    /// It leaves out the regions that the tenant lacks, so that nobody searches them for certificates.
+    /// Returns the new revocations that mean all certificates so far, one for each name. Their date has reached the
+    /// sender's clock. It leaves out the regions that the tenant lacks, so that nobody searches them for certificates.
     #[must_use]
     pub fn revocations_until_now(&self, section: &Section) -> Vec<Revocation> {
         let Some(change) = &self.change else { return Vec::new() };
@@ -172,7 +174,8 @@ impl TenantRequest {
         found
     }
 
-    /// Returns true if the change counts against its tenant's rate even if it is refused, because its check is much work.
+    /// Returns true if the change counts against its tenant's rate even if it is refused, because its check is much
+    /// work.
     #[must_use]
     pub fn is_costly(&self, section: &Section) -> bool {
         let Some(change) = &self.change else { return false };
@@ -193,7 +196,8 @@ impl Section {
         }
     }
 
-    /// Returns the section with its `TenantPart` replaced, and with grants and rules sorted. Its earlier revocations stay in force.
+    /// Returns the section with its `TenantPart` replaced, and with grants and rules sorted. Its earlier revocations
+    /// stay in force.
     #[must_use]
     pub fn with_part(&self, part: TenantPart, revision: u64) -> Self {
         let TenantPart { mut grants, mut rules, owner_only_replies, revocations: new } = part;
@@ -217,8 +221,8 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns the section of the administrator's tenant after a change. The re-signer adds the `further` revocations itself, so they
-    /// may end in the future.
+    /// Returns the section of the administrator's tenant after a change. The re-signer adds the `further` revocations
+    /// itself, so they may end in the future.
     ///
     /// # Errors
     /// The reason to refuse the change.

@@ -1,8 +1,8 @@
-//! Decides whether a verified certificate may connect, as a client or as a broker. The bundle lists the allowed issuers and the revoked
-//! certificates.
+//! Decides whether a verified certificate may connect, as a client or as a broker. The bundle lists the allowed issuers
+//! and the revoked certificates.
 //!
-//! The caller has verified the signatures, and takes the issuer from the verified path. Every function refuses unless an entry of
-//! the bundle allows the leaf.
+//! The caller has verified the signatures, and takes the issuer from the verified path. Every function refuses unless
+//! an entry of the bundle allows the leaf.
 
 use super::checked::TenantEntry;
 use super::{Bundle, BundleState};
@@ -73,8 +73,8 @@ impl Bundle {
         Ok(node)
     }
 
-    /// Decides whether a leaf may represent one tenant on a dedicated edge, where each tenant has its own connection. Returns the
-    /// broker of the leaf. Such a leaf is a broker's leaf whose `O` names the tenant.
+    /// Decides whether a leaf may represent one tenant on a dedicated edge, where each tenant has its own connection.
+    /// Returns the broker of the leaf. Such a leaf is a broker's leaf whose `O` names the tenant.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -91,8 +91,8 @@ impl Bundle {
         Ok(node)
     }
 
-    /// Decides whether there may be sessions without a certificate as `tenant`. The tenant must be in the bundle, have no issuers
-    /// and be no superuser.
+    /// Decides whether there may be sessions without a certificate as `tenant`. The tenant must be in the bundle, have
+    /// no issuers and be no superuser.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -113,8 +113,8 @@ impl Bundle {
         if self.state(now) <= oldest { Ok(()) } else { Err(Deny::BundleExpired) }
     }
 
-    /// Checks the leaf of a broker. Its `O` is the broker's organisation, or with `for_tenant` a tenant of the bundle. In both
-    /// cases the issuer must be one of the broker's: the issuers of a tenant's agents cannot issue brokers.
+    /// Checks the leaf of a broker. Its `O` is the broker's organisation, or with `for_tenant` a tenant of the bundle.
+    /// In both cases the issuer must be one of the broker's: the issuers of a tenant's agents cannot issue brokers.
     fn check_node(
         &self,
         node: &NodeId,
@@ -143,8 +143,8 @@ impl Bundle {
 }
 
 impl TenantEntry {
-    /// Returns true if the key may issue agents of this tenant in the region. Without a region in the leaf, any region of the key
-    /// suffices.
+    /// Returns true if the key may issue agents of this tenant in the region. Without a region in the leaf, any region
+    /// of the key suffices.
     fn may_issue(&self, issuer: KeyId, region: Option<&Label>) -> bool {
         let entry =
             self.issuers.binary_search_by_key(&issuer, |(key, _)| *key).ok().and_then(|at| self.issuers.get(at));

@@ -1,9 +1,10 @@
-//! Shortens the list of revoked certificates in a response to a tenant's administrator, so that the response keeps to its size limit.
+//! Shortens the list of revoked certificates in a response to a tenant's administrator, so that the response keeps to
+//! its size limit.
 //!
-//! The operator can revoke far more certificates than fit into a response (an *answer*). A change only adds revocations, so an
-//! answer may leave some out. It then ends with a *marker*: a revocation by serial number whose issuer is no key, and whose number
-//! counts the missing entries. The commands of all releases can decode such an answer. They send the marker back, and the re-signer
-//! ignores it.
+//! The operator can revoke far more certificates than fit into a response (an *answer*). A change only adds
+//! revocations, so an answer may leave some out. It then ends with a *marker*: a revocation by serial number whose
+//! issuer is no key, and whose number counts the missing entries. The commands of all releases can decode such an
+//! answer. They send the marker back, and the re-signer ignores it.
 
 use super::{Revocation, Section, TenantAnswer, TenantPart};
 use crate::access::identity::KeyId;
@@ -47,8 +48,8 @@ impl Section {
         }
     }
 
-    /// Returns the revocations for an answer that has `room` bytes for them. If not all fit, those of names come before those of
-    /// serial numbers, and newer ones before older ones.
+    /// Returns the revocations for an answer that has `room` bytes for them. If not all fit, those of names come before
+    /// those of serial numbers, and newer ones before older ones.
     #[must_use]
     pub fn revocations_within(&self, room: usize) -> Vec<Revocation> {
         let is_serial = |revocation: &&Revocation| matches!(revocation, Revocation::Serial { .. });

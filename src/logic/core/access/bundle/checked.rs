@@ -1,5 +1,5 @@
-//! Validates a bundle, and indexes it for lookups. It is assembled from the *head*, which all brokers hold, and the tenants' *sections*
-//! that this broker has.
+//! Validates a bundle, and indexes it for lookups. It is assembled from the *head*, which all brokers hold, and the
+//! tenants' *sections* that this broker has.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -30,8 +30,8 @@ pub enum BundleState {
 
 /// A checked bundle.
 ///
-/// It may be incomplete: a broker holds only the sections of tenants that it may serve. A tenant without a section is unknown and
-/// refused.
+/// It may be incomplete: a broker holds only the sections of tenants that it may serve. A tenant without a section is
+/// unknown and refused.
 #[derive(Clone, Debug)]
 pub struct Bundle {
     head: Head,
@@ -67,8 +67,8 @@ impl Bundle {
         Self::assemble_with_earlier(head, sections, Vec::new())
     }
 
-    /// As [`Bundle::assemble`], with sections of an earlier head that await their successors. Edges that the head does not have
-    /// are removed from them.
+    /// As [`Bundle::assemble`], with sections of an earlier head that await their successors. Edges that the head does
+    /// not have are removed from them.
     ///
     /// # Errors
     /// As [`Bundle::assemble`].

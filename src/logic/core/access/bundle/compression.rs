@@ -1,5 +1,5 @@
-//! A tenant's setting in the signed rules that says whether brokers may compress its data: the batches between stores, and the heads of
-//! messages on metered edges.
+//! A tenant's setting in the signed rules that says whether brokers may compress its data: the batches between stores,
+//! and the heads of messages on metered edges.
 
 use super::extensions::COMPRESSION;
 use super::{Extension, Section};

@@ -1,11 +1,11 @@
 //! Limits a tenant's sites to the rights of their own clients, so that a stolen site harms only itself.
 //!
-//! A *confined region* is the region of such a site, unless the tenant's home is there, too. It is one principal, with all that the
-//! tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}` stands for every name that the
-//! rule selects, and a deny rule for some names does not count.
+//! A *confined region* is the region of such a site, unless the tenant's home is there, too. It is one principal, with
+//! all that the tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}`
+//! stands for every name that the rule selects, and a deny rule for some names does not count.
 //!
-//! The plan confines by an extension. A tenant's file does so by a rule that gives no right, because the part that administrators change has
-//! no room for a further field. Earlier releases pass both on, and ignore them.
+//! The plan confines by an extension. A tenant's file does so by a rule that gives no right, because the part that
+//! administrators change has no room for a further field. Earlier releases pass both on, and ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,7 +117,8 @@ impl Section {
         })
     }
 
-    /// Checks that a broker may serve a client of this tenant. Nothing that a stranger sends would leave a confined region.
+    /// Checks that a broker may serve a client of this tenant. Nothing that a stranger sends would leave a confined
+    /// region.
     ///
     /// # Errors
     /// [`Deny::ConfinedRegion`].
@@ -183,7 +184,8 @@ impl<'c> Region<'c> {
         is_session_name(name) && name.split('.').nth(1) == Some(self.name.as_str())
     }
 
-    /// Returns true if a message from the region can match a filter. Answers need no filter, because they follow their requests.
+    /// Returns true if a message from the region can match a filter. Answers need no filter, because they follow their
+    /// requests.
     #[must_use]
     pub fn may_serve(self, filter: &RawFilter) -> bool {
         let text = filter.as_str();

@@ -1,10 +1,12 @@
-//! Typed extensions of a *section*, one tenant's part of the signed rules. This module also encodes two of them: the tenant's own
-//! CAs, and the brokers that do not serve it.
+//! Typed extensions of a *section*, one tenant's part of the signed rules. This module also encodes two of them: the
+//! tenant's own CAs, and the brokers that do not serve it.
 //!
-//! A broker refuses a section with a critical extension that it does not know. It keeps other unknown extensions, also when it signs.
+//! A broker refuses a section with a critical extension that it does not know. It keeps other unknown extensions, also
+//! when it signs.
 //!
-//! A broker that refuses a section would use the tenant's old one while it awaits a successor. So a section gets another id when its
-//! set of critical types changes, and the old section ends with the new head. Both ids have the same [`SectionId::lineage`].
+//! A broker that refuses a section would use the tenant's old one while it awaits a successor. So a section gets
+//! another id when its set of critical types changes, and the old section ends with the new head. Both ids have the
+//! same [`SectionId::lineage`].
 
 use std::collections::BTreeSet;
 
@@ -15,7 +17,8 @@ use crate::access::identity::certificate_facts;
 use crate::limits::{EXTENSIONS_MAX, OWN_CAS_MAX};
 use crate::name::NodeId;
 
-/// Type of the critical extension with a tenant's own CAs. Its bytes are their certificates in DER, one after the other.
+/// Type of the critical extension with a tenant's own CAs. Its bytes are their certificates in DER, one after the
+/// other.
 pub const OWN_CAS: u16 = 1;
 
 /// Type of the critical extension of a sealed tenant. Its bytes are a [`Sealing`](super::Sealing).
@@ -24,56 +27,57 @@ pub const SEALED: u16 = 2;
 /// Type of the critical extension with the brokers of a [cell](super::Home).
 pub const CELL: u16 = 3;
 
-/// Type of the extension with the brokers of a tenant's regions that do not serve it. Its bytes are their names in ascending order,
-/// with commas between them. It is not critical, because these brokers do not get the section.
+/// Type of the extension with the brokers of a tenant's regions that do not serve it. Its bytes are their names in
+/// ascending order, with commas between them. It is not critical, because these brokers do not get the section.
 pub const EXCLUDED_BROKERS: u16 = 4;
 
 /// Type of the critical extension with a tenant's [sites](super::Site).
 pub const SITES: u16 = 5;
 
-/// Type of the extension with the tenants that have the name of a removed one. It is not critical, because only signers use it.
+/// Type of the extension with the tenants that have the name of a removed one. It is not critical, because only signers
+/// use it.
 pub const SUCCESSORS: u16 = 6;
 
-/// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical: a broker that does not know
-/// it keeps the sessions in memory.
+/// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical: a broker that
+/// does not know it keeps the sessions in memory.
 pub(super) const STORED_MQTT: u16 = 7;
 
 /// Type of the critical extension of a section that may have [rules for fleets](super::Fleet). It has no bytes.
 pub const FLEETS: u16 = 8;
 
-/// Type of the extension with the [certificates of the tenant's region CAs](Section::region_cas). It is not critical: a broker that
-/// does not know it needs the CA's certificate from the client.
+/// Type of the extension with the [certificates of the tenant's region CAs](Section::region_cas). It is not critical: a
+/// broker that does not know it needs the CA's certificate from the client.
 pub(super) const REGION_CAS: u16 = 9;
 
-/// Type of the extension with the [switch for compression](Section::compresses), as one byte. It is not critical: a broker that does
-/// not know it never compresses.
+/// Type of the extension with the [switch for compression](Section::compresses), as one byte. It is not critical: a
+/// broker that does not know it never compresses.
 pub(super) const COMPRESSION: u16 = 10;
 
-/// Type of the extension with the tenant's [metered edges](Section::metered_edges). It is not critical: a broker that does not know it
-/// keeps the usual timing.
+/// Type of the extension with the tenant's [metered edges](Section::metered_edges). It is not critical: a broker that
+/// does not know it keeps the usual timing.
 pub(super) const METERED_EDGES: u16 = 11;
-/// Type of the extension with the tenant's [paused sites](Section::pause_of). It is not critical: a broker that does not know it keeps
-/// its clients.
+/// Type of the extension with the tenant's [paused sites](Section::pause_of). It is not critical: a broker that does
+/// not know it keeps its clients.
 pub const PAUSED_SITES: u16 = 12;
 
-/// Type of the extension with the [limits of retained messages](Section::retained) of a tenant without stored sessions. It is not
-/// critical: a broker that does not know it has no such limits.
+/// Type of the extension with the [limits of retained messages](Section::retained) of a tenant without stored sessions.
+/// It is not critical: a broker that does not know it has no such limits.
 pub(super) const RETAINED_LIMITS: u16 = 13;
 
-/// Type of the extension with which the plan [confines a tenant's sites](super::Confinement). It has no bytes. It is not critical, because
-/// a confined site need not know it.
+/// Type of the extension with which the plan [confines a tenant's sites](super::Confinement). It has no bytes. It is
+/// not critical, because a confined site need not know it.
 pub const CONFINED_SITES: u16 = 14;
 
 /// Type of the extension with the [rates and metrics](super::EdgeTraffic) of the tenant's edges. It is not critical,
 /// because only the ends of these edges must know it.
 pub const EDGE_TRAFFIC: u16 = 15;
 
-/// Type of the extension with the [grace periods](super::GracePeriods). It is not critical: a broker that does not know it reports
-/// each outage at once.
+/// Type of the extension with the [grace periods](super::GracePeriods). It is not critical: a broker that does not know
+/// it reports each outage at once.
 pub const GRACE_PERIODS: u16 = 20;
 
-/// Type of the extension with the [lines](super::StatedLines) that the tenant's edges share. It is not critical: a broker that does
-/// not know it schedules each edge alone.
+/// Type of the extension with the [lines](super::StatedLines) that the tenant's edges share. It is not critical: a
+/// broker that does not know it schedules each edge alone.
 pub const LINES: u16 = 21;
 
 /// Types of extensions that this release knows, in ascending order.

@@ -1,14 +1,14 @@
 //! Access rules for fleets of devices: one rule confines many clients, each to its own subjects.
 //!
-//! Such a rule selects its clients by a prefix, or has the *placeholders* `{agent}` and `{region}` as tokens of its filter. So
-//! `allow write readings.{agent} by press-*` lets `press-7` write `readings.press-7`. Names in certificates are labels, and a label
-//! is one token and never a wildcard.
+//! Such a rule selects its clients by a prefix, or has the *placeholders* `{agent}` and `{region}` as tokens of its
+//! filter. So `allow write readings.{agent} by press-*` lets `press-7` write `readings.press-7`. Names in certificates
+//! are labels, and a label is one token and never a wildcard.
 //!
-//! A client never reaches the broker's own names by its name. So `{agent}.>` matches nothing for a client that is called `inbox`, and
-//! `*.{agent}.>` does not give `$JS.API.>` to one that is called `API`.
+//! A client never reaches the broker's own names by its name. So `{agent}.>` matches nothing for a client that is
+//! called `inbox`, and `*.{agent}.>` does not give `$JS.API.>` to one that is called `API`.
 //!
-//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. So a section with such rules has the
-//! critical extension [`FLEETS`].
+//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. So a section with such
+//! rules has the critical extension [`FLEETS`].
 
 use std::fmt;
 
@@ -20,11 +20,13 @@ use crate::name::{Label, RawFilter, RawName, is_special, split_token, tokens};
 pub(super) const AGENT: &str = "{agent}";
 const REGION: &str = "{region}";
 
-/// Beginnings of the filter in the encoded form of a rule for a fleet, with and without a prefix. No client can use such names.
+/// Beginnings of the filter in the encoded form of a rule for a fleet, with and without a prefix. No client can use
+/// such names.
 const PREFIX_MARK: &str = "$JS.FC.FLEET.prefix.";
 const NAME_MARK: &str = "$JS.FC.FLEET.name.";
 
-/// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token, as in rules of earlier releases.
+/// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token, as in rules of earlier
+/// releases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fleet {
     is_prefix: bool,
@@ -94,8 +96,8 @@ impl AgentRule {
         self.fleet.has_agent && !self.fleet.has_region && self.region.is_none()
     }
 
-    /// Returns the beginning of the names for which `{agent}` stands, which is empty if the rule selects all. Returns `None`
-    /// if the rule has no such placeholder, or selects a single name.
+    /// Returns the beginning of the names for which `{agent}` stands, which is empty if the rule selects all. Returns
+    /// `None` if the rule has no such placeholder, or selects a single name.
     #[must_use]
     pub fn agent_prefix(&self) -> Option<&str> {
         let has_many = self.fleet.has_agent && (self.fleet.is_prefix || self.agent.is_none());
@@ -109,8 +111,8 @@ impl AgentRule {
         self.agent.as_ref().map(|agent| format!("{agent}{star}"))
     }
 
-    /// Returns true if the rule applies to a client with these names. If the client lacks one, a deny rule that asks for it applies,
-    /// and an allow rule does not.
+    /// Returns true if the rule applies to a client with these names. If the client lacks one, a deny rule that asks
+    /// for it applies, and an allow rule does not.
     #[inline]
     #[must_use]
     pub fn selects(&self, region: Option<&str>, agent: Option<&str>) -> bool {
@@ -161,8 +163,8 @@ impl AgentRule {
         Some(filled)
     }
 
-    /// Returns the rule as it is encoded: one for a fleet has a mark in front of its filter. Returns `None` if the filter is too long
-    /// for that.
+    /// Returns the rule as it is encoded: one for a fleet has a mark in front of its filter. Returns `None` if the
+    /// filter is too long for that.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {
         if !self.is_for_fleet() {
@@ -183,8 +185,8 @@ impl AgentRule {
     }
 }
 
-/// Filter of a rule or grant, with the names of one client in place of its placeholders. It copies nothing, because it is made for
-/// each decision.
+/// Filter of a rule or grant, with the names of one client in place of its placeholders. It copies nothing, because it
+/// is made for each decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Filled<'r> {
     filter: &'r RawFilter,
@@ -206,8 +208,8 @@ impl<'r> Filled<'r> {
         !self.skips(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
     }
 
-    /// If `other` begins with a wildcard, the special names that it matches are ignored here. Each of its messages is checked by
-    /// [`Self::matches`].
+    /// If `other` begins with a wildcard, the special names that it matches are ignored here. Each of its messages is
+    /// checked by [`Self::matches`].
     pub(crate) fn covers(self, other: &RawFilter) -> bool {
         !self.skips(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
     }
@@ -253,7 +255,8 @@ impl TenantPart {
         self.rules.iter().any(AgentRule::is_for_fleet)
     }
 
-    /// Checks the placeholders of the rules and grants that are not in force yet. Older ones must not prevent a revocation.
+    /// Checks the placeholders of the rules and grants that are not in force yet. Older ones must not prevent a
+    /// revocation.
     pub(super) fn check_placeholders(&self, in_force: &Section) -> Result<(), PlaceholderError> {
         let rules = self.rules.iter().filter(|rule| mentions_placeholder(rule.filter.as_str()));
         for rule in rules.filter(|rule| !in_force.rules.contains(rule)) {
@@ -280,8 +283,8 @@ impl Section {
 
     /// Adds the extension, and changes the section's id as for any other critical type.
     ///
-    /// The re-signer does this for an administrator, without the operator's salt. So the change depends only on the nonce's secret
-    /// half, and both get the same id.
+    /// The re-signer does this for an administrator, without the operator's salt. So the change depends only on the
+    /// nonce's secret half, and both get the same id.
     pub(super) fn add_fleets(&mut self) {
         if self.has_fleets() {
             return;

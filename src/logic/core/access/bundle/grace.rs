@@ -1,6 +1,8 @@
-//! Grace periods: how long a broker may be out of reach before that is a problem. They change no route and no permission.
+//! Grace periods: how long a broker may be out of reach before that is a problem. They change no route and no
+//! permission.
 //!
-//! The bundle's head has no space for further fields, so each section has the fabric's period and those of its own brokers.
+//! The bundle's head has no space for further fields, so each section has the fabric's period and those of its own
+//! brokers.
 
 use std::collections::BTreeMap;
 

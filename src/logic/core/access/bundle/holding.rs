@@ -1,16 +1,18 @@
-//! Tracks which parts of the bundle are in force at a running broker. These are the signed *head*, the tenants' *sections* that it lists,
-//! and older sections whose new version has not arrived.
+//! Tracks which parts of the bundle are in force at a running broker. These are the signed *head*, the tenants'
+//! *sections* that it lists, and older sections whose new version has not arrived.
 //!
-//! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in force and
-//! which may be sent over an edge.
+//! The caller verifies signatures and digests. This module keeps the original bytes, and decides which sections are in
+//! force and which may be sent over an edge.
 //!
-//! **A newer head can come without a tenant's newer section**, since neighbours that do not carry the tenant pass on the head
-//! alone. Every version of a section has the same [`SectionId`], which the head lists. So there are four cases:
+//! **A newer head can come without a tenant's newer section**, since neighbours that do not carry the tenant pass on
+//! the head alone. Every version of a section has the same [`SectionId`], which the head lists. So there are four
+//! cases:
 //! - The head lists the digest: the section is unchanged.
-//! - It lists the id with another digest: the section has a successor. Until this arrives, the old one stays in force, for at
-//!   most [`BUNDLE_AWAIT_SECONDS_MAX`].
-//! - It lists only the id's lineage: the successor has other critical extensions, and this broker may be unable to read it. The old
-//!   section stays for at most [`BUNDLE_SWITCH_SECONDS_MAX`], so that sessions outlive the moment between head and section.
+//! - It lists the id with another digest: the section has a successor. Until this arrives, the old one stays in force,
+//!   for at most [`BUNDLE_AWAIT_SECONDS_MAX`].
+//! - It lists only the id's lineage: the successor has other critical extensions, and this broker may be unable to read
+//!   it. The old section stays for at most [`BUNDLE_SWITCH_SECONDS_MAX`], so that sessions outlive the moment between
+//!   head and section.
 //! - It lists neither: the tenant was removed. Its section ends at once.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -116,8 +118,8 @@ impl Holding {
         Ok(Self { signed: Arc::new(signed), pieces, by_digest, earlier: Vec::new(), before: BTreeMap::new(), bundle })
     }
 
-    /// Adds stored sections that await successors. They end at their stored time, but at most [`BUNDLE_AWAIT_SECONDS_MAX`] after
-    /// `now`.
+    /// Adds stored sections that await successors. They end at their stored time, but at most
+    /// [`BUNDLE_AWAIT_SECONDS_MAX`] after `now`.
     ///
     /// # Errors
     /// The invariant that does not hold.
@@ -189,9 +191,10 @@ impl Holding {
         }
     }
 
-    /// Returns the holding after a head and sections have arrived together. A newer head comes into force. Sections are taken if
-    /// the head in force lists them. Missing sections stay in force as the module comment describes. With `complete`, the
-    /// sections are all that this broker should hold: missing ones end at once, unless they have changed since that head.
+    /// Returns the holding after a head and sections have arrived together. A newer head comes into force. Sections are
+    /// taken if the head in force lists them. Missing sections stay in force as the module comment describes. With
+    /// `complete`, the sections are all that this broker should hold: missing ones end at once, unless they have
+    /// changed since that head.
     ///
     /// # Errors
     /// The invariant that does not hold.
@@ -260,8 +263,8 @@ impl Holding {
         }
     }
 
-    /// Decides for each earlier section whether it is listed again, awaits its successor, or has ended. Sections that `whole`
-    /// lists and that are not held are not meant for this broker.
+    /// Decides for each earlier section whether it is listed again, awaits its successor, or has ended. Sections that
+    /// `whole` lists and that are not held are not meant for this broker.
     fn match_successors(mut self, whole: Option<&Head>) -> Result<Self, BundleError> {
         let head = &self.signed.head;
         let successors: HashMap<_, SectionDigest> =
@@ -335,7 +338,8 @@ impl Holding {
         self.signed.head.section(digest).is_some() && self.piece(digest).is_none()
     }
 
-    /// Returns true if a section may be sent over an edge: the section, or the previous version if known here, names the edge.
+    /// Returns true if a section may be sent over an edge: the section, or the previous version if known here, names
+    /// the edge.
     #[must_use]
     pub fn may_cross(&self, section: &Section, edge: &Label) -> bool {
         let tenant = &section.tenant;
@@ -346,14 +350,15 @@ impl Holding {
             || held.any(|piece| piece.section.edges.contains(edge))
     }
 
-    /// Returns true if a section that arrived over an edge is taken. The head must list it, it must not be held yet, and it must
-    /// be allowed on the edge. `configured` is true if the edge's configuration has the tenant.
+    /// Returns true if a section that arrived over an edge is taken. The head must list it, it must not be held yet,
+    /// and it must be allowed on the edge. `configured` is true if the edge's configuration has the tenant.
     #[must_use]
     pub fn admits(&self, piece: &Piece, edge: &Label, configured: bool) -> bool {
         configured && self.wants(&piece.digest) && self.may_cross(&piece.section, edge)
     }
 
-    /// Returns the held sections that may be sent over an edge. `configured` tells which tenants the edge's configuration has.
+    /// Returns the held sections that may be sent over an edge. `configured` tells which tenants the edge's
+    /// configuration has.
     #[must_use]
     pub fn offers(&self, edge: &Label, configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
         let fits = |piece: &&Piece| configured(&piece.section.tenant) && self.may_cross(&piece.section, edge);

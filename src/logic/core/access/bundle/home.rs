@@ -1,8 +1,8 @@
-//! The entry in the signed rules that names a tenant's *home*, which stores its streams. A home is one broker, or a *cell* of
-//! brokers that share a database.
+//! The entry in the signed rules that names a tenant's *home*, which stores its streams. A home is one broker, or a
+//! *cell* of brokers that share a database.
 //!
-//! The plain form of a section has room for one broker. A cell puts its first broker there, and all of them into a critical
-//! extension. So a broker that does not know cells refuses the section, and other sections keep their bytes.
+//! The plain form of a section has room for one broker. A cell puts its first broker there, and all of them into a
+//! critical extension. So a broker that does not know cells refuses the section, and other sections keep their bytes.
 
 use std::fmt;
 
@@ -53,7 +53,8 @@ impl Home {
         matches!(self, Self::Cell(_))
     }
 
-    /// Returns true if a broker can store the streams. It must belong to the home, and have a database exactly if the home is a cell.
+    /// Returns true if a broker can store the streams. It must belong to the home, and have a database exactly if the
+    /// home is a cell.
     #[must_use]
     pub fn is_served_by(&self, broker: &NodeId, has_database: bool) -> bool {
         self.is_cell() == has_database && self.contains(broker)
@@ -108,7 +109,8 @@ impl Section {
         self.streams = terms;
     }
 
-    /// Completes the home of a decoded section from its extension. One that does not fit fails the checks of the bundle.
+    /// Completes the home of a decoded section from its extension. One that does not fit fails the checks of the
+    /// bundle.
     pub fn complete_home(&mut self) {
         let names = self.extension(CELL).and_then(|bytes| std::str::from_utf8(bytes).ok());
         if let Some(cell) = names.and_then(Home::parse_cell)

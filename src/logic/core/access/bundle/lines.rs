@@ -1,8 +1,9 @@
-//! Records the rates that the plan states for the *lines* of brokers. A line is a link that all edges of its broker share,
-//! except those with a line of their own.
+//! Records the rates that the plan states for the *lines* of brokers. A line is a link that all edges of its broker
+//! share, except those with a line of their own.
 //!
-//! Each tenant's section has the lines of the ends of its edges. The extension has one entry of text for each such broker,
-//! `line BROKER UPLINK DOWNLINK`, and one for each excepted edge, `own EDGE`. Rates are in bits per second, and 0 is none.
+//! Each tenant's section has the lines of the ends of its edges. The extension has one entry of text for each such
+//! broker, `line BROKER UPLINK DOWNLINK`, and one for each excepted edge, `own EDGE`. Rates are in bits per second, and
+//! 0 is none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,6 +1,7 @@
 //! Records in the signed rules which *edges* (connections between brokers) are metered, that is, paid by the byte.
 //!
-//! The common head of the rules has no room for further fields, so the section of each tenant names the metered ones among its edges.
+//! The common head of the rules has no room for further fields, so the section of each tenant names the metered ones
+//! among its edges.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! A tenant's limits for stored MQTT sessions and retained messages. They are in the signed rules, and only the fabric's operator
-//! sets them.
+//! A tenant's limits for stored MQTT sessions and retained messages. They are in the signed rules, and only the
+//! fabric's operator sets them.
 
 use std::fmt;
 
@@ -65,7 +65,8 @@ impl Default for MqttTerms {
 }
 
 impl Section {
-    /// Returns the terms of stored MQTT sessions. Returns `None` if the sessions are in memory. Later releases may add bytes.
+    /// Returns the terms of stored MQTT sessions. Returns `None` if the sessions are in memory. Later releases may add
+    /// bytes.
     #[must_use]
     pub fn mqtt(&self) -> Option<MqttTerms> {
         let mut bytes = self.extension(STORED_MQTT)?;

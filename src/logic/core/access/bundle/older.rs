@@ -1,7 +1,7 @@
 //! Compares an older bundle with the one in force, to find contents of the older one that do not apply.
 //!
-//! A broker's bundle file is usually older than its bundle in force, because the re-signer (the broker that signs it again before
-//! it expires) renews only the latter. This is harmless as long as the contents of the file are in force.
+//! A broker's bundle file is usually older than its bundle in force, because the re-signer (the broker that signs it
+//! again before it expires) renews only the latter. This is harmless as long as the contents of the file are in force.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ pub struct NotInForce {
 }
 
 impl Bundle {
-    /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in version and
-    /// dates, and in the parts of tenants' administrators.
+    /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in
+    /// version and dates, and in the parts of tenants' administrators.
     #[must_use]
     pub fn lacks(&self, older: &Head, pieces: &[Piece]) -> Option<NotInForce> {
         let mut differs = !is_renewal(self.head(), older);

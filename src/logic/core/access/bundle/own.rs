@@ -1,11 +1,12 @@
 //! Keeps a client to its own replies and consumers, where no filter can say so.
 //!
-//! NATS libraries make up the names of their inboxes, and those of the consumers with which they watch a bucket. A rule can allow such
-//! names only by a wildcard, which also covers those of other clients. So a rule by purpose adds a *mark*, an allow rule that gives no right
-//! by itself. A client with this mark
+//! NATS libraries make up the names of their inboxes, and those of the consumers with which they watch a bucket. A rule
+//! can allow such names only by a wildcard, which also covers those of other clients. So a rule by purpose adds a
+//! *mark*, an allow rule that gives no right by itself. A client with this mark
 //!
 //! - may subscribe to a made-up inbox, and gets only the answers of stores to its own session there;
-//! - finds in a bucket only the consumers that it has made, and among the names of streams only those that it may ask about.
+//! - finds in a bucket only the consumers that it has made, and among the names of streams only those that it may ask
+//!   about.
 //!
 //! Earlier releases pass the mark on, and ignore it.
 
@@ -18,7 +19,8 @@ use crate::name::{REPLY_TOKEN, RawFilter, RawName};
 const MADE_UP_BYTES_MIN: usize = 16;
 
 impl AgentRule {
-    /// Filter of the allow rule for reading that keeps its clients to their own replies and consumers. No client can read it.
+    /// Filter of the allow rule for reading that keeps its clients to their own replies and consumers. No client can
+    /// read it.
     pub const OWN_MARK: &str = "$JS.FC.OWN";
 
     /// Returns true for a rule with [`Self::OWN_MARK`].
@@ -46,7 +48,8 @@ impl Section {
             && self.check_rules(principal, false, |allowed| allowed.covers(filter)).is_err()
     }
 
-    /// Works as [`Self::check_delivery`] for the inbox of an answer that goes to one session, and to no other subscriber.
+    /// Works as [`Self::check_delivery`] for the inbox of an answer that goes to one session, and to no other
+    /// subscriber.
     ///
     /// # Errors
     /// The reason for withholding the answer.

@@ -1,7 +1,9 @@
-//! Records in the signed rules which of a tenant's sites are *paused*: their brokers admit no client of the tenant for a short time.
+//! Records in the signed rules which of a tenant's sites are *paused*: their brokers admit no client of the tenant for
+//! a short time.
 //!
-//! The operator's command pauses a site before it removes it. Then nothing new arrives, and the home can take the last messages. A pause
-//! ends by itself, so neither a command that is killed nor a link that breaks can lock the site's clients out.
+//! The operator's command pauses a site before it removes it. Then nothing new arrives, and the home can take the last
+//! messages. A pause ends by itself, so neither a command that is killed nor a link that breaks can lock the site's
+//! clients out.
 //!
 //! ```text
 //! end i64 · names of the sites, with commas between them
@@ -35,8 +37,8 @@ impl Section {
 }
 
 impl Bundle {
-    /// Returns true if a broker is a paused site of the tenant. `held_seconds` is the time since it has taken this bundle, so its clock
-    /// need not agree with the signer's.
+    /// Returns true if a broker is a paused site of the tenant. `held_seconds` is the time since it has taken this
+    /// bundle, so its clock need not agree with the signer's.
     #[must_use]
     pub fn is_paused(&self, tenant: &str, broker: &NodeId, held_seconds: u64) -> bool {
         let section = self.section(tenant).filter(|section| section.extension(PAUSED_SITES).is_some());

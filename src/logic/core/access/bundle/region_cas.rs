@@ -1,6 +1,8 @@
-//! Carries the certificates of the regions' intermediate CAs in the signed rules, for devices that present only their leaf certificate.
+//! Carries the certificates of the regions' intermediate CAs in the signed rules, for devices that present only their
+//! leaf certificate.
 //!
-//! They grant nothing. A broker uses one as if the client had sent it, and still needs a path to a root and the issuer's entry.
+//! They grant nothing. A broker uses one as if the client had sent it, and still needs a path to a root and the
+//! issuer's entry.
 
 use bytes::{Buf as _, BufMut as _};
 

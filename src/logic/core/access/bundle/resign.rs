@@ -1,9 +1,10 @@
-//! Decides when the bundle must be signed again before it expires, and with which version. The broker that does this is the *re-signer*.
+//! Decides when the bundle must be signed again before it expires, and with which version. The broker that does this is
+//! the *re-signer*.
 //!
-//! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections that their
-//! tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in force, and than every
-//! version that was reserved for signing before. There is no renewal if a newer bundle is known that could not be taken, or if the
-//! clock is clearly wrong: it would undo the operator's decision.
+//! This module signs nothing itself. A renewed head differs from the old one only in version and dates, and in sections
+//! that their tenants have changed (see [`super::TenantRequest`]). Its version is new: higher than that of the head in
+//! force, and than every version that was reserved for signing before. There is no renewal if a newer bundle is known
+//! that could not be taken, or if the clock is clearly wrong: it would undo the operator's decision.
 
 use super::Head;
 use crate::backoff::Backoff;
@@ -11,7 +12,8 @@ use crate::limits::{RESIGN_RETRY_MS_MAX, RESIGN_RETRY_MS_MIN, RESIGN_SETTLE_SECO
 use crate::name::NodeId;
 use crate::time::UnixTime;
 
-/// A re-signer waits one part in this many of the bundle's validity after its start. A newer bundle can arrive meanwhile.
+/// A re-signer waits one part in this many of the bundle's validity after its start. A newer bundle can arrive
+/// meanwhile.
 const SETTLE_PART: i64 = 8;
 
 /// State of a re-signer besides the head in force.
@@ -97,8 +99,8 @@ pub fn resign(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) -> 
     successor(own, held, state, now).map_or_else(Resign::Hold, |head| Resign::Sign(Box::new(head)))
 }
 
-/// Returns the head after the one in force, with the same contents and validity. The re-signer must reserve its version, and may
-/// sign it at once.
+/// Returns the head after the one in force, with the same contents and validity. The re-signer must reserve its
+/// version, and may sign it at once.
 ///
 /// # Errors
 /// The reason to sign nothing.
@@ -108,8 +110,8 @@ pub fn successor(own: &NodeId, held: &Head, state: &SignerState, now: UnixTime) 
     Ok(Head { issued: now, expires, ..amendment(own, held, state)? })
 }
 
-/// Returns the head after the one in force, with the same dates. It needs no clock, so the re-signer can amend a bundle at once
-/// even if the operator's clock is ahead.
+/// Returns the head after the one in force, with the same dates. It needs no clock, so the re-signer can amend a bundle
+/// at once even if the operator's clock is ahead.
 ///
 /// # Errors
 /// The reason to sign nothing.

@@ -10,7 +10,8 @@ use crate::name::{Label, TenantId};
 use crate::text::hex;
 use crate::time::UnixTime;
 
-/// Serial number in the revocation of a whole CA. No certificate of the fabric has it, so brokers of 0.7.0 keep the entry and ignore it.
+/// Serial number in the revocation of a whole CA. No certificate of the fabric has it, so brokers of 0.7.0 keep the
+/// entry and ignore it.
 const WHOLE_CA: &[u8] = b"stolen";
 
 impl Revocation {
@@ -56,7 +57,8 @@ impl Bundle {
         self.revocations_of(&leaf.tenant, leaf.node.is_some()).any(|index| index.covers(leaf, issuer))
     }
 
-    /// Returns the earliest start of validity with which a leaf of this name is not revoked. Returns `None` if any start will do.
+    /// Returns the earliest start of validity with which a leaf of this name is not revoked. Returns `None` if any
+    /// start will do.
     #[must_use]
     pub fn revoked_before(&self, tenant: &TenantId, region: &Label, agent: &Label, is_node: bool) -> Option<UnixTime> {
         self.revocations_of(tenant, is_node).filter_map(|index| index.date(region, Some(agent))).max()
@@ -70,8 +72,8 @@ impl Bundle {
         self.revocations_of(&leaf.tenant, leaf.node.is_some()).filter_map(date).max()
     }
 
-    /// Returns true if a thief may have had this CA of a tenant. Nothing that its certificates have left behind may take effect. Their
-    /// holders are not revoked: they can still get a certificate of the new CA.
+    /// Returns true if a thief may have had this CA of a tenant. Nothing that its certificates have left behind may
+    /// take effect. Their holders are not revoked: they can still get a certificate of the new CA.
     #[must_use]
     pub fn is_stolen(&self, tenant: &TenantId, issuer: KeyId) -> bool {
         self.tenant(tenant).is_some_and(|entry| entry.revocations.has_serial(issuer, WHOLE_CA))

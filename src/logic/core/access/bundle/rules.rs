@@ -1,5 +1,5 @@
-//! Evaluates a tenant's access rules for subjects: allow and deny lists for its own clients, *grants* (permissions for other
-//! tenants), and the ownership of inboxes and reply subjects.
+//! Evaluates a tenant's access rules for subjects: allow and deny lists for its own clients, *grants* (permissions for
+//! other tenants), and the ownership of inboxes and reply subjects.
 
 use std::fmt;
 
@@ -64,8 +64,8 @@ impl GrantAccess {
 impl Grant {
     /// Returns the grant as it is encoded: one for requests becomes a grant to read names that nobody can read.
     ///
-    /// So brokers of earlier releases give no right by it, and their commands pass it on unchanged. Returns `None` if the filter
-    /// is too long for that.
+    /// So brokers of earlier releases give no right by it, and their commands pass it on unchanged. Returns `None` if
+    /// the filter is too long for that.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {
         if self.access != GrantAccess::Request {
@@ -152,7 +152,8 @@ impl fmt::Display for AgentRule {
 }
 
 impl Section {
-    /// Checks the tenant's own allow and deny rules. Deny wins. An agent with allow rules of this kind needs one that matches.
+    /// Checks the tenant's own allow and deny rules. Deny wins. An agent with allow rules of this kind needs one that
+    /// matches.
     pub(crate) fn check_rules(
         &self,
         principal: &Principal,
@@ -207,7 +208,8 @@ impl Section {
         self.allow_rules(principal, write).any(covers).then(|| format!("the allowed filter {explanation}"))
     }
 
-    /// Returns the part of a filter that each allow rule lets a principal read. The parts can overlap, and deny rules still apply.
+    /// Returns the part of a filter that each allow rule lets a principal read. The parts can overlap, and deny rules
+    /// still apply.
     pub fn readable_parts<'s>(
         &'s self,
         principal: &'s Principal,
@@ -216,8 +218,9 @@ impl Section {
         self.allow_rules(principal, false).filter_map(move |rule| rule.filled(principal)?.common(filter))
     }
 
-    /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip messages for
-    /// one of its clients, so unlike for a subscription, a deny rule that only overlaps the filter refuses it.
+    /// Checks that an agent of this tenant may read all stored messages that a filter matches. A consumer cannot skip
+    /// messages for one of its clients, so unlike for a subscription, a deny rule that only overlaps the filter refuses
+    /// it.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -265,7 +268,8 @@ impl Section {
         for_requests.find(|grant| grant.tenant == *caller && grant.filter.matches(name))
     }
 
-    /// Checks that a filter covers only the principal's own inboxes and, if the tenant requires it, only its own reply subjects.
+    /// Checks that a filter covers only the principal's own inboxes and, if the tenant requires it, only its own reply
+    /// subjects.
     pub(crate) fn check_owners(&self, principal: &Principal, filter: &RawFilter) -> Result<(), Deny> {
         if filter.inbox_owner().is_some_and(|owner| !self.is_owner(principal, owner)) {
             return Err(Deny::InboxOwner);
@@ -291,8 +295,8 @@ impl Section {
             && principal.named().is_some_and(|(r, a)| r.as_str() == region && a.as_str() == agent)
     }
 
-    /// Checks that a session of `principal` may receive `raw`. A wide filter can match names that the principal may not read,
-    /// so this is checked at delivery as well as at subscription.
+    /// Checks that a session of `principal` may receive `raw`. A wide filter can match names that the principal may not
+    /// read, so this is checked at delivery as well as at subscription.
     ///
     /// # Errors
     /// The reason for withholding the message.
@@ -319,7 +323,8 @@ impl Section {
 
 /// Returns the name against which rules are matched: that of a retained MQTT message loses its prefix.
 ///
-/// No topic has a name that begins with `$`. Such a name keeps the prefix, so that a right on the broker's own names gives none here.
+/// No topic has a name that begins with `$`. Such a name keeps the prefix, so that a right on the broker's own names
+/// gives none here.
 #[inline]
 pub(crate) fn ruled(name: RawName<'_>) -> Result<RawName<'_>, Deny> {
     let ruled = ruled_name(name.as_str());

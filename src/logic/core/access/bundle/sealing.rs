@@ -1,5 +1,5 @@
-//! Encodes the key distribution of a *sealed* tenant, whose payloads only certain brokers, its *members*, can decrypt. This
-//! extension of the signed rules lists the members, and the tenant key encrypted for each of them.
+//! Encodes the key distribution of a *sealed* tenant, whose payloads only certain brokers, its *members*, can decrypt.
+//! This extension of the signed rules lists the members, and the tenant key encrypted for each of them.
 //!
 //! ```text
 //! key id [8] · members, each: length u8 · name · has a copy u8 · [public key [65] · wrapped key [113]]

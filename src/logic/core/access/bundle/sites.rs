@@ -1,7 +1,8 @@
-//! Encodes a tenant's *sites* in the signed rules. A site is a further stream store on one broker, besides the tenant's main store,
-//! its *home*.
+//! Encodes a tenant's *sites* in the signed rules. A site is a further stream store on one broker, besides the tenant's
+//! main store, its *home*.
 //!
-//! The sites are in a critical extension, because a broker that does not know sites would store their messages at the home.
+//! The sites are in a critical extension, because a broker that does not know sites would store their messages at the
+//! home.
 //!
 //! ```text
 //! sites by name, each: length u8 · name · length u8 · broker · generation u32 · bytes u64 · streams u32 · consumers u32

@@ -1,5 +1,5 @@
-//! A tenant's settings for durable streams in the signed rules: its quotas, and its *home*, the broker that stores the streams.
-//! Only the fabric's operator sets them.
+//! A tenant's settings for durable streams in the signed rules: its quotas, and its *home*, the broker that stores the
+//! streams. Only the fabric's operator sets them.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use crate::limits::{CONSUMERS_DEFAULT, STREAM_BYTES_DEFAULT, STREAMS_DEFAULT};
 pub struct StreamTerms {
     /// Brokers that store the streams.
     pub home: Home,
-    /// 1 for the first home, and one more for each move to another store. A home starts empty only in generation 1, so that two
-    /// brokers cannot write two histories.
+    /// 1 for the first home, and one more for each move to another store. A home starts empty only in generation 1, so
+    /// that two brokers cannot write two histories.
     pub generation: u32,
     /// Maximum size of all stored messages, in bytes.
     pub stream_bytes: u64,

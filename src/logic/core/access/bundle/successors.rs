@@ -1,10 +1,10 @@
-//! Keeps a new tenant that reuses the name of a removed one from inheriting its permissions. Such a *successor* inherits nothing
-//! that tenants' administrators have signed.
+//! Keeps a new tenant that reuses the name of a removed one from inheriting its permissions. Such a *successor*
+//! inherits nothing that tenants' administrators have signed.
 //!
-//! Grants name their receiver, and the re-signer puts an administrator's grants back into each section of the operator. The operator
-//! may not know these grants, and the re-signer may miss the bundle without the tenant. So the operator lists the successors in
-//! their own sections, and in those with administrators. A change by administrators keeps this list, and thus shows which tenant
-//! of a name they meant.
+//! Grants name their receiver, and the re-signer puts an administrator's grants back into each section of the operator.
+//! The operator may not know these grants, and the re-signer may miss the bundle without the tenant. So the operator
+//! lists the successors in their own sections, and in those with administrators. A change by administrators keeps this
+//! list, and thus shows which tenant of a name they meant.
 //!
 //! An entry has a hash in place of the name, because a section must not list other tenants.
 
@@ -28,7 +28,8 @@ impl Section {
         Some(UnixTime(i64::from_le_bytes(time.try_into().ok()?)))
     }
 
-    /// Lists those of the fabric's successors that this section needs. Each has the time at which its predecessor was removed.
+    /// Lists those of the fabric's successors that this section needs. Each has the time at which its predecessor was
+    /// removed.
     pub fn set_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) {
         let has_administrators = !self.administrators.agents.is_empty();
         let needed = successors.iter().filter(|(name, _)| has_administrators || **name == self.tenant);

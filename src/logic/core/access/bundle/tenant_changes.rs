@@ -1,7 +1,8 @@
 //! Detects and restores the changes of tenants' administrators that a newer bundle would undo.
 //!
-//! An operator signs without contact to a broker, so the new bundle can have an older revision of a tenant's part than the brokers.
-//! Every broker notices this. The re-signer puts the tenant's part into the operator's section, and signs the result.
+//! An operator signs without contact to a broker, so the new bundle can have an older revision of a tenant's part than
+//! the brokers. Every broker notices this. The re-signer puts the tenant's part into the operator's section, and signs
+//! the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +27,8 @@ pub struct Restored {
 }
 
 impl TenantChanges {
-    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or replaced, or have no administrators.
+    /// Takes the changes of a bundle that has come into force. Forgets tenants that were removed or replaced, or have
+    /// no administrators.
     pub fn follow(&mut self, bundle: &Bundle) {
         // A rekey keeps the changes that the controller knows. Any others may be those of a thief.
         if bundle.head().epoch > self.epoch {
@@ -55,7 +57,8 @@ impl TenantChanges {
             .filter(|tenant| bundle.section(tenant.as_str()).is_some_and(|section| self.is_undone(section)))
     }
 
-    /// Returns the sections that bring the lacking changes back. A section that awaits its successor is left out until that arrives.
+    /// Returns the sections that bring the lacking changes back. A section that awaits its successor is left out until
+    /// that arrives.
     #[must_use]
     pub fn restored(&self, bundle: &Bundle) -> Vec<Restored> {
         let restore = |tenant: &TenantId| {

@@ -1,5 +1,5 @@
-//! A tenant's bandwidth caps and the weights of its message classes, which apply on every connection between brokers. The fabric's
-//! signed rules define them.
+//! A tenant's bandwidth caps and the weights of its message classes, which apply on every connection between brokers.
+//! The fabric's signed rules define them.
 
 use std::fmt;
 
@@ -8,8 +8,8 @@ use crate::name::Class;
 
 /// Weights of a tenant's classes, and its bandwidth caps on each edge. Lists are indexed by class.
 ///
-/// Weights divide the tenant's own share among its classes, both on an edge and towards one session. Each edge has its own caps.
-/// They count the bytes of frames without the headers of slices and packets; `None` means no cap.
+/// Weights divide the tenant's own share among its classes, both on an edge and towards one session. Each edge has its
+/// own caps. They count the bytes of frames without the headers of slices and packets; `None` means no cap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EdgeTerms {
     /// Weights of the classes within the tenant, at least 1.
@@ -43,8 +43,8 @@ impl EdgeTerms {
         Self { bytes_per_s: self.bytes_per_s.map(part), class_bytes_per_s, ..self }
     }
 
-    /// Returns true if every value is within its range. A cap cannot be zero: a tenant that may not use an edge is not allowed on
-    /// it.
+    /// Returns true if every value is within its range. A cap cannot be zero: a tenant that may not use an edge is not
+    /// allowed on it.
     pub(crate) fn is_valid(&self) -> bool {
         let mut caps = self.class_bytes_per_s.iter().chain([&self.bytes_per_s]).flatten();
         self.class_weights.iter().all(|weight| (1..=CLASS_WEIGHT_MAX).contains(weight))

@@ -1,8 +1,8 @@
 //! Records the rates and metrics that the plan sets for edges.
 //!
 //! The head of the bundle has no room for further fields, so each tenant's section has the settings of its own edges.
-//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line of a drained
-//! broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains it too.
+//! The extension has one line of text for each end of an edge: `EDGE BROKER RATE TENANT_RATE METRIC`. The line of a
+//! drained broker ends with `drained`, and its metric includes [`DRAIN_METRIC`], so that release 0.10.0 drains it too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

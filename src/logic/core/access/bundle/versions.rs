@@ -1,8 +1,9 @@
-//! Assigns version numbers to bundles. The operator's versions must not collide with those of the *re-signer*, the broker that renews the
-//! signature.
+//! Assigns version numbers to bundles. The operator's versions must not collide with those of the *re-signer*, the
+//! broker that renews the signature.
 //!
-//! The operator and the re-signer both sign bundles, and the operator does not know the re-signer's last version. They therefore
-//! use different numbers. The re-signer adds 1 to the version in force. The operator signs version 1 first, and then multiples of
+//! The operator and the re-signer both sign bundles, and the operator does not know the re-signer's last version. They
+//! therefore use different numbers. The re-signer adds 1 to the version in force. The operator signs version 1 first,
+//! and then multiples of
 //! [`BUNDLE_VERSION_STEP`]: after 1000000 the re-signer signs 1000001, 1000002 and so on, and the operator signs 2000000.
 
 use super::Bundle;
@@ -11,8 +12,9 @@ use crate::time::UnixTime;
 
 /// Returns the operator's next version, or `None` if there is no higher one.
 ///
-/// The version is above `last`, the operator's previous bundle, above the version `above`, and above all versions that a re-signer
-/// can have derived from them. The clock only widens the gap, so a wrong clock never makes it less than half a step.
+/// The version is above `last`, the operator's previous bundle, above the version `above`, and above all versions that
+/// a re-signer can have derived from them. The clock only widens the gap, so a wrong clock never makes it less than
+/// half a step.
 #[must_use]
 pub fn operator_version(last: Option<&Bundle>, above: u64, now: UnixTime) -> Option<u64> {
     let known = last.map_or(0, |bundle| bundle.head().version).max(above);
@@ -30,7 +32,8 @@ pub const fn is_operator_version(version: u64) -> bool {
     version == 1 || version.is_multiple_of(BUNDLE_VERSION_STEP)
 }
 
-/// Returns the largest number of versions that a re-signer can have signed for administrators since `bundle` was issued.
+/// Returns the largest number of versions that a re-signer can have signed for administrators since `bundle` was
+/// issued.
 fn tenant_changes_max(bundle: &Bundle, now: UnixTime) -> u64 {
     if bundle.sections().all(|section| section.administrators.agents.is_empty()) {
         return 0;

@@ -1,11 +1,12 @@
-//! Packs the facts by which a certificate can be revoked into the `uid` with which a broker announces a sender to other brokers.
+//! Packs the facts by which a certificate can be revoked into the `uid` with which a broker announces a sender to other
+//! brokers.
 //!
 //! ```text
 //!   <16 hex digits of the fingerprint>.<base64url of: issuer [8] · start [5] · serial number>
 //! ```
 //!
-//! The `uid` is the one field that relays of every release pass on unchanged, and that a seal covers. It travels once for each lane, not
-//! with each message. It has room only for the beginning of the issuer's key id.
+//! The `uid` is the one field that relays of every release pass on unchanged, and that a seal covers. It travels once
+//! for each lane, not with each message. It has room only for the beginning of the issuer's key id.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -38,7 +39,8 @@ impl Principal {
         uid
     }
 
-    /// Returns the principal with the facts in an announced `uid`. It stays as it is if there are none, as from a broker of 0.7.0.
+    /// Returns the principal with the facts in an announced `uid`. It stays as it is if there are none, as from a
+    /// broker of 0.7.0.
     pub(super) fn with_announced(self, uid: &str) -> Self {
         let Some((issuer, start, serial)) = read(uid) else { return self };
         Self { issuer: Some(issuer), not_before: Some(start), serial: Some(serial), ..self }
@@ -53,7 +55,8 @@ pub fn plain_uid(announced: &str) -> &str {
 
 fn read(uid: &str) -> Option<(KeyId, UnixTime, Box<[u8]>)> {
     let (_, digits) = uid.split_once(SEPARATOR)?;
-    // The bits after the last whole byte are ignored. The decoder would refuse some, so zeros complete the last group of digits.
+    // The bits after the last whole byte are ignored. The decoder would refuse some, so zeros complete the last group
+    // of digits.
     let groups = digits.to_owned() + &"A".repeat(digits.len().next_multiple_of(4) - digits.len());
     let mut bytes = URL_SAFE_NO_PAD.decode(groups).ok()?;
     bytes.truncate(digits.len() * 6 / 8);

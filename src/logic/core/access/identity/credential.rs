@@ -1,5 +1,5 @@
-//! Compact encoding of a client's identity. It is stored with MQTT sessions and messages, so that permissions and revocations can
-//! be checked long after the connection has ended.
+//! Compact encoding of a client's identity. It is stored with MQTT sessions and messages, so that permissions and
+//! revocations can be checked long after the connection has ended.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -12,7 +12,8 @@ use crate::time::UnixTime;
 pub struct Credential {
     /// The certificate. The encoded form lacks its end.
     pub leaf: LeafName,
-    /// Key that has issued it. For a client of another broker, zeros replace the part that this broker has not announced.
+    /// Key that has issued it. For a client of another broker, zeros replace the part that this broker has not
+    /// announced.
     pub issuer: KeyId,
 }
 
@@ -25,8 +26,8 @@ impl Credential {
         Some(Self { leaf: LeafName { not_after, ..leaf }, issuer })
     }
 
-    /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each after one byte of length, and
-    /// then issuer and start of its certificate, if they are known.
+    /// Returns the encoded credential of a principal: tenant, region, agent and serial number, each after one byte of
+    /// length, and then issuer and start of its certificate, if they are known.
     #[must_use]
     pub fn encode(principal: &Principal) -> Vec<u8> {
         let Principal { tenant, region, agent, serial, issuer, not_before, .. } = principal;

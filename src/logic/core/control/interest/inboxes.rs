@@ -1,7 +1,7 @@
 //! Follows brokers without presence for their [reply inboxes](crate::mesh::inboxes).
 //!
-//! This begins with the first reply for another broker, so a broker whose clients only publish costs the sites nothing. It ends
-//! with all other following, a minute after the last publisher.
+//! This begins with the first reply for another broker, so a broker whose clients only publish costs the sites nothing.
+//! It ends with all other following, a minute after the last publisher.
 
 use super::{Following, Interests, Purpose};
 use crate::control::mesh::Mesh;

@@ -1,8 +1,8 @@
-//! Fetches the [subjects of a tenant's streams](super::super::stream_subjects) from its *home*, the broker that stores them. A
-//! *survey* is a temporary subscription to the home's list of filters, which contains these subjects.
+//! Fetches the [subjects of a tenant's streams](super::super::stream_subjects) from its *home*, the broker that stores
+//! them. A *survey* is a temporary subscription to the home's list of filters, which contains these subjects.
 //!
-//! A home announces its presence again when its subjects change, and each such record begins a survey. So the subjects are known at
-//! all brokers of the tenant, and a tenant whose streams stay the same causes no messages.
+//! A home announces its presence again when its subjects change, and each such record begins a survey. So the subjects
+//! are known at all brokers of the tenant, and a tenant whose streams stay the same causes no messages.
 
 use super::super::homes::{active_remote_home, remote_homes};
 use super::super::mesh::Mesh;
@@ -19,7 +19,8 @@ impl Interests {
         if only_relays(mesh, tenant) {
             return;
         }
-        // A broker that restarts in a cut gets the home's old record from its neighbours. The stored subjects are as new as that.
+        // A broker that restarts in a cut gets the home's old record from its neighbours. The stored subjects are as
+        // new as that.
         if active_remote_home(mesh, tenant).is_none() && self.stream_subjects.postpone(tenant) {
             return;
         }
@@ -33,7 +34,8 @@ impl Interests {
         }
     }
 
-    /// Continues a survey that has ended without a list, if the home is in reach now. The caller must refresh the tenant.
+    /// Continues a survey that has ended without a list, if the home is in reach now. The caller must refresh the
+    /// tenant.
     pub(super) fn survey_reached_home(&mut self, mesh: &mut Mesh, tenant: TenantKey) {
         if active_remote_home(mesh, tenant).is_none() {
             return;

@@ -1,11 +1,12 @@
-//! Anti-entropy for *presence*, the records of which brokers have subscribers of a tenant. Neighbours compare digests to repair
-//! differences.
+//! Anti-entropy for *presence*, the records of which brokers have subscribers of a tenant. Neighbours compare digests
+//! to repair differences.
 //!
-//! They first compare one digest for each edge. If it differs, they compare one for each tenant in the tenant's own lane, and if
-//! that differs, they send the whole list. Flooding leaves nothing out, and bridges begin with whole lists. Differences are
-//! therefore errors, and this is the last resort against them.
+//! They first compare one digest for each edge. If it differs, they compare one for each tenant in the tenant's own
+//! lane, and if that differs, they send the whole list. Flooding leaves nothing out, and bridges begin with whole
+//! lists. Differences are therefore errors, and this is the last resort against them.
 //!
-//! The digest of an edge is a sum with one share for each tenant. A comparison computes only the shares that may have changed.
+//! The digest of an edge is a sum with one share for each tenant. A comparison computes only the shares that may have
+//! changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -81,7 +82,8 @@ impl Presences {
         root
     }
 
-    /// Returns the part of one tenant in the digest of every edge that carries it; zero if nothing is known of the tenant.
+    /// Returns the part of one tenant in the digest of every edge that carries it; zero if nothing is known of the
+    /// tenant.
     fn share(&self, mesh: &Mesh, tenant: TenantKey) -> u64 {
         let known = mesh.tables.tenants.by_key(tenant).map(|known| (known.id(), self.sum(mesh, tenant)));
         known.filter(|(_, sum)| *sum != 0).map_or(0, |(id, sum)| hash(id.as_str(), &[sum]))
@@ -122,8 +124,8 @@ impl Presences {
         }
     }
 
-    /// Processes the digest of a neighbour. One difference may come from statements in flight, so only a second one in a row
-    /// counts.
+    /// Processes the digest of a neighbour. One difference may come from statements in flight, so only a second one in
+    /// a row counts.
     pub(in super::super) fn compared(&mut self, mesh: &mut Mesh, edge: EdgeKey, root: u64) {
         let differs = root != self.updated_root(mesh, edge);
         let Some(state) = mesh.live_mut(edge) else { return };

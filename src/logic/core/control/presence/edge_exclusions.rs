@@ -1,9 +1,9 @@
-//! Announces the *edges* (connections between brokers) that a tenant cannot use although the signed rules allow it, because the
-//! configuration of one end excludes the tenant.
+//! Announces the *edges* (connections between brokers) that a tenant cannot use although the signed rules allow it,
+//! because the configuration of one end excludes the tenant.
 //!
-//! Bundle and link state do not contain this. So the end announces it in the tenant's own lanes, and every broker of the tenant's
-//! mesh removes the edge from the tenant's routes. The statements are kept and sent like presence. A broker ignores statements
-//! about its own end.
+//! Bundle and link state do not contain this. So the end announces it in the tenant's own lanes, and every broker of
+//! the tenant's mesh removes the edge from the tenant's routes. The statements are kept and sent like presence. A
+//! broker ignores statements about its own end.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ impl Presences {
         }
     }
 
-    /// Returns true if an edge may carry a tenant and has the named end. Returns false if the bundle here lacks the edge, or does
-    /// not allow the tenant on it.
+    /// Returns true if an edge may carry a tenant and has the named end. Returns false if the bundle here lacks the
+    /// edge, or does not allow the tenant on it.
     ///
     /// # Errors
     /// [`RecordError::Origin`] if the edge has other ends.

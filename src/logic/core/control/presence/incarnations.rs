@@ -1,10 +1,10 @@
-//! Checks records about other brokers' subscribers against these brokers' *incarnations*, numbers that grow with every start.
-//! Records of earlier incarnations are discarded.
+//! Checks records about other brokers' subscribers against these brokers' *incarnations*, numbers that grow with every
+//! start. Records of earlier incarnations are discarded.
 //!
-//! A broker signs its incarnation with its link key, and sends it to its neighbours when a bridge comes up. Statements in the
-//! lanes of a tenant are not signed, so a broker on the path could name another incarnation. A statement therefore counts only
-//! for the known incarnation of its broker. Lanes are often faster than link keys, so statements for other incarnations are kept
-//! until the key arrives.
+//! A broker signs its incarnation with its link key, and sends it to its neighbours when a bridge comes up. Statements
+//! in the lanes of a tenant are not signed, so a broker on the path could name another incarnation. A statement
+//! therefore counts only for the known incarnation of its broker. Lanes are often faster than link keys, so statements
+//! for other incarnations are kept until the key arrives.
 
 use super::super::RecordError;
 use super::super::mesh::Mesh;
@@ -26,8 +26,8 @@ impl Presences {
         changed.map(|broker| (broker, self.incarnation_of(broker))).collect()
     }
 
-    /// Notes the incarnation that a broker is in. Returns `None` if it is the same as before. Otherwise, statements for the
-    /// one before are void, and the result has every tenant for which the broker's presence has changed.
+    /// Notes the incarnation that a broker is in. Returns `None` if it is the same as before. Otherwise, statements for
+    /// the one before are void, and the result has every tenant for which the broker's presence has changed.
     pub(in super::super) fn note_incarnation(&mut self, mesh: &Mesh, broker: BrokerIndex) -> Option<Vec<Moved>> {
         let incarnation = mesh.incarnation_of(broker);
         let before = self.incarnations.insert(broker, incarnation).unwrap_or(0);
@@ -44,8 +44,8 @@ impl Presences {
         Some(moved)
     }
 
-    /// Forgets the statements of a broker before its incarnation `now`. Without `now`, forgets all its statements: its later
-    /// incarnation was an error, or its key is unknown.
+    /// Forgets the statements of a broker before its incarnation `now`. Without `now`, forgets all its statements: its
+    /// later incarnation was an error, or its key is unknown.
     fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<Moved> {
         let state = self.tenants.change(tenant)?;
         let ended = match now {
@@ -62,7 +62,8 @@ impl Presences {
         })
     }
 
-    /// Processes a statement from the lanes of a tenant. Keeps it if its broker is not yet known to be in the named incarnation.
+    /// Processes a statement from the lanes of a tenant. Keeps it if its broker is not yet known to be in the named
+    /// incarnation.
     ///
     /// # Errors
     /// [`RecordError::Origin`] if the broker is no end of the named edge.

@@ -1,5 +1,5 @@
-//! Limits of interest: a subscription is refused, or a broker receives more messages than it needs. Interest is never lost
-//! silently.
+//! Limits of interest: a subscription is refused, or a broker receives more messages than it needs. Interest is never
+//! lost silently.
 
 use super::*;
 use crate::limits::{SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_ENDED_MAX};

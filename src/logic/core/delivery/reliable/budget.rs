@@ -1,5 +1,5 @@
-//! Memory budget for reliable delivery between brokers. It charges a tenant for the messages that await an acknowledgement or have
-//! arrived out of order.
+//! Memory budget for reliable delivery between brokers. It charges a tenant for the messages that await an
+//! acknowledgement or have arrived out of order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

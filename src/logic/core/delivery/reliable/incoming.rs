@@ -1,5 +1,5 @@
-//! Receiving side of reliable delivery between brokers: it restores the order of messages and drops duplicates. For each *origin*
-//! (sending broker), it keeps the last delivered position and the messages that arrived out of order.
+//! Receiving side of reliable delivery between brokers: it restores the order of messages and drops duplicates. For
+//! each *origin* (sending broker), it keeps the last delivered position and the messages that arrived out of order.
 //!
 //! A message is delivered after its predecessor, even on different paths. Several readers may receive messages of one
 //! origin at once. While one of them has delivered a message that is not yet in the sessions' lanes, the others only
@@ -183,8 +183,8 @@ impl<M> Incoming<M> {
         }
     }
 
-    /// Notes that `deliverer` has delivered a part of the next kept message. It calls [`Self::acknowledge`] when that part
-    /// is in the lanes.
+    /// Notes that `deliverer` has delivered a part of the next kept message. It calls [`Self::acknowledge`] when that
+    /// part is in the lanes.
     pub fn delivered_partly(&mut self, origin: BrokerIndex, deliverer: Deliverer, now: Time) {
         if let Some(flow) = self.flows.get_mut(&origin) {
             flow.busy = Some((deliverer, now));
@@ -214,8 +214,8 @@ impl<M> Incoming<M> {
         Some(Acknowledgement { incarnation: flow.incarnation, through: flow.acknowledged, gap })
     }
 
-    /// Notes a probe, which shows that its origin still waits. Returns true if the origin's next message is here, and only its delivery
-    /// is unfinished.
+    /// Notes a probe, which shows that its origin still waits. Returns true if the origin's next message is here, and
+    /// only its delivery is unfinished.
     pub fn probed(&mut self, origin: BrokerIndex, incarnation: u64, now: Time) -> bool {
         let Some(flow) = self.flows.get_mut(&origin).filter(|flow| flow.incarnation == incarnation) else {
             return false;

@@ -1,12 +1,12 @@
-//! Sending side of reliable delivery between brokers. It keeps each message that has entered at this broker, and retransmits it
-//! until all its target brokers have acknowledged it.
+//! Sending side of reliable delivery between brokers. It keeps each message that has entered at this broker, and
+//! retransmits it until all its target brokers have acknowledged it.
 //!
-//! A target's window limits its unacknowledged copies, and publishers wait for it in turn (`waiters`). The copies are sent in sequence,
-//! as fast as the path delivers them (`flight_limit`). A copy is retransmitted only on evidence: a new first hop, a report of a full
-//! lane, or a probe that has arrived without it (`probing`).
+//! A target's window limits its unacknowledged copies, and publishers wait for it in turn (`waiters`). The copies are
+//! sent in sequence, as fast as the path delivers them (`flight_limit`). A copy is retransmitted only on evidence: a
+//! new first hop, a report of a full lane, or a probe that has arrived without it (`probing`).
 //!
-//! If a target begins a new incarnation or is unreachable for too long, its copies are returned as [`Orphan`]s. The caller sends those
-//! for a queue group to another member.
+//! If a target begins a new incarnation or is unreachable for too long, its copies are returned as [`Orphan`]s. The
+//! caller sends those for a queue group to another member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -103,7 +103,8 @@ pub struct Sending<M> {
 pub struct Accepted<M> {
     /// Sequence number of the message.
     pub seq: u64,
-    /// Fields of the copies that must be sent now, in the order of the targets. The others follow from [`Outgoing::due`].
+    /// Fields of the copies that must be sent now, in the order of the targets. The others follow from
+    /// [`Outgoing::due`].
     pub steps: SmallVec<[Option<Step>; 4]>,
     /// Copies of earlier messages, which must be sent first.
     pub earlier: Vec<Sending<M>>,
@@ -291,8 +292,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         self.kept == 0 || self.kept + bytes <= RELIABLE_KEPT_BYTES_MAX
     }
 
-    /// Returns true if the windows of all `brokers` take a message of `bytes` from `publisher` now. Otherwise the publisher has a place in
-    /// the queue of each full window, and must ask again at each tick to keep it.
+    /// Returns true if the windows of all `brokers` take a message of `bytes` from `publisher` now. Otherwise the
+    /// publisher has a place in the queue of each full window, and must ask again at each tick to keep it.
     pub fn take_turn(
         &mut self,
         publisher: u64,
@@ -315,8 +316,9 @@ impl<M: Clone, R> Outgoing<M, R> {
         has_turn
     }
 
-    /// Widens the window of an unresponsive broker, so that it takes a message of `bytes` from `publisher`. When the broker
-    /// responds again, half of the acknowledged bytes go to publishers, and the other half narrows the window again.
+    /// Widens the window of an unresponsive broker, so that it takes a message of `bytes` from `publisher`. When the
+    /// broker responds again, half of the acknowledged bytes go to publishers, and the other half narrows the window
+    /// again.
     pub fn overdraw(&mut self, broker: BrokerIndex, publisher: u64, bytes: usize) {
         if let Some(target) = self.targets.get_mut(&broker) {
             target.waiters.leave(publisher);
@@ -324,7 +326,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
     }
 
-    /// Returns the size in bytes of the copies that a broker has not acknowledged, and the age of the oldest in milliseconds.
+    /// Returns the size in bytes of the copies that a broker has not acknowledged, and the age of the oldest in
+    /// milliseconds.
     #[must_use]
     pub fn lag(&self, broker: BrokerIndex, now: Time) -> (usize, u64) {
         let lag = |target: &Target| Some((target.bytes, now.micros_since(target.copies.front()?.since) / 1_000));
@@ -344,8 +347,8 @@ impl<M: Clone, R> Outgoing<M, R> {
         reachable.filter_map(|target| target.copies.get(target.sent)).any(|copy| copy.since <= until)
     }
 
-    /// Returns each target with the number of its unacknowledged copies that were accepted until the time `until`. Copies for
-    /// observers and lossy subscribers do not count.
+    /// Returns each target with the number of its unacknowledged copies that were accepted until the time `until`.
+    /// Copies for observers and lossy subscribers do not count.
     pub fn awaited(&self, until: Time) -> impl Iterator<Item = (BrokerIndex, usize)> + '_ {
         self.targets.iter().map(move |(broker, target)| {
             (*broker, target.copies.iter().filter(|copy| copy.counts && copy.since <= until).count())

@@ -10,13 +10,16 @@ use crate::limits::{
     RELIABLE_WINDOW_BYTES_MIN, SLICE_BYTES_MAX,
 };
 
-/// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an earlier packet.
+/// Round trips that a message may take on a bridge that loses packets. It waits one more for each repetition of an
+/// earlier packet.
 const LOSSY_ROUND_TRIPS: u64 = 3;
 
-/// Unit of round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the whole units.
+/// Unit of round-trip time for the window's growth, in microseconds. The growth is proportional to the square of the
+/// whole units.
 const SHORT_WAY_MICROS: u64 = 50_000;
 
-/// Number of merged acknowledgements that the window covers: about as many packets as a full edge of 64 kbit/s has in its queues.
+/// Number of merged acknowledgements that the window covers: about as many packets as a full edge of 64 kbit/s has in
+/// its queues.
 const MERGED_ACKS: usize = 8;
 /// Largest window to which they lead, in bytes. A relay's lane holds four of these.
 const MERGED_BYTES_MAX: usize = RELIABLE_WINDOW_BYTES_MAX / 4;
@@ -79,8 +82,9 @@ impl Window {
         self.bytes = self.bytes.saturating_add(more).min(RELIABLE_WINDOW_BYTES_MAX);
     }
 
-    /// Returns the growth per round trip above the threshold. A long way needs a larger window and has fewer round trips to find it.
-    /// So the step grows with the square of the round trip, as in TCP Hybla, up to half of the window.
+    /// Returns the growth per round trip above the threshold. A long way needs a larger window and has fewer round
+    /// trips to find it. So the step grows with the square of the round trip, as in TCP Hybla, up to half of the
+    /// window.
     fn step_bytes(&self) -> usize {
         let way_micros = if self.last_micros == 0 { 0 } else { self.least_micros };
         let lengths = usize::try_from(way_micros / SHORT_WAY_MICROS).unwrap_or(usize::MAX);
@@ -97,18 +101,18 @@ impl Window {
         }
     }
 
-    /// Shrinks a grown window towards `needed` bytes, after the acknowledgement of `bytes` on a path that has become slow. Half of the
-    /// freed bytes go to publishers, so that they do not wait for long.
+    /// Shrinks a grown window towards `needed` bytes, after the acknowledgement of `bytes` on a path that has become
+    /// slow. Half of the freed bytes go to publishers, so that they do not wait for long.
     pub(crate) fn shrink(&mut self, bytes: usize, needed: usize) {
         let least = needed.max(RELIABLE_WINDOW_BYTES_FIRST).min(self.bytes);
         self.bytes = self.bytes.saturating_sub(bytes / 2).max(least);
     }
 
-    /// Grows so that the path is not idle between two acknowledgements, unless it has lost a message. The last one has freed a message
-    /// of `largest` bytes and `others` bytes more, on a path that takes `flight_max` bytes.
+    /// Grows so that the path is not idle between two acknowledgements, unless it has lost a message. The last one has
+    /// freed a message of `largest` bytes and `others` bytes more, on a path that takes `flight_max` bytes.
     ///
-    /// The window must hold two large messages. It must also hold several acknowledgements that each cover many messages. These show a
-    /// slow return path, whose delay [`Self::acknowledged`] takes for a queue of its own copies.
+    /// The window must hold two large messages. It must also hold several acknowledgements that each cover many
+    /// messages. These show a slow return path, whose delay [`Self::acknowledged`] takes for a queue of its own copies.
     pub(crate) fn cover(&mut self, largest: usize, others: usize, flight_max: usize) {
         if self.recover == 0 {
             let for_large = 2 * largest + SLICE_BYTES_MAX;
@@ -164,7 +168,8 @@ impl Window {
         timeout.max(sparing).max(self.repair_micros())
     }
 
-    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier probe would only wait for that, too.
+    /// Returns the time in which a bridge repairs its lost packets by itself. An earlier probe would only wait for
+    /// that, too.
     fn repair_micros(&self) -> u64 {
         let micros = self.least_micros.checked_mul(LOSSY_ROUND_TRIPS + 2).unwrap_or(0);
         micros.min(RELIABLE_TIMEOUT_MS_MAX * 1000)

@@ -1,7 +1,8 @@
 //! Estimates the round trip of an idle path from samples that include queues.
 //!
-//! The estimate is the least of the latest samples. That hides a short delay, but not the standing queue of a flood. So a sample
-//! under load may only lower the estimate. Otherwise a flood would raise the cost of its own path, move to another path, and return.
+//! The estimate is the least of the latest samples. That hides a short delay, but not the standing queue of a flood. So
+//! a sample under load may only lower the estimate. Otherwise a flood would raise the cost of its own path, move to
+//! another path, and return.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! Measures the packet loss of a link, apart from the loss that congestion or an outage causes.
 //!
-//! Both are noticed only some seconds after their first lost packet. So each sample waits before it counts, and the waiting samples
-//! are discarded when one of the two is noticed.
+//! Both are noticed only some seconds after their first lost packet. So each sample waits before it counts, and the
+//! waiting samples are discarded when one of the two is noticed.
 
 use std::collections::VecDeque;
 
@@ -62,7 +62,8 @@ impl Loss {
         permille(self.latest(SHORT), SHORT)
     }
 
-    /// Returns the loss over a longer time. It leaves out the loss under load, which a policer causes without any queue.
+    /// Returns the loss over a longer time. It leaves out the loss under load, which a policer causes without any
+    /// queue.
     pub(crate) fn unloaded_permille(&self) -> u32 {
         permille(self.latest(LONG).filter(|sample| !sample.is_under_load), LONG)
     }
@@ -78,7 +79,8 @@ impl Loss {
     }
 }
 
-/// Returns the loss without the worst sample, so that one burst moves no route. Packets that the window lacks count as delivered.
+/// Returns the loss without the worst sample, so that one burst moves no route. Packets that the window lacks count as
+/// delivered.
 fn permille<'s>(samples: impl Iterator<Item = &'s Sample>, window: Window) -> u32 {
     let mut samples: Vec<_> = samples.collect();
     samples.sort_unstable_by_key(|sample| sample.lost);

@@ -1,7 +1,7 @@
 //! Raises the cost of an edge that loses packets or fails repeatedly, and decides when routes may return to it.
 //!
-//! This is route flap damping (RFC 2439) with fixed steps. A penalty ends once its cause has been absent for a wait. Each relapse
-//! doubles the wait, so an edge that always fails again soon moves the routes only a few times an hour.
+//! This is route flap damping (RFC 2439) with fixed steps. A penalty ends once its cause has been absent for a wait.
+//! Each relapse doubles the wait, so an edge that always fails again soon moves the routes only a few times an hour.
 
 use super::loss::Loss;
 use crate::backoff::Backoff;
@@ -11,8 +11,8 @@ use crate::time::Time;
 const LIGHT_PENALTY: u32 = 50;
 /// Penalty for heavy loss, and for flapping. It outweighs the usual `metric = 1000` of a backup path.
 const HEAVY_PENALTY: u32 = 2_000;
-/// Loss from which each penalty begins, in thousandths. It lasts while the loss is at least half of that. The limit for heavy loss
-/// lies below a fifth, so that a link with that loss exceeds it in nearly every window.
+/// Loss from which each penalty begins, in thousandths. It lasts while the loss is at least half of that. The limit for
+/// heavy loss lies below a fifth, so that a link with that loss exceeds it in nearly every window.
 const LIGHT_LOSS_PERMILLE: u32 = 50;
 const HEAVY_LOSS_PERMILLE: u32 = 150;
 /// Longest time between two failures of a flapping edge, in milliseconds.

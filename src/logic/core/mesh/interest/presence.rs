@@ -1,6 +1,6 @@
-//! Records that tell all brokers of a tenant where its messages are wanted and may travel. A *presence* record says whether a
-//! broker has any subscriber of the tenant. An *exclusion* record says that one end of a connection between brokers refuses the
-//! tenant, although the signed rules allow it.
+//! Records that tell all brokers of a tenant where its messages are wanted and may travel. A *presence* record says
+//! whether a broker has any subscriber of the tenant. An *exclusion* record says that one end of a connection between
+//! brokers refuses the tenant, although the signed rules allow it.
 //!
 //! Only the broker itself issues its records, with its incarnation and a growing sequence number. The newest record
 //! wins on any path, and only new records are passed on. A broker that receives an older record than it knows answers
@@ -124,8 +124,8 @@ impl View {
         self.0.iter().filter(|(_, presence)| presence.present).map(|(subject, _)| subject)
     }
 
-    /// Notes the current incarnation of a broker, which makes its records of earlier ones void. Returns the subjects that were
-    /// present.
+    /// Notes the current incarnation of a broker, which makes its records of earlier ones void. Returns the subjects
+    /// that were present.
     pub(crate) fn begin_incarnation(&mut self, broker: BrokerIndex, incarnation: u64) -> Vec<Subject> {
         let subscribers = Subject::Subscribers(broker);
         let is_known = self.0.contains_key(&subscribers);

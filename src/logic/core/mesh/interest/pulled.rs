@@ -1,5 +1,5 @@
-//! Receiving side of the replication of *interest*, the filters of a tenant's subscribers. It keeps a copy of another broker's
-//! list, and requests the list again if an update is missing.
+//! Receiving side of the replication of *interest*, the filters of a tenant's subscribers. It keeps a copy of another
+//! broker's list, and requests the list again if an update is missing.
 //!
 //! A late response is no evidence of a loss. The request is repeated under the same stream number, so that the response
 //! to any attempt counts. Only a gap, a wrong checksum or an outage begins a new stream.
@@ -146,8 +146,8 @@ impl Pulled {
 
     /// Returns the request that begins the current stream, or continues it.
     const fn request(&self) -> Pull {
-        // The checksum omits the sizes of queue groups. If a group has several members, an impossible checksum requests the whole
-        // list.
+        // The checksum omits the sizes of queue groups. If a group has several members, an impossible checksum requests
+        // the whole list.
         let no_list = Sum { digest: 0, count: u64::MAX };
         let have = if self.next == 0 && self.list.large_groups > 0 { no_list } else { self.list.sum() };
         Pull { have, ..self.state() }

@@ -1,11 +1,12 @@
-//! Sending side of the replication of *interest*, the filters of a tenant's subscribers at this broker. Each broker that has
-//! requested the list gets a stream of updates: first the list, then its changes.
+//! Sending side of the replication of *interest*, the filters of a tenant's subscribers at this broker. Each broker
+//! that has requested the list gets a stream of updates: first the list, then its changes.
 //!
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
 //! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
 //! unacknowledged ones. If an acknowledgement is late, the origin sends a *probe*: an empty message with the next
 //! number. The receiver acknowledges it, or sees a gap and begins a new stream. If the lease is not renewed, the stream
-//! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver learns that from [`LONG_LEASE`].
+//! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver
+//! learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,8 +21,9 @@ use crate::limits::{
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
 
-/// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a stream may have
-/// any number, so receivers that do not know the bit accept it, and renew their lease as often as before.
+/// Bit in the numbers of all messages of a stream that has the long lease of a metered edge. The first message of a
+/// stream may have any number, so receivers that do not know the bit accept it, and renew their lease as often as
+/// before.
 pub(crate) const LONG_LEASE: u64 = 1 << 48;
 
 /// Numbers that a stream skips when it resumes after its lease. Earlier messages may still have been on their way when
@@ -231,8 +233,8 @@ impl Streams {
         true
     }
 
-    /// Gives a broker that has just made a request the long lease of a metered edge, if its stream has one or if `is_neighbour` is
-    /// true. A stream that has sent nothing yet gets one if `is_long` says so.
+    /// Gives a broker that has just made a request the long lease of a metered edge, if its stream has one or if
+    /// `is_neighbour` is true. A stream that has sent nothing yet gets one if `is_long` says so.
     pub(crate) fn extend_lease(
         &mut self,
         puller: BrokerIndex,
@@ -335,7 +337,8 @@ impl Streams {
                 let backoff = Backoff { first: INTEREST_PROBE_MS, longest: INTEREST_RETRY_MS_MAX };
                 stream.probe_ms = backoff.after(stream.probe_ms);
                 stream.active_at = now;
-                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get probes in vain.
+                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get
+                // probes in vain.
                 stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));
                 stream.is_probe_due = true;
             }

@@ -1,5 +1,5 @@
-//! The parts of this broker's list of filters that other brokers get. A confined region gets the entries that a message from there
-//! can match. Only some brokers get the [reply inboxes](crate::mesh::inboxes).
+//! The parts of this broker's list of filters that other brokers get. A confined region gets the entries that a message
+//! from there can match. Only some brokers get the [reply inboxes](crate::mesh::inboxes).
 //!
 //! A *view* has no copy of these entries, only their checksum.
 

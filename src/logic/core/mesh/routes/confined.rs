@@ -1,6 +1,7 @@
 //! The brokers of a tenant's [confined regions](Confinement), as one broker sees them.
 //!
-//! Such a region relays nothing for the tenant: a way that enters it ends there. Brokers of the same region trust each other.
+//! Such a region relays nothing for the tenant: a way that enters it ends there. Brokers of the same region trust each
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +72,8 @@ impl Confined {
     }
 
     /// Returns true if a hop can be part of a path between `start` and the origin of a message. This accepts more than
-    /// [`Transit`](crate::mesh::reachability::Transit), because any edge within a region may have been down at the time.
+    /// [`Transit`](crate::mesh::reachability::Transit), because any edge within a region may have been down at the
+    /// time.
     pub(super) fn may_have_passed(&self, start: BrokerIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
         let Some(region) = self.regions.get(&from) else { return true };
         [start, to].iter().any(|broker| self.regions.get(broker) == Some(region))

@@ -1,4 +1,5 @@
-//! Finds the brokers that a network partition (a *cut*) makes unreachable for a tenant, each with the failed connection on the path to it.
+//! Finds the brokers that a network partition (a *cut*) makes unreachable for a tenant, each with the failed connection
+//! on the path to it.
 
 use std::collections::BTreeMap;
 

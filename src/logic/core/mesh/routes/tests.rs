@@ -77,7 +77,8 @@ proptest::proptest! {
     }
 }
 
-/// The hub 0 and the broker 3 are joined by a long edge, and by short ones over the confined site 1. The broker 2 is in its region.
+/// The hub 0 and the broker 3 are joined by a long edge, and by short ones over the confined site 1. The broker 2 is in
+/// its region.
 #[test]
 fn a_confined_region_relays_nothing_and_speaks_only_for_itself() {
     use crate::access::bundle::{Section, Site, StreamTerms};

@@ -1,8 +1,8 @@
 //! Certifies a running broker's *link key*, with which it signs its link-state records, again with a new certificate.
 //!
-//! A link key counts only while its certificate does. A broker can therefore certify the same key again with its next certificate.
-//! It keeps its incarnation (the number of its current run), and with that all messages that are not acknowledged yet. Of two
-//! records of one link key, the one with the later [`rank`] counts.
+//! A link key counts only while its certificate does. A broker can therefore certify the same key again with its next
+//! certificate. It keeps its incarnation (the number of its current run), and with that all messages that are not
+//! acknowledged yet. Of two records of one link key, the one with the later [`rank`] counts.
 
 use super::{Item, LinkError, LinkKey, Topology};
 use crate::access::identity::certificate_facts;

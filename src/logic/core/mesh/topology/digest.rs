@@ -1,5 +1,5 @@
-//! Digests with which two neighbouring brokers compare their link-state records. The records are hashed into 64 buckets, and only
-//! buckets that differ are sent again.
+//! Digests with which two neighbouring brokers compare their link-state records. The records are hashed into 64
+//! buckets, and only buckets that differ are sent again.
 //!
 //! They find differences between honest brokers. A broker with a false digest harms only itself.
 

@@ -1,4 +1,5 @@
-//! Decides when a running broker must change its *incarnation*, the number that grows with every start and orders its link-state records.
+//! Decides when a running broker must change its *incarnation*, the number that grows with every start and orders its
+//! link-state records.
 //!
 //! If a broker's disk was wiped and its clock has gone back, it starts in an incarnation that the fabric considers
 //! over, and its records are ignored. It then begins a later one. Only a record with a signature of its own leaf key

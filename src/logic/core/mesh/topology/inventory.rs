@@ -1,8 +1,8 @@
-//! Keeps link-state records from neighbours that have them already. A key with its certificates has more than a kilobyte, and after the
-//! restart of a hub, each of its neighbours would exchange all keys with it.
+//! Keeps link-state records from neighbours that have them already. A key with its certificates has more than a
+//! kilobyte, and after the restart of a hub, each of its neighbours would exchange all keys with it.
 //!
-//! Before a digest with buckets, a broker lists a hash of each of its records. The neighbour then leaves these out, until the next list.
-//! A list that has become wrong only delays a record until the next comparison of digests.
+//! Before a digest with buckets, a broker lists a hash of each of its records. The neighbour then leaves these out,
+//! until the next list. A list that has become wrong only delays a record until the next comparison of digests.
 
 use std::collections::BTreeSet;
 
@@ -46,10 +46,12 @@ impl Topology {
         }
     }
 
-    /// On a new bridge, removes the keys that sign no known state, and whose brokers lie behind the neighbour. A hub that has started
-    /// gets each of these from its own broker soon. Otherwise the first neighbours would each send all of them.
+    /// On a new bridge, removes the keys that sign no known state, and whose brokers lie behind the neighbour. A hub
+    /// that has started gets each of these from its own broker soon. Otherwise the first neighbours would each send all
+    /// of them.
     ///
-    /// Also removes the notice that the previous bridge of this edge is down. It would go to all brokers just before its successor.
+    /// Also removes the notice that the previous bridge of this edge is down. It would go to all brokers just before
+    /// its successor.
     pub(super) fn hold_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
         let is_new = |up_since: crate::time::Time| self.ticked < up_since.plus_millis(LINK_KEYS_HOLD_MS);
         let own = self.own_edges.get(&key).filter(|own| !items.is_empty() && is_new(own.up_since));

@@ -1,7 +1,7 @@
 //! Turns the measurements of this broker's own edges into their [metrics and costs](crate::mesh::cost).
 //!
-//! A broker sees only its own queues, but a flood in either direction delays the round trip. So neighbours tell each other their
-//! [`Load`] when it changes. A broker of an earlier release neither gets nor sends that message.
+//! A broker sees only its own queues, but a flood in either direction delays the round trip. So neighbours tell each
+//! other their [`Load`] when it changes. A broker of an earlier release neither gets nor sends that message.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,8 @@ impl Quality {
 }
 
 impl Topology {
-    /// Notes that messages have been waiting for an edge of this broker. Must be called about once a second while that lasts.
+    /// Notes that messages have been waiting for an edge of this broker. Must be called about once a second while that
+    /// lasts.
     pub fn note_saturation(&mut self, key: EdgeKey) {
         let now = self.ticked;
         if let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_measurable(now)) {
@@ -138,7 +139,8 @@ impl Topology {
         }
     }
 
-    /// Computes the metric of an edge again. The peer learns of a change from a repeated proposal, which keeps the epoch.
+    /// Computes the metric of an edge again. The peer learns of a change from a repeated proposal, which keeps the
+    /// epoch.
     pub(super) fn update_metric(&mut self, key: EdgeKey) {
         let now = self.ticked;
         if self.own_edges.get(&key).is_some_and(|own| now < own.quality.penalties.until()) {
@@ -153,7 +155,8 @@ impl Topology {
         }
     }
 
-    /// Tells the peer of an edge of a changed load. Nearby load matters only where routes have a choice, so a hub spares its sites.
+    /// Tells the peer of an edge of a changed load. Nearby load matters only where routes have a choice, so a hub
+    /// spares its sites.
     pub(super) fn tell_load(&mut self, key: EdgeKey) {
         let now = self.ticked;
         let is_near_congestion = now < self.congested_until && self.search_alternative(key);
@@ -204,7 +207,8 @@ impl OwnEdge {
         !self.is_silent && now >= self.quality.disturbed_until
     }
 
-    /// Returns the penalties for loss and for flapping. An edge without an alternative has none, because they would move no route.
+    /// Returns the penalties for loss and for flapping. An edge without an alternative has none, because they would
+    /// move no route.
     fn penalties(&self, now: Time) -> [u32; 2] {
         if self.quality.has_alternative != Some(true) {
             return [0; 2];

@@ -1,8 +1,9 @@
-//! Announces that a neighbouring broker has stopped responding on a connection (*edge*) that has no detour. Such a notice changes
-//! no route, but a stream store leases no job to a broker behind that edge.
+//! Announces that a neighbouring broker has stopped responding on a connection (*edge*) that has no detour. Such a
+//! notice changes no route, but a stream store leases no job to a broker behind that edge.
 //!
-//! A notice is only a hint. It is in no digest, and a broker of an older release skips it. Its end may be lost, so it holds for at most
-//! [`NOTICE_MS`]. An end announces at most one silence in [`LINK_RETURN_HOLD_MS`], because each notice floods the fabric.
+//! A notice is only a hint. It is in no digest, and a broker of an older release skips it. Its end may be lost, so it
+//! holds for at most [`NOTICE_MS`]. An end announces at most one silence in [`LINK_RETURN_HOLD_MS`], because each
+//! notice floods the fabric.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,8 @@ pub struct SilenceNotice {
     pub epoch: u64,
     /// The end that has signed: 0 for the lesser one.
     pub by: usize,
-    /// Number that grows with each notice of this end within the epoch. An odd one begins a silence, and an even one ends it.
+    /// Number that grows with each notice of this end within the epoch. An odd one begins a silence, and an even one
+    /// ends it.
     pub number: u64,
     /// Its signature.
     pub end: Consent,
@@ -85,7 +87,8 @@ impl Topology {
         self.edges.get(place)?.notice(by)
     }
 
-    /// Tells all brokers that the peer of an own edge is silent, or answers again. An edge with a detour is down by now.
+    /// Tells all brokers that the peer of an own edge is silent, or answers again. An edge with a detour is down by
+    /// now.
     pub(super) fn announce_silence(&mut self, key: EdgeKey, is_silent: bool) {
         let Some((place, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
         let Some((edge, epoch)) = self.edges.get(place).and_then(|edge| Some((edge.name.clone(), edge.epoch_if_up()?)))

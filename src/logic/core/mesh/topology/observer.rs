@@ -1,5 +1,5 @@
-//! Announces which brokers have an *observer* of all tenants: a superuser's subscription that gets copies of their messages. The
-//! record is one flag per broker, and names no tenant.
+//! Announces which brokers have an *observer* of all tenants: a superuser's subscription that gets copies of their
+//! messages. The record is one flag per broker, and names no tenant.
 //!
 //! Each broker signs its own record. A broker with a publisher of a tenant pulls the interest of all observing brokers
 //! that it reaches for this tenant. Details of the observed tenants travel in their own lanes only.

@@ -1,7 +1,9 @@
-//! Runs the link-state protocol for this broker's own *edges*, its configured links to neighbours. A *bridge* is an edge's connection.
+//! Runs the link-state protocol for this broker's own *edges*, its configured links to neighbours. A *bridge* is an
+//! edge's connection.
 //!
-//! For each new bridge, the two brokers agree on an *epoch*, a sequence number that orders the announcements about the edge. The first of
-//! them announces the edge's cost, and either announces its failure. Neighbours also compare digests of their link state periodically.
+//! For each new bridge, the two brokers agree on an *epoch*, a sequence number that orders the announcements about the
+//! edge. The first of them announces the edge's cost, and either announces its failure. Neighbours also compare digests
+//! of their link state periodically.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +104,8 @@ impl Topology {
         }
     }
 
-    /// Sends idle neighbours the digest, and all home records again. One may have refused a record while it had another bundle.
+    /// Sends idle neighbours the digest, and all home records again. One may have refused a record while it had another
+    /// bundle.
     fn compare(&mut self, now: Time) {
         let digest = self.digest(false);
         // While records spread, digests differ without a loss, and each comparison costs kilobytes.

@@ -1,7 +1,8 @@
 //! Decides how long a broker waits for its neighbour to agree on an edge's epoch, before it proposes another one.
 //!
-//! A new proposal voids the answer to the last one, and each round sends two records to all brokers. A hub that has just started answers
-//! its sites only after seconds. So an edge that is calm or metered waits long at first, and doubles each later wait.
+//! A new proposal voids the answer to the last one, and each round sends two records to all brokers. A hub that has
+//! just started answers its sites only after seconds. So an edge that is calm or metered waits long at first, and
+//! doubles each later wait.
 
 use crate::backoff::Backoff;
 use crate::limits::{DEAD_ROUND_TRIPS, LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};

@@ -1,4 +1,5 @@
-//! Link-state records, in which two brokers announce the state of the connection (*edge*) between them, and the exact bytes that they sign.
+//! Link-state records, in which two brokers announce the state of the connection (*edge*) between them, and the exact
+//! bytes that they sign.
 //!
 //! An edge is up if both ends have signed that, and down if either has. Both signatures are for one epoch of the edge,
 //! which is one bridge. The *lesser* end is the broker with the lesser name. No record names a tenant.

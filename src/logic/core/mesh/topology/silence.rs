@@ -1,8 +1,10 @@
-//! Routes around a neighbouring broker's connection (*edge*) that is still open, but on which the peer has stopped responding.
+//! Routes around a neighbouring broker's connection (*edge*) that is still open, but on which the peer has stopped
+//! responding.
 //!
-//! A stalled link often returns within seconds, and keeps its queued messages if the bridge stays. So an end announces a
-//! silent edge as down only if its peer can be reached in another way. When the peer answers again, both ends agree on a
-//! new epoch, on the same bridge. They do so at most once in [`LINK_RETURN_HOLD_MS`], because each change floods the fabric.
+//! A stalled link often returns within seconds, and keeps its queued messages if the bridge stays. So an end announces
+//! a silent edge as down only if its peer can be reached in another way. When the peer answers again, both ends agree
+//! on a new epoch, on the same bridge. They do so at most once in [`LINK_RETURN_HOLD_MS`], because each change floods
+//! the fabric.
 
 use super::{LinkState, LinkStatement, OwnEdge, Topology};
 use crate::limits::LINK_RETURN_HOLD_MS;
@@ -51,7 +53,8 @@ impl Topology {
         }
     }
 
-    /// Notes that an edge of the fabric is about to be known as up. It may be a detour, or an avoided edge that returns.
+    /// Notes that an edge of the fabric is about to be known as up. It may be a detour, or an avoided edge that
+    /// returns.
     pub(super) fn note_up(&mut self, place: usize) {
         let state = self.edges.get(place).and_then(|edge| edge.state.as_ref());
         for own in self.own_edges.values_mut() {

@@ -1,4 +1,5 @@
-//! Backpressure for the message class `live`: publishers wait while an outgoing queue (*lane*) of their own tenant is nearly full.
+//! Backpressure for the message class `live`: publishers wait while an outgoing queue (*lane*) of their own tenant is
+//! nearly full.
 //!
 //! A burst must not lose messages for a subscriber that reads as fast as it can, and a subscriber that has stopped must
 //! not hold up its publishers. So publishers wait from the moment at which a lane is nearly full until it is half

@@ -28,8 +28,8 @@ impl ClassRound {
         }
     }
 
-    /// Returns the class that may send now, or `None` if no class is ready. `weight_of` returns `None` for a class that is
-    /// not ready.
+    /// Returns the class that may send now, or `None` if no class is ready. `weight_of` returns `None` for a class that
+    /// is not ready.
     pub(super) fn next(&mut self, quantum: usize, weight_of: impl Fn(Class) -> Option<u32>) -> Option<Credit<Class>> {
         let is_ready = |class: Class| weight_of(class).is_some();
         if self.round.is_empty() {

@@ -1,5 +1,5 @@
-//! Schedules one tenant's outgoing queues (*lanes*), one for each message class. They share the tenant's bandwidth by deficit round
-//! robin in bytes, see [`ClassRound`].
+//! Schedules one tenant's outgoing queues (*lanes*), one for each message class. They share the tenant's bandwidth by
+//! deficit round robin in bytes, see [`ClassRound`].
 
 use bytes::Bytes;
 
@@ -15,8 +15,9 @@ use crate::time::Time;
 /// Longest turn of a class while another one waits, in packets. A session's write can be far longer.
 const QUANTUM_PACKETS_MAX: usize = 4;
 
-/// Bytes that the `ctrl` lane may send out of turn for its leading frames, beyond those that the tenant has sent in turn. So
-/// subscriptions take at most half of the tenant's share from its messages, and a long list delays no message for long.
+/// Bytes that the `ctrl` lane may send out of turn for its leading frames, beyond those that the tenant has sent in
+/// turn. So subscriptions take at most half of the tenant's share from its messages, and a long list delays no message
+/// for long.
 const LEAD_BYTES_MAX: usize = 8 * 1024;
 
 /// Limits and weights of class lanes, indexed by class.
@@ -308,8 +309,8 @@ impl ClassQueue {
         class.of_mut(&mut self.lanes)
     }
 
-    /// Returns true if the `ctrl` lane goes out of turn, because a message of another class could overtake a leading frame. It
-    /// needs no credit for that: a line charges the bytes afterwards.
+    /// Returns true if the `ctrl` lane goes out of turn, because a message of another class could overtake a leading
+    /// frame. It needs no credit for that: a line charges the bytes afterwards.
     #[inline]
     fn leads(&self) -> bool {
         let is_other = |class: Class| class != Class::Ctrl && self.can_send(class);

@@ -1,7 +1,7 @@
 //! Keeps the credit that the lanes of one edge hold on [lines](super::line), and decides when they request more.
 //!
-//! An edge can pass two lines: the uplink of this broker, and the downlink of its peer. A lane needs the credit of both.
-//! It requests credit for its backlog, up to a window, and forfeits the credit that its backlog no longer needs.
+//! An edge can pass two lines: the uplink of this broker, and the downlink of its peer. A lane needs the credit of
+//! both. It requests credit for its backlog, up to a window, and forfeits the credit that its backlog no longer needs.
 //!
 //! Requests and grants are increments. A line grants every request in the end, so none is ever repeated.
 
@@ -36,9 +36,9 @@ pub struct CreditWindow {
 impl CreditWindow {
     /// Returns the window for this broker's uplink of `bytes_per_s`.
     ///
-    /// The line may grant a burst and a quantum before a lane can request more. With a smaller window, a heavy tenant on
-    /// one edge would run out of requests, and a light tenant on many edges would get the rest. The third burst keeps a full
-    /// edge supplied while its request waits behind the grants of others.
+    /// The line may grant a burst and a quantum before a lane can request more. With a smaller window, a heavy tenant
+    /// on one edge would run out of requests, and a light tenant on many edges would get the rest. The third burst
+    /// keeps a full edge supplied while its request waits behind the grants of others.
     #[must_use]
     pub fn of_uplink(bytes_per_s: u64) -> Self {
         Self { bytes: 3 * burst_bytes(bytes_per_s), step_bytes: quantum_bytes(bytes_per_s), advance_bytes: 0 }

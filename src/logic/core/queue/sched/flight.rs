@@ -67,7 +67,8 @@ impl Flight {
         let data_bytes = self.data_bytes();
         let free_packets = self.window_bytes.saturating_sub(self.in_flight_bytes) / self.packet_bytes;
         let in_window = (free_packets * data_bytes).saturating_sub(self.written_bytes);
-        // After an idle time, one tenant could otherwise take the whole window at once, and the others would wait for a round trip.
+        // After an idle time, one tenant could otherwise take the whole window at once, and the others would wait for a
+        // round trip.
         let unsent_max = (UNSENT_PACKETS * self.packet_bytes).max(self.bytes_of_unsent_micros());
         let unsent_packets = unsent_max.saturating_sub(self.unsent_bytes) / data_bytes;
         in_window.min(unsent_packets * data_bytes)
@@ -79,8 +80,8 @@ impl Flight {
         self.packet_bytes.saturating_sub(QUIC_OVERHEAD_BYTES).max(1)
     }
 
-    /// Returns the congestion window of QUIC itself, from which it derives its pacing. It is larger than the send window,
-    /// so that written bytes wait only for the pacing.
+    /// Returns the congestion window of QUIC itself, from which it derives its pacing. It is larger than the send
+    /// window, so that written bytes wait only for the pacing.
     #[must_use]
     pub fn congestion_window(&self) -> u64 {
         let spare = self.window_bytes / 8 + SPARE_PACKETS * self.packet_bytes;

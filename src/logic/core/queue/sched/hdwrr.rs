@@ -1,5 +1,5 @@
-//! Shares a connection between brokers (an *edge*) by hierarchical deficit-weighted round robin: first among tenants by weight,
-//! then among each tenant's message classes.
+//! Shares a connection between brokers (an *edge*) by hierarchical deficit-weighted round robin: first among tenants by
+//! weight, then among each tenant's message classes.
 //!
 //! [`Round`] orders the tenants. The heaviest backlogged tenant sends one slice in each round, and the others their
 //! proportions of it. Slices may end inside frames, so shares do not depend on frame sizes.
@@ -168,8 +168,8 @@ impl Hdwrr {
         Self { config, ..Self::default() }
     }
 
-    /// Declares the urgent frame that was just queued in a tenant's `ctrl` lane to be `ack`. Of two such frames for one flow, only the
-    /// newer one is sent.
+    /// Declares the urgent frame that was just queued in a tenant's `ctrl` lane to be `ack`. Of two such frames for one
+    /// flow, only the newer one is sent.
     pub fn merge_last(&mut self, tenant: TenantKey, ack: CumulativeAck) {
         if let Some(flow) = self.flows.get_mut(&tenant) {
             flow.lanes.lane_mut(Class::Ctrl).merge_last(ack);
@@ -330,8 +330,8 @@ impl Hdwrr {
         }
     }
 
-    /// Drops all queued frames of a tenant, also granted ones, and reports them as `Gone`. The lanes of partly sent frames
-    /// must be reset.
+    /// Drops all queued frames of a tenant, also granted ones, and reports them as `Gone`. The lanes of partly sent
+    /// frames must be reset.
     pub fn purge(&mut self, tenant: TenantKey, drops: &mut Drops) {
         for key in tenant.both() {
             self.credits.forget(key);
@@ -359,7 +359,8 @@ impl Hdwrr {
         self.flows.get(&tenant).map_or(0, |flow| flow.lanes.lane(class).bytes())
     }
 
-    /// Returns the least time for which a frame that enters a lane now will wait, in milliseconds. It is zero without a stated rate.
+    /// Returns the least time for which a frame that enters a lane now will wait, in milliseconds. It is zero without a
+    /// stated rate.
     #[must_use]
     pub fn lane_delay_ms_min(&self, tenant: TenantKey, class: Class) -> u64 {
         let Some(bytes_per_s) = self.shaped_rate() else { return 0 };

@@ -1,5 +1,5 @@
-//! Schedules the frames of other tenants for a session that *observes* them, that is, subscribes to their subjects. Frames wait in
-//! *lanes*, one bounded queue for each tenant and class.
+//! Schedules the frames of other tenants for a session that *observes* them, that is, subscribes to their subjects.
+//! Frames wait in *lanes*, one bounded queue for each tenant and class.
 //!
 //! Every tenant has its own lanes, so a flood of one tenant drops no messages of another. Tenants take turns by bytes:
 //! the one that was served least is next (start-time fair queueing, Goyal et al. 1996). A turn ends with a whole frame,

@@ -1,4 +1,5 @@
-//! Merges the outgoing queues of a client's session into one byte stream: first its control frames, then its messages, scheduled by class.
+//! Merges the outgoing queues of a client's session into one byte stream: first its control frames, then its messages,
+//! scheduled by class.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub struct SessionLanes {
     backpressure: Backpressure,
     /// Charge to the session's tenant. Lanes without a tenant charge nothing.
     charge: Option<Charge>,
-    /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own limit, too.
+    /// Bytes that the session may hold before its lanes count as full, as of the last check. Each lane has its own
+    /// limit, too.
     room: usize,
     /// True if frames are copied when they are queued, as of the last check.
     is_tight: bool,
@@ -246,8 +248,9 @@ impl SessionLanes {
         self.overflowed
     }
 
-    /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse the new one.
-    /// A refused frame is dropped. Reliable messages must ask for room before, see [`Self::ask`]. Copies for observers need not.
+    /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse
+    /// the new one. A refused frame is dropped. Reliable messages must ask for room before, see [`Self::ask`]. Copies
+    /// for observers need not.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
         // A stuck session is about to be closed, so it gets no room beyond its limits.
         let mut frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
@@ -398,20 +401,21 @@ impl SessionLanes {
         self.classes.pop_slice(&self.config, max_bytes, None, now, out, drops).map(|slice| (None, slice))
     }
 
-    /// Returns the time at which the first frame in a lane of the session's own tenant was queued, or `None` if the lane is empty.
+    /// Returns the time at which the first frame in a lane of the session's own tenant was queued, or `None` if the
+    /// lane is empty.
     pub fn since(&self, class: Class) -> Option<Time> {
         self.classes.lane(class).since()
     }
 
-    /// Returns the one of these lanes whose first frame has arrived first. Times cannot tell that: all frames of a batch have the same
-    /// one, and each task reads the clock before it takes the lock.
+    /// Returns the one of these lanes whose first frame has arrived first. Times cannot tell that: all frames of a
+    /// batch have the same one, and each task reads the clock before it takes the lock.
     pub fn first_arrived(&self, classes: impl Iterator<Item = Class>) -> Option<Class> {
         let later_pushes = |class| Some(self.last_arrival.wrapping_sub(self.classes.lane(class).first()?.arrival));
         classes.filter_map(|class| Some((later_pushes(class)?, class))).max().map(|(_, class)| class)
     }
 
-    /// Removes the first frame of such a lane, for a machine that translates frames and so chooses among the lanes itself. The
-    /// caller must then call [`Self::charge_memory`].
+    /// Removes the first frame of such a lane, for a machine that translates frames and so chooses among the lanes
+    /// itself. The caller must then call [`Self::charge_memory`].
     pub fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
         let frame = self.classes.pop_frame(class, now, drops)?;
         self.sent_messages += u64::from(frame.frames);

@@ -1,11 +1,12 @@
-//! Lets the control frames of brokers overtake the messages in their lane. Otherwise a tenant that fills one direction of a slow edge
-//! would delay the acknowledgements for the other direction.
+//! Lets the control frames of brokers overtake the messages in their lane. Otherwise a tenant that fills one direction
+//! of a slow edge would delay the acknowledgements for the other direction.
 //!
-//! Urgent frames keep their order among themselves and relative to barriers. They take at most about half of a busy lane's bytes.
-//! A cumulative acknowledgement replaces an older one that still waits, so a fast flow cannot fill a slow return path.
+//! Urgent frames keep their order among themselves and relative to barriers. They take at most about half of a busy
+//! lane's bytes. A cumulative acknowledgement replaces an older one that still waits, so a fast flow cannot fill a slow
+//! return path.
 //!
-//! A *leading* frame announces subscribers. No later message of its tenant should overtake it, in any class: the answer to that
-//! message could otherwise miss these subscribers.
+//! A *leading* frame announces subscribers. No later message of its tenant should overtake it, in any class: the answer
+//! to that message could otherwise miss these subscribers.
 
 use std::collections::VecDeque;
 
@@ -92,8 +93,8 @@ impl Urgent {
         self.barriers_pushed += 1;
     }
 
-    /// Declares the last pushed frame to be `ack`. If an acknowledgement of the same flow waits, the newer of the two takes its place,
-    /// and the other one is returned. An acknowledgement never moves ahead of another kind of frame.
+    /// Declares the last pushed frame to be `ack`. If an acknowledgement of the same flow waits, the newer of the two
+    /// takes its place, and the other one is returned. An acknowledgement never moves ahead of another kind of frame.
     pub(super) fn merge_last(&mut self, ack: CumulativeAck) -> Option<QueuedFrame> {
         let mut last = self.entries.pop_back()?;
         last.ack = Some(ack);
@@ -125,8 +126,8 @@ impl Urgent {
         None
     }
 
-    /// Returns true if a leading frame waits, and `frame` is no older than the first urgent one. So `frame` waits only for
-    /// frames that were there before it.
+    /// Returns true if a leading frame waits, and `frame` is no older than the first urgent one. So `frame` waits only
+    /// for frames that were there before it.
     fn leads(&self, frame: &QueuedFrame) -> bool {
         self.has_leading() && self.entries.front().is_some_and(|first| first.frame.queued <= frame.queued)
     }
@@ -144,8 +145,8 @@ mod tests {
     use super::*;
     use crate::time::Time;
 
-    /// Pushes one frame for each word, and returns the words in the order in which they leave. `!` marks an urgent frame, `^` a
-    /// leading one and `|` a barrier. `+a3` acknowledges the flow `a` through 3.
+    /// Pushes one frame for each word, and returns the words in the order in which they leave. `!` marks an urgent
+    /// frame, `^` a leading one and `|` a barrier. `+a3` acknowledges the flow `a` through 3.
     fn sent(words: &str) -> String {
         let mut lane = Lane::default();
         for (word, micros) in words.split(' ').zip(0..) {

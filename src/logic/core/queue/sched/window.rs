@@ -1,17 +1,17 @@
-//! Congestion control for a *bridge*, the QUIC connection between two brokers. It keeps enough bytes in flight to keep the path
-//! busy, and no more.
+//! Congestion control for a *bridge*, the QUIC connection between two brokers. It keeps enough bytes in flight to keep
+//! the path busy, and no more.
 //!
-//! A path delays all packets alike, without regard to tenants. So the window is kept near `rate × least round trip`, and
-//! all other frames wait in the scheduler. The rate is the configured one of the edge, or the greatest recent delivery
-//! rate, measured as in BBR (draft-cardwell-iccrg-bbr-congestion-control). A few lost packets change nothing, because
-//! radio links lose them without being full. Decisions are made once in a [`Round`]:
+//! A path delays all packets alike, without regard to tenants. So the window is kept near `rate × least round trip`,
+//! and all other frames wait in the scheduler. The rate is the configured one of the edge, or the greatest recent
+//! delivery rate, measured as in BBR (draft-cardwell-iccrg-bbr-congestion-control). A few lost packets change nothing,
+//! because radio links lose them without being full. Decisions are made once in a [`Round`]:
 //!
 //! - **Start.** The window doubles in each round trip, until the rate stops growing or a queue forms.
 //! - **No queue.** If the fastest packet of a round did not wait, the path may carry more. The window then gets
 //!   [`Headroom`].
 //! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
-//! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a part of the path,
-//!   and the window returns. So the bridge yields to TCP, but does not starve.
+//! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a
+//!   part of the path, and the window returns. So the bridge yields to TCP, but does not starve.
 //! - **Losses below a tunnel** show only as [`Stalls`]. TCP then controls congestion alone, and the window only bounds
 //!   the bytes that wait in it.
 //! - **Heavy loss behind a queue** at a small window means that many bridges share the link. A [`Cap`] then applies.
@@ -395,8 +395,8 @@ impl SendWindow {
         is_delayed && self.bytes <= 2 * self.least_bytes() && self.headroom.jitter_micros() > delay_micros / 5
     }
 
-    /// Returns true if the rate has fallen by a fifth, and a short queue is still there. The sender's own would have drained. Any other
-    /// delay lowers the rate of each round, which lowers the window, without an end.
+    /// Returns true if the rate has fallen by a fifth, and a short queue is still there. The sender's own would have
+    /// drained. Any other delay lowers the rate of each round, which lowers the window, without an end.
     fn is_worn_down(&self, round: &Round) -> bool {
         self.rate.value() < self.unqueued_rate / 5 * 4 && self.headroom.finds_queue(round, self.path_micros())
     }

@@ -1,11 +1,11 @@
 //! Upper limit of a bridge's send window. It grows with the bandwidth-delay product, from a budget of the whole broker.
 //!
-//! QUIC keeps each sent byte until the peer has acknowledged it, so the limit is also the memory that a bridge can hold.
-//! Every bridge has [`SEND_WINDOW_BYTES_BASE`]. A bridge that fills its limit borrows one more step in each round trip,
-//! and returns the steps when it no longer needs them.
+//! QUIC keeps each sent byte until the peer has acknowledged it, so the limit is also the memory that a bridge can
+//! hold. Every bridge has [`SEND_WINDOW_BYTES_BASE`]. A bridge that fills its limit borrows one more step in each round
+//! trip, and returns the steps when it no longer needs them.
 //!
-//! The growth is linear, and heavy loss reverses it. quinn closes a connection if a stream has more than 1,024 gaps, which a
-//! large window would cause if it doubled into a full link.
+//! The growth is linear, and heavy loss reverses it. quinn closes a connection if a stream has more than 1,024 gaps,
+//! which a large window would cause if it doubled into a full link.
 
 use std::sync::Arc;
 
@@ -15,12 +15,13 @@ use crate::time::Time;
 
 /// Growth in one round trip, in bytes: about 700 packets.
 const STEP_BYTES: usize = 1024 * 1024;
-/// Maximum number of steps. The resulting 14 MiB never wait for a receive window of 16 MiB, which the peer renews in eighths.
+/// Maximum number of steps. The resulting 14 MiB never wait for a receive window of 16 MiB, which the peer renews in
+/// eighths.
 const STEPS_MAX: usize = 10;
 /// Number of lost packets in one round trip from which the limit shrinks.
 const LOST_PACKETS_MAX: u64 = 128;
-/// Time for which a bridge keeps steps that it does not need, in milliseconds. It covers the repair of losses, during which
-/// QUIC holds more bytes than are in flight.
+/// Time for which a bridge keeps steps that it does not need, in milliseconds. It covers the repair of losses, during
+/// which QUIC holds more bytes than are in flight.
 const KEPT_MS: u64 = 10_000;
 
 /// State of a connection at one moment.

@@ -1,7 +1,8 @@
-//! Fixed memory reservations of the broker itself: for handshakes, for the buffers of sessions, and for its stream store.
+//! Fixed memory reservations of the broker itself: for handshakes, for the buffers of sessions, and for its stream
+//! store.
 //!
-//! Their owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit for
-//! messages is lower by that much.
+//! Their owners cannot wait for room, or give it up. So their worst case is set aside before they begin, and the limit
+//! for messages is lower by that much.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +44,8 @@ impl Pool {
         Aside { pool: Arc::clone(self), bytes }
     }
 
-    /// Returns the number of bytes that are set aside, including those for the allocator's rounding of the queued messages.
+    /// Returns the number of bytes that are set aside, including those for the allocator's rounding of the queued
+    /// messages.
     pub fn aside(&self) -> usize {
         self.aside.load(Ordering::Relaxed) + self.used() / (ROUNDING_PARTS - 1)
     }
@@ -53,8 +55,8 @@ impl Pool {
         self.used() + self.reserved() + self.aside()
     }
 
-    /// Returns the maximum number of unfinished handshakes for a listener that has `held` of them, and has set `bytes` aside
-    /// for each. Handshakes must leave twice their memory free, but a few are always possible.
+    /// Returns the maximum number of unfinished handshakes for a listener that has `held` of them, and has set `bytes`
+    /// aside for each. Handshakes must leave twice their memory free, but a few are always possible.
     pub fn handshakes_max(&self, held: usize, bytes: usize) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let free = node_bytes.saturating_sub(self.taken().saturating_sub(held * bytes));

@@ -1,10 +1,10 @@
 //! Keeps one client from reserving all the memory of its tenant, which would lock the other clients out.
 //!
-//! One certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name can take a further
-//! quarter in the tenant's store, so a larger part here would leave the others nothing.
+//! One certificate name may hold as much as the tenant can still reserve. So a gateway gets half. The same name can
+//! take a further quarter in the tenant's store, so a larger part here would leave the others nothing.
 //!
-//! Routing caches and the bodies of HTTP count in every tenant. Connections, subscriptions, wills and parked sessions count in tenants
-//! with stored MQTT sessions, which serve fleets of devices.
+//! Routing caches and the bodies of HTTP count in every tenant. Connections, subscriptions, wills and parked sessions
+//! count in tenants with stored MQTT sessions, which serve fleets of devices.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -70,7 +70,8 @@ impl Account {
         self.limits_names.store(limits_names, Ordering::Relaxed);
     }
 
-    /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too much.
+    /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too
+    /// much.
     pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<Claim> {
         let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else { return Some(Claim::Free) };
         self.claim_for(Owner::Client(name), bytes, 0).then_some(Claim::Counted)
@@ -82,7 +83,8 @@ impl Account {
         self.names.lock().replace(Owner::Client(name), bytes, 0);
     }
 
-    /// Counts `bytes` that an owner is about to reserve. Returns false if it would then exceed its share by more than `excess_bytes`.
+    /// Counts `bytes` that an owner is about to reserve. Returns false if it would then exceed its share by more than
+    /// `excess_bytes`.
     pub(super) fn claim_for(&self, owner: Owner, bytes: usize, excess_bytes: usize) -> bool {
         let free_bytes = self.reservable(bytes).saturating_sub(self.reserved() + bytes);
         let share_bytes = match owner {
@@ -99,7 +101,8 @@ impl Account {
 }
 
 impl NameClaim {
-    /// Counts `bytes` for the name with this hash. Returns `None` if it holds too much. A client without a name has no limit.
+    /// Counts `bytes` for the name with this hash. Returns `None` if it holds too much. A client without a name has no
+    /// limit.
     #[must_use]
     pub fn new(account: &Arc<Account>, name: Option<u64>, bytes: usize) -> Option<Self> {
         let claim = account.claim(name, bytes)?;

@@ -1,4 +1,5 @@
-//! Charges a session's read buffer to its tenant and its client's name, while the session receives a large message or waits to queue it.
+//! Charges a session's read buffer to its tenant and its client's name, while the session receives a large message or
+//! waits to queue it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +27,9 @@ pub enum Room {
 /// memory then stays in use as long as its session. So messages that are being read may take only a part of a node's
 /// memory, and half of a tenant's; the rest is for messages that wait to be sent.
 ///
-/// A name gets a further buffer only if that leaves as much free as its other buffers take. So it gets about half of the room, and its
-/// first message may have any size. Without room, [`READING_NAMES_WITHOUT_ROOM`] names of each tenant may still read one message each.
+/// A name gets a further buffer only if that leaves as much free as its other buffers take. So it gets about half of
+/// the room, and its first message may have any size. Without room, [`READING_NAMES_WITHOUT_ROOM`] names of each tenant
+/// may still read one message each.
 #[derive(Debug)]
 pub struct Reading {
     account: Arc<Account>,

@@ -2,9 +2,10 @@
 //!
 //! Such memory cannot be reclaimed. So it is reserved before anything is made, and a request without room is refused.
 //! Reservations take at most half of a node's memory; messages need the other half. A tenant may reserve as much as
-//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the reservable memory, the next
-//! one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free for every
-//! tenant. Queues need some seconds to make room, so while they exceed their memory, only light tenants can reserve more.
+//! is left free after it (dynamic thresholds, Choudhury and Hahne 1998): one tenant gets half of the reservable memory,
+//! the next one half of the rest, and there is always room for one more. [`TENANT_RESERVED_BYTES_MIN`] are always free
+//! for every tenant. Queues need some seconds to make room, so while they exceed their memory, only light tenants can
+//! reserve more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,8 @@ impl Pool {
         self.usage.reserved.load(Ordering::Relaxed)
     }
 
-    /// Returns the memory for messages, in bytes: four fifths of what is neither reserved nor set aside, but at least an eighth of all.
+    /// Returns the memory for messages, in bytes: four fifths of what is neither reserved nor set aside, but at least
+    /// an eighth of all.
     pub fn unreserved(&self) -> usize {
         let node_bytes = self.bounds().node_bytes;
         let rest = node_bytes - self.reserved().min(node_bytes / 2);
@@ -98,8 +100,8 @@ impl Reserved {
         self.resize_beyond_share(bytes, 0)
     }
 
-    /// Works as [`Self::resize`] for one message, of which at most [`Self::half_of_limit`] counts. Only the owner's other memory must
-    /// be within its share, so that a client alone can send a message of any size.
+    /// Works as [`Self::resize`] for one message, of which at most [`Self::half_of_limit`] counts. Only the owner's
+    /// other memory must be within its share, so that a client alone can send a message of any size.
     #[must_use]
     pub fn resize_for_message(&mut self, bytes: usize) -> bool {
         let bytes = bytes.min(self.half_of_limit());
@@ -111,7 +113,8 @@ impl Reserved {
         self.account.reservable(0).max(TENANT_RESERVED_BYTES_MIN)
     }
 
-    /// Returns half of the memory that the tenant may reserve now, in bytes. A holder that stays below it leaves room for sessions.
+    /// Returns half of the memory that the tenant may reserve now, in bytes. A holder that stays below it leaves room
+    /// for sessions.
     pub fn half_of_limit(&self) -> usize {
         self.limit() / 2
     }

@@ -1,7 +1,7 @@
 //! Shrinks collections that use little of their capacity, to free their memory.
 //!
-//! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one after the other
-//! would hold memory that nobody counts.
+//! A collection is charged by its entries, but keeps the capacity of its largest size. A peer that fills one after the
+//! other would hold memory that nobody counts.
 
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -12,7 +12,8 @@ use crate::limits::LANE_KEEP_FRAMES;
 
 /// Collection whose size a peer or a client decides.
 pub trait Trim {
-    /// Frees capacity if less than a quarter of it is used. Calling this after each removal takes constant time on average.
+    /// Frees capacity if less than a quarter of it is used. Calling this after each removal takes constant time on
+    /// average.
     fn trim(&mut self);
 }
 

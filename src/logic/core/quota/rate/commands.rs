@@ -16,7 +16,8 @@ use crate::time::Time;
 #[derive(Debug)]
 pub struct TenantCommands {
     commands: Mutex<TokenBucket>,
-    /// One command can cause thousands of notices about listeners, and the broker repeats them. So they have their own limit.
+    /// One command can cause thousands of notices about listeners, and the broker repeats them. So they have their own
+    /// limit.
     notices: Mutex<TokenBucket>,
 }
 

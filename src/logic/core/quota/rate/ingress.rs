@@ -104,7 +104,8 @@ impl Ingress {
             buckets.limits = limits;
             buckets.stale = true;
             if !limits.is_limited() {
-                // Without limits no request comes that would adapt the buckets, and later limits must begin with full ones.
+                // Without limits no request comes that would adapt the buckets, and later limits must begin with full
+                // ones.
                 buckets.all = Dual::default();
                 buckets.classes = Default::default();
             }

@@ -1,10 +1,10 @@
 //! Rate limiter of one session. It takes tokens from the session's own buckets and from those of its tenant.
 //!
 //! Every message is charged once, even if the session tries it several times. Messages of classes without
-//! acknowledgements are granted or refused at once, unless a stream may store them or they acknowledge a stored one. All other
-//! messages wait: their tokens are reserved, and the session learns the exact time at which they are valid. So a waiting session gets
-//! its turn, however many other sessions send requests. When a session ends or limits change, reserved and unused tokens are
-//! returned.
+//! acknowledgements are granted or refused at once, unless a stream may store them or they acknowledge a stored one.
+//! All other messages wait: their tokens are reserved, and the session learns the exact time at which they are valid.
+//! So a waiting session gets its turn, however many other sessions send requests. When a session ends or limits change,
+//! reserved and unused tokens are returned.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ pub enum Excess {
     ByClass,
     /// The message waits in every class, because a stream may store it.
     Waits,
-    /// The message acknowledges a stored one. It is never refused, and costs only its bytes if a delivery has paid for it.
+    /// The message acknowledges a stored one. It is never refused, and costs only its bytes if a delivery has paid for
+    /// it.
     Acknowledges,
 }
 

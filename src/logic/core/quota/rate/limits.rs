@@ -1,5 +1,5 @@
-//! The values of the rate limits for publishes of a tenant and its sessions on one broker. They come from the fabric's signed rules
-//! and the broker's configuration.
+//! The values of the rate limits for publishes of a tenant and its sessions on one broker. They come from the fabric's
+//! signed rules and the broker's configuration.
 
 use std::fmt;
 

@@ -102,7 +102,8 @@ impl TenantLines {
         self.refused.lock().entry(cause).or_default().note(hash, name, now);
     }
 
-    /// Returns the clients that a limit has lately refused, within or above their shares, and the time of the last refusal.
+    /// Returns the clients that a limit has lately refused, within or above their shares, and the time of the last
+    /// refusal.
     pub fn refused_clients(&self, reason: Deny, is_within_share: bool, now: Time) -> Option<(ClientNames, Time)> {
         let mut refused = self.refused.lock();
         let clients = refused.get_mut(&(reason, is_within_share))?;

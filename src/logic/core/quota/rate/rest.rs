@@ -6,9 +6,9 @@ use crate::limits::FLOOD_REST_MS_MAX;
 ///
 /// A `live` or `tele` message whose edges are all full is lost anyway, and reading it soon only takes processor time
 /// from other tenants. Pauses double while batches are lost, up to [`FLOOD_REST_MS_MAX`], and halve when there is room.
-/// So a flood continues at about the rate of the edge that it needs. A batch with any target that has room never starts or lengthens
-/// a pause, so that no subscriber receives less. Frames that a full edge removes in favour of a shorter lane count as lost, too.
-/// Otherwise one of many floods would never pause.
+/// So a flood continues at about the rate of the edge that it needs. A batch with any target that has room never starts
+/// or lengthens a pause, so that no subscriber receives less. Frames that a full edge removes in favour of a shorter
+/// lane count as lost, too. Otherwise one of many floods would never pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rest {
     millis: u64,

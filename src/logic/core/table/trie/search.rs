@@ -1,4 +1,5 @@
-//! Searches the trie for all filters that match a subject. The search can pause at any node, and continue there in the same table.
+//! Searches the trie for all filters that match a subject. The search can pause at any node, and continue there in the
+//! same table.
 
 use std::ops::ControlFlow;
 
@@ -26,8 +27,8 @@ pub(in crate::table) enum Bookmark {
     Node(Way),
 }
 
-/// Path to a node: the number of tokens of the name, and a bit for each token that was matched by `*`. A name has at most 128
-/// tokens.
+/// Path to a node: the number of tokens of the name, and a bit for each token that was matched by `*`. A name has at
+/// most 128 tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::table) struct Way {
     tokens: u32,
@@ -45,8 +46,8 @@ struct Search<'v, V> {
 }
 
 impl Trie {
-    /// Calls the visitor for each filter that matches `name`, starting at `bookmark`. With `named`, filters that begin with a
-    /// wildcard are skipped. Returns the place where the visitor has stopped the search, if it did.
+    /// Calls the visitor for each filter that matches `name`, starting at `bookmark`. With `named`, filters that begin
+    /// with a wildcard are skipped. Returns the place where the visitor has stopped the search, if it did.
     pub(in crate::table) fn search<'t, V: Visitor<'t>>(
         &'t self,
         name: RawName<'_>,

@@ -28,7 +28,8 @@ pub(super) struct Patches {
 }
 
 impl Gossip {
-    /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes patches.
+    /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes
+    /// patches.
     pub fn note_base(&mut self, holding: &Arc<Holding>) {
         if !self.is_level(holding) {
             return;
@@ -48,7 +49,8 @@ impl Gossip {
         self.patched(digest, file, base)
     }
 
-    /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch tells of its contents.
+    /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch tells of
+    /// its contents.
     pub(super) fn patched_section(&mut self, piece: &Piece) -> Bytes {
         let earlier = |base: &Arc<Holding>| {
             let old = base.piece_of(&piece.section.tenant)?;
@@ -65,7 +67,8 @@ impl Gossip {
         patched.filter(|patched| patched.len() < whole.len()).map_or(whole, Bytes::from)
     }
 
-    /// Returns an arrival with its whole bytes. Returns `None` for a patch that does not fit; the next tick then asks for the whole.
+    /// Returns an arrival with its whole bytes. Returns `None` for a patch that does not fit; the next tick then asks
+    /// for the whole.
     pub fn restore(&mut self, arrival: Arrival, holding: &Holding) -> Option<Arrival> {
         let Some(rest) = arrival.bytes.strip_prefix(MARK) else { return Some(arrival) };
         let restored = rest.split_first_chunk().and_then(|(base, patch)| patch::restore(&held(holding, base)?, patch));

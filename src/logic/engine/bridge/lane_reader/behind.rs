@@ -1,4 +1,5 @@
-//! Backlog of frames from another broker whose *lane*, the traffic of one tenant and class, has used up its time slice (*turn*).
+//! Backlog of frames from another broker whose *lane*, the traffic of one tenant and class, has used up its time slice
+//! (*turn*).
 //!
 //! A lane has one turn of work in each round of its reader. Frames that need more work wait here, in order, while the
 //! reader continues with other lanes. If too many bytes wait, data frames are dropped by the rule of their class.

@@ -1,7 +1,7 @@
 //! Stops the messages and control frames that a [confined region](crate::deliver::confined) must not send.
 //!
-//! They are counted, but are no violation of the protocol: an honest site may have older rules, and a closed bridge would cut off all
-//! its tenants.
+//! They are counted, but are no violation of the protocol: an honest site may have older rules, and a closed bridge
+//! would cut off all its tenants.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::{IN_TRANSIT_MS, ReplyRoute};

@@ -1,4 +1,5 @@
-//! Collects the sender tables of closed *lanes* (one tenant's traffic of one class from another broker), so that they can be freed later.
+//! Collects the sender tables of closed *lanes* (one tenant's traffic of one class from another broker), so that they
+//! can be freed later.
 //!
 //! The peer decides how many senders it announces. Freeing hundreds of thousands of them takes as long as hundreds of
 //! turns. The engine leaves that to its caller, which can use another thread.

@@ -1,4 +1,5 @@
-//! Decodes and dispatches, in order, the frames that another broker sends in one *lane*: the traffic of one tenant and class.
+//! Decodes and dispatches, in order, the frames that another broker sends in one *lane*: the traffic of one tenant and
+//! class.
 //!
 //! Announcements and records are processed here, messages in [`super::relay`].
 

@@ -1,5 +1,5 @@
-//! State that all incoming data streams of one connection to another broker share: the tenants that it may carry, its memory use, and its
-//! refused frames.
+//! State that all incoming data streams of one connection to another broker share: the tenants that it may carry, its
+//! memory use, and its refused frames.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -1,6 +1,7 @@
 //! Fast path for messages from another broker: a cache of routes with frame templates.
 //!
-//! A frame with the same extensions and subject as an earlier one has the same targets, so it is forwarded without being decoded.
+//! A frame with the same extensions and subject as an earlier one has the same targets, so it is forwarded without
+//! being decoded.
 
 use std::sync::Arc;
 
@@ -148,7 +149,8 @@ impl Lane {
         self.route_cache.put((relay.fixed, relay.middle), route, bytes);
     }
 
-    /// Prepares the copies for local sessions and for other brokers. Returns `None` if that is not possible, as with queue groups.
+    /// Prepares the copies for local sessions and for other brokers. Returns `None` if that is not possible, as with
+    /// queue groups.
     fn prepare(&mut self, incoming: &Incoming, message: &Message<'_>, targets: &[Addressed]) -> Option<Prepared> {
         let shared = &incoming.shared;
         if targets.iter().any(|target| !target.groups.is_empty()) {

@@ -1,4 +1,5 @@
-//! Handles a message that arrives from another broker: delivers it to local subscribers, forwards it to further brokers, or both.
+//! Handles a message that arrives from another broker: delivers it to local subscribers, forwards it to further
+//! brokers, or both.
 
 use std::sync::Arc;
 
@@ -362,8 +363,8 @@ impl Lane {
             }
 
             counters.dropped(DropReason::BadTarget, 1);
-            // In a ring, the peer may not know yet that this broker has lost a route. The target is dropped, but the peer is
-            // not blamed.
+            // In a ring, the peer may not know yet that this broker has lost a route. The target is dropped, but the
+            // peer is not blamed.
             let is_peer = index.is_some() && index == shared.brokers().index(incoming.edge.peer());
             let is_only_edge = shared.links().iter().filter(|link| !link.edge().is_retired()).count() == 1;
             if !leads_back || is_peer || is_only_edge {

@@ -1,5 +1,5 @@
-//! Handles a control frame that travels between two brokers over several hops: accepts it if it is for this broker, and otherwise forwards
-//! it.
+//! Handles a control frame that travels between two brokers over several hops: accepts it if it is for this broker, and
+//! otherwise forwards it.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! Lets frames share a packet on a *metered edge*, a link to another broker that is paid by the byte.
 //!
-//! A packet and its acknowledgement cost more than a small message. Another frame often follows a moment later. A stored
-//! copy follows its live copy, and a response follows the receipt of its request. So the first frame after a pause waits a little.
-//! Frames of a busy edge never wait, so a publisher that awaits each acknowledgement keeps its rate.
+//! A packet and its acknowledgement cost more than a small message. Another frame often follows a moment later. A
+//! stored copy follows its live copy, and a response follows the receipt of its request. So the first frame after a
+//! pause waits a little. Frames of a busy edge never wait, so a publisher that awaits each acknowledgement keeps its
+//! rate.
 
 use glocal_core::limits::{METERED_PACKET_LINGER_MS, METERED_PAUSE_MS};
 use glocal_core::time::Time;

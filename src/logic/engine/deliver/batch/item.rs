@@ -1,5 +1,5 @@
-//! Entries that a batch of outgoing frames appends to the send queue of a session or of an *edge*, a link to another broker. Each entry
-//! covers one frame, or several small ones.
+//! Entries that a batch of outgoing frames appends to the send queue of a session or of an *edge*, a link to another
+//! broker. Each entry covers one frame, or several small ones.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Fast path of message delivery: frame templates, called *prepared copies*, for repeated small messages that take the same route.
+//! Fast path of message delivery: frame templates, called *prepared copies*, for repeated small messages that take the
+//! same route.
 //!
 //! A route prepares one copy for each target ([`Prepared::new`]). A *plain* message has no reply subject and no time to
 //! live, its payload is small, and its class is not acknowledged. [`Batch::send`] writes such a message into each
@@ -134,7 +135,8 @@ impl Prepared {
         for copy in &self.sessions {
             *copies.entry(id(copy)).or_default() += 1;
         }
-        // A group's frames reach a session later than its own copies, so a session with several copies would lose their order.
+        // A group's frames reach a session later than its own copies, so a session with several copies would lose their
+        // order.
         let may_join = |copy: &SessionCopy| {
             copies.get(&id(copy)) == Some(&1) && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_endless())
         };
@@ -186,7 +188,8 @@ impl Prepared {
         edge.may_send(pattern.tenant.key()).then_some(())
     }
 
-    /// Returns true if the edges and this broker's incarnation are unchanged. The caller checks the table and the policy.
+    /// Returns true if the edges and this broker's incarnation are unchanged. The caller checks the table and the
+    /// policy.
     #[inline]
     pub(crate) fn is_current(&self, incarnation: u64) -> bool {
         self.edges.is_empty()

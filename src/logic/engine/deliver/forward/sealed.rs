@@ -1,7 +1,8 @@
-//! Encrypts the copies of a message for other brokers if its tenant is *sealed*, which means that only chosen brokers may read its
-//! payloads.
+//! Encrypts the copies of a message for other brokers if its tenant is *sealed*, which means that only chosen brokers
+//! may read its payloads.
 //!
-//! This happens at the broker at which the message enters. Each frame is sealed for its own targets, also when it is retransmitted.
+//! This happens at the broker at which the message enters. Each frame is sealed for its own targets, also when it is
+//! retransmitted.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ pub(super) fn relay(
     message: &Message<'_>,
     batch: &mut Batch,
 ) -> usize {
-    // A clear message of another broker gets here if its tenant was sealed a moment ago. It must not get this broker's seal.
+    // A clear message of another broker gets here if its tenant was sealed a moment ago. It must not get this broker's
+    // seal.
     if message.sender.origin() != shared.own {
         message.counters().dropped(DropReason::Unsealed, targets.len() as u64);
         return 0;

@@ -1,8 +1,9 @@
-//! Chooses which of a tenant's stream stores gets a message: its *home*, the main store, or a *site*, a further store on another broker.
+//! Chooses which of a tenant's stream stores gets a message: its *home*, the main store, or a *site*, a further store
+//! on another broker.
 //!
-//! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the home. Plain subjects
-//! of buckets mean the home here: a NATS session has given those of a site's own bucket the site's form.
-//! A [name that addresses a store](glocal_core::site) goes to that store from every broker.
+//! One store takes each publish: the site at which it enters, if a stream there has the subject, and otherwise the
+//! home. Plain subjects of buckets mean the home here: a NATS session has given those of a site's own bucket the site's
+//! form. A [name that addresses a store](glocal_core::site) goes to that store from every broker.
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ impl HomeCopy {
         if cannot_wait || !may_be_stored(name) || is_of_bucket(name.as_str()) {
             return None;
         }
-        // A site that cannot read its streams may have the same subjects as the home. It refuses them even if they have subscribers.
+        // A site that cannot read its streams may have the same subjects as the home. It refuses them even if they have
+        // subscribers.
         let group = if found.is_stored_far { HomeGroup::Serves } else { group };
         let taker = if found.is_unopened { Taker::Undecided } else { Taker::OwnSite };
         Some(Self { taker, ..Self::new(shared.own, group, Class::Bulk) })
@@ -61,8 +63,8 @@ impl HomeCopy {
     }
 }
 
-/// Returns the nearest store, which answers that the tenant has no such site. Returns `None` if the client would take that error for a
-/// stored message, or expects none.
+/// Returns the nearest store, which answers that the tenant has no such site. Returns `None` if the client would take
+/// that error for a stored message, or expects none.
 fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
     let asks_for_messages = name.starts_with(PULL_PREFIX) || name.starts_with(DIRECT_PREFIX);
     if !name.is_publish() && (asks_for_messages || !name.starts_with(API_PREFIX)) {
@@ -72,8 +74,8 @@ fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Op
     own_site.or_else(|| section.store_named(SiteName::HOME))
 }
 
-/// Queues a message for the store on this broker. A name that addresses this store gets the home's form. One that addresses any
-/// other stays as it is, and the store refuses it.
+/// Queues a message for the store on this broker. A name that addresses this store gets the home's form. One that
+/// addresses any other stays as it is, and the store refuses it.
 ///
 /// # Errors
 /// [`Full`]. Then `waiter` is woken when there may be room.

@@ -1,9 +1,11 @@
-//! Tracks the acknowledgement and the replies that a publisher waits for, while its message goes to other brokers in several parts.
+//! Tracks the acknowledgement and the replies that a publisher waits for, while its message goes to other brokers in
+//! several parts.
 //!
 //! Other brokers may answer the first part of a message before the last part is sent. So both stay open until
 //! [`Awaited::close`], and the publisher gets no result that covers only some parts.
 //!
-//! The home gets its copy in a class of its own. If the publisher waits for that copy too, the message has a receipt in each class.
+//! The home gets its copy in a class of its own. If the publisher waits for that copy too, the message has a receipt in
+//! each class.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -49,7 +49,8 @@ pub(super) struct Sessions<'s> {
 }
 
 impl<'s> Sessions<'s> {
-    /// Returns the sessions that need room in a reliable class. Observers and lossy subscriptions never slow a publisher.
+    /// Returns the sessions that need room in a reliable class. Observers and lossy subscriptions never slow a
+    /// publisher.
     pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
         let plain = self.plain().filter(move |target| !takes_from_store(self.takers, &target.session, &target.subs));
         let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));

@@ -1,6 +1,7 @@
 //! Third step of a publish: adds a copy of the message for each receiver to the batch of outgoing frames.
 //!
-//! Copies for other brokers that may need a retransmission are also stored; [`crate::deliver::reliable`] takes care of them from then on.
+//! Copies for other brokers that may need a retransmission are also stored; [`crate::deliver::reliable`] takes care of
+//! them from then on.
 
 use std::sync::Arc;
 
@@ -28,8 +29,8 @@ use crate::shared::flows::{
     DeferredMessage, Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
 };
 
-/// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in milliseconds. Other
-/// messages for that broker wait behind theirs.
+/// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in
+/// milliseconds. Other messages for that broker wait behind theirs.
 const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
 
 /// Collects the copies for sessions here, after those that `local` has counted already.
@@ -49,8 +50,8 @@ pub(super) fn for_sessions(
     if is_complete { Ok(()) } else { Err(Uncollected::Paused) }
 }
 
-/// Collects the copies for other brokers, and empties `brokers`. Returns the number of reached brokers that count for the
-/// publisher.
+/// Collects the copies for other brokers, and empties `brokers`. Returns the number of reached brokers that count for
+/// the publisher.
 pub(super) fn for_brokers(
     publisher: &Publisher<'_>,
     found: &Match,
@@ -88,8 +89,8 @@ pub(super) fn for_brokers(
     relay_to(publisher.shared, &found.routes, targets, message, now, batch)
 }
 
-/// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now. Empties
-/// `brokers`.
+/// Stores a message in a reliable class until the brokers acknowledge it, and collects the copies that may be sent now.
+/// Empties `brokers`.
 pub(super) fn acknowledged(
     publisher: &Publisher<'_>,
     routes: &Routes,
@@ -140,8 +141,8 @@ pub(super) fn acknowledged(
     relay_to(shared, routes, targets, &Message { seq, ..*message }, now, batch);
 }
 
-/// Gives up the copies of message `seq` for brokers that are cut off, if the flow keeps much already. No window limits such copies, so
-/// many waiting publishers would take the memory that messages for other brokers need.
+/// Gives up the copies of message `seq` for brokers that are cut off, if the flow keeps much already. No window limits
+/// such copies, so many waiting publishers would take the memory that messages for other brokers need.
 fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[Wanted]) {
     if flow.budget.used() <= spare_bytes(message.tenant) {
         return;

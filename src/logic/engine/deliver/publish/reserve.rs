@@ -1,5 +1,5 @@
-//! Second step of a publish with acknowledged delivery: checks that every receiver's queue or send window has capacity before any receiver
-//! gets a copy. Observers and lossy subscribers do not count.
+//! Second step of a publish with acknowledged delivery: checks that every receiver's queue or send window has capacity
+//! before any receiver gets a copy. Observers and lossy subscribers do not count.
 //!
 //! The room is taken when the copies are queued. So a publish that fails here has nothing to give back.
 
@@ -19,7 +19,8 @@ use crate::deliver::reliable::windows::{WindowTurn, spare_bytes};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
-/// Age of a target's oldest copy from which `bulk` is deferred, in milliseconds. A faster target only paces its publishers.
+/// Age of a target's oldest copy from which `bulk` is deferred, in milliseconds. A faster target only paces its
+/// publishers.
 const SLOW_TARGET_MS: u64 = 250;
 
 /// Checks that the lanes of the sessions have room for the message.
@@ -41,8 +42,9 @@ pub(super) fn in_lanes(
     if batch.have_room(sessions.needing_room(), message, now) { Ok(()) } else { Err(Full) }
 }
 
-/// Checks that the windows towards the brokers have room for the message, or reserves a place among the deferred messages. The brokers
-/// were chosen with the routes `chosen_with`. `has_sessions` is true if sessions here get the message too.
+/// Checks that the windows towards the brokers have room for the message, or reserves a place among the deferred
+/// messages. The brokers were chosen with the routes `chosen_with`. `has_sessions` is true if sessions here get the
+/// message too.
 ///
 /// # Errors
 /// [`Full`]. Then the publisher is woken when there may be room.
@@ -64,8 +66,8 @@ pub(super) fn in_windows(
     let mut deferred = flow.deferred.lock();
     let mut outgoing = flow.outgoing.lock();
 
-    // Observers never slow a publisher. Their copies are dropped if they have no room. So are those for lossy subscribers, unless
-    // their broker acknowledges quickly: a burst must not lose messages on a fast edge.
+    // Observers never slow a publisher. Their copies are dropped if they have no room. So are those for lossy
+    // subscribers, unless their broker acknowledges quickly: a burst must not lose messages on a fast edge.
     let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
     let needs_room = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
     let needing_room = brokers.iter().filter(needs_room).map(|broker| broker.target.broker);
@@ -99,8 +101,8 @@ pub(super) fn in_windows(
 
 /// Returns true if a broker was chosen for a message that has waited since, and is cut off by the `current` routes.
 ///
-/// Such a broker's window empties only when its copies are given up, and the next waiting publish would then fill it again. So no
-/// publish waits for this window.
+/// Such a broker's window empties only when its copies are given up, and the next waiting publish would then fill it
+/// again. So no publish waits for this window.
 pub(super) fn is_cut_off(chosen_with: &Routes, current: &Routes, broker: BrokerIndex) -> bool {
     !current.is_routed_or_missed(broker) && chosen_with.is_routed_or_missed(broker)
 }

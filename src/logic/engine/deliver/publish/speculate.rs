@@ -1,5 +1,5 @@
-//! Limits *speculative* copies in the reliable classes. They go to a broker whose list of filters is outdated, in case it
-//! has a new subscription.
+//! Limits *speculative* copies in the reliable classes. They go to a broker whose list of filters is outdated, in case
+//! it has a new subscription.
 //!
 //! No publisher waits for their acknowledgement, and they never raise a broker's backlog above a small limit. At that
 //! limit, a publisher pauses only while the list is about to arrive, so that a new subscriber on a healthy path gets a

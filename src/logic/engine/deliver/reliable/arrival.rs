@@ -1,9 +1,10 @@
-//! Receiving side of acknowledged delivery between brokers. It queues arriving messages for local sessions in sequence, and buffers those
-//! that cannot be delivered yet.
+//! Receiving side of acknowledged delivery between brokers. It queues arriving messages for local sessions in sequence,
+//! and buffers those that cannot be delivered yet.
 //!
-//! A message is delivered only if all lanes of its subscribers have room; observers and lossy subscribers never delay it. Two readers may
-//! bring messages of one origin. While one reader delivers, the other one only stores its messages, and `flush`
-//! delivers them afterwards. An acknowledged message is therefore in all lanes, in the order of the numbers.
+//! A message is delivered only if all lanes of its subscribers have room; observers and lossy subscribers never delay
+//! it. Two readers may bring messages of one origin. While one reader delivers, the other one only stores its messages,
+//! and `flush` delivers them afterwards. An acknowledged message is therefore in all lanes, in the order of the
+//! numbers.
 
 use std::sync::Arc;
 
@@ -175,7 +176,8 @@ pub(super) fn deliver_stored(
     delivered
 }
 
-/// Delivers to all local subscribers if all their lanes have room. Lanes of observers and lossy subscriptions are not checked.
+/// Delivers to all local subscribers if all their lanes have room. Lanes of observers and lossy subscriptions are not
+/// checked.
 ///
 /// # Errors
 /// [`Uncollected`].

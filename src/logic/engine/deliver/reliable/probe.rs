@@ -1,8 +1,8 @@
 //! Sends and echoes the probes with which an origin tells a lost message from a late one.
 //!
-//! A probe is a `LossQuery` about `tele` in a lane of `ctrl` or `bulk`, because brokers of every release relay and echo that. Its field
-//! `copies` has [`PROBE_BIT`], [`BULK_BIT`] for that class, and the time of its sending. Probes are not sealed, so an echo never
-//! acknowledges a message.
+//! A probe is a `LossQuery` about `tele` in a lane of `ctrl` or `bulk`, because brokers of every release relay and echo
+//! that. Its field `copies` has [`PROBE_BIT`], [`BULK_BIT`] for that class, and the time of its sending. Probes are not
+//! sealed, so an echo never acknowledges a message.
 
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -36,8 +36,8 @@ pub(super) fn send(shared: &Shared, tenant: &Tenant, class: Class, target: Broke
     routed::send_behind(shared, tenant, class, target, || Control::from(query), now);
 }
 
-/// Echoes a probe, unless the origin's next message is here already. Its acknowledgement will follow, and an echo would only cause a
-/// retransmission.
+/// Echoes a probe, unless the origin's next message is here already. Its acknowledgement will follow, and an echo would
+/// only cause a retransmission.
 pub(super) fn echo(shared: &Shared, tenant: &Tenant, origin: BrokerIndex, query: &LossQuery, now: Time) {
     let LossQuery { class, incarnation, copies } = *query;
     let (probed_class, _) = parse(copies);

@@ -1,5 +1,5 @@
-//! Retransmits the messages that other brokers have not acknowledged, and chooses other targets for them if necessary. It also handles the
-//! acknowledgements and refusals of those brokers.
+//! Retransmits the messages that other brokers have not acknowledged, and chooses other targets for them if necessary.
+//! It also handles the acknowledgements and refusals of those brokers.
 //!
 //! `tick` visits only tenants whose flows have work. It sends lost messages again, also over a new path, and gives
 //! up targets that stay out of reach. A target's presence, bridge or answers show when it has restarted. Its plain
@@ -70,8 +70,8 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     is_behind
 }
 
-/// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. A client that wants
-/// notices about missed brokers is first told of the slowest one.
+/// Acknowledges the publishes that a session store has committed, and that have waited too long for other brokers. A
+/// client that wants notices about missed brokers is first told of the slowest one.
 fn end_late_publishes(shared: &Shared, now: Time) {
     while let Some((waiting, tenant)) = shared.devices.commits.take_late(now) {
         let Some(composite) = &waiting.composite else { continue };
@@ -105,7 +105,8 @@ impl Retransmitter<'_> {
             let Some((broker, orphan)) = orphans.pop_front() else { return orphans.shrink_to_fit() };
             drop(orphans);
             self.batch.work.add(WORK_PUBLISH);
-            // Only the acknowledgement may be lost. The target may have delivered the copy, or queued it for a stored session.
+            // Only the acknowledgement may be lost. The target may have delivered the copy, or queued it for a stored
+            // session.
             orphan.message.requester.iter().for_each(Requester::keep_waiting);
             self.adopt(flow, broker, orphan);
         }
@@ -233,7 +234,8 @@ impl Retransmitter<'_> {
         let stored = Arc::new(stored.redirected(broker));
         for group in &groups {
             if HomeGroup::of(group).is_some() {
-                // The home may have stored the message, so the requester must not be told that there were no responders.
+                // The home may have stored the message, so the requester must not be told that there were no
+                // responders.
                 lose(reason);
                 misses_home = true;
                 continue;
@@ -261,8 +263,8 @@ impl Retransmitter<'_> {
         acknowledge_publishes(finished);
     }
 
-    /// Returns true for the live copy of a message that also waits on disk for the MQTT sessions of `broker`. Every outage drops such
-    /// copies, and the sessions still get the message.
+    /// Returns true for the live copy of a message that also waits on disk for the MQTT sessions of `broker`. Every
+    /// outage drops such copies, and the sessions still get the message.
     fn is_queued_for(&self, broker: BrokerIndex, stored: &StoredMessage, class: Class) -> bool {
         let is_marked = stored.message(self.tenant, class, 0).is_some_and(|message| mark_of(message.headers).is_some());
         is_marked
@@ -420,8 +422,9 @@ pub(crate) fn on_routed(
 }
 
 impl StoredMessage {
-    /// Returns the reason under which a copy is counted that its target will not deliver. `TargetGone` raises an alert, and is only
-    /// for what agents have published. A request to a home or an inquiry times out, and a home still has what it has sent.
+    /// Returns the reason under which a copy is counted that its target will not deliver. `TargetGone` raises an alert,
+    /// and is only for what agents have published. A request to a home or an inquiry times out, and a home still has
+    /// what it has sent.
     fn reason_of_loss(&self, tenant: &Arc<Tenant>, class: Class) -> DropReason {
         let is_from_home = self.shown.is_some();
         let is_request =

@@ -1,4 +1,5 @@
-//! Sends the copies that could not leave with their publish: those that have waited for a window or for the path, and retransmissions.
+//! Sends the copies that could not leave with their publish: those that have waited for a window or for the path, and
+//! retransmissions.
 
 use std::sync::Arc;
 
@@ -69,7 +70,8 @@ impl Retransmitter<'_> {
         }
     }
 
-    /// Moves deferred messages into the windows, one from each queue in a round. Returns true if the turn has ended before that was done.
+    /// Moves deferred messages into the windows, one from each queue in a round. Returns true if the turn has ended
+    /// before that was done.
     pub(super) fn admit_deferred(&mut self, flow: &Flow) -> bool {
         let began = self.batch.work.units();
         while self.admit_round(flow) {
@@ -121,7 +123,8 @@ impl Retransmitter<'_> {
         acknowledge_publishes(finished);
     }
 
-    /// Numbers a stored message, and sends the copies that may leave now. It fills in the path and the incarnation of each target.
+    /// Numbers a stored message, and sends the copies that may leave now. It fills in the path and the incarnation of
+    /// each target.
     pub(super) fn accept(
         &mut self,
         flow: &Flow,

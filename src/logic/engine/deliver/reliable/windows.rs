@@ -1,8 +1,8 @@
 //! Decides for which send windows a reliable message waits.
 //!
-//! A message waits for the window of each target that responds. An outage of one target must not stop the messages for the
-//! others, so its copies are kept beyond its window while the tenant has spare memory. A message that has no other receiver
-//! still waits, because its publisher then loses nothing by backpressure.
+//! A message waits for the window of each target that responds. An outage of one target must not stop the messages for
+//! the others, so its copies are kept beyond its window while the tenant has spare memory. A message that has no other
+//! receiver still waits, because its publisher then loses nothing by backpressure.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ pub(crate) struct WindowTurn<'t> {
 }
 
 impl WindowTurn<'_> {
-    /// Returns true if a message of `bytes` for `targets` may be accepted now. Otherwise the publisher has a place in the
-    /// queue of each full window. `has_sessions` is true if sessions here get the message too.
+    /// Returns true if a message of `bytes` for `targets` may be accepted now. Otherwise the publisher has a place in
+    /// the queue of each full window. `has_sessions` is true if sessions here get the message too.
     pub(crate) fn take(
         &self,
         outgoing: &mut Outgoing<Arc<StoredMessage>, Waiting>,
@@ -56,7 +56,8 @@ impl WindowTurn<'_> {
     }
 }
 
-/// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep up.
+/// Returns the bytes that a tenant may keep beyond its windows. The rest of its memory stays free for brokers that keep
+/// up.
 pub(crate) fn spare_bytes(tenant: &Tenant) -> usize {
     (RELIABLE_KEPT_BYTES_MAX / 4).min(tenant.memory().messages_max() / 8)
 }

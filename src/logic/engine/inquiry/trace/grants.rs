@@ -1,7 +1,7 @@
 //! Explains *grants*, the permissions that one tenant gives to another, in a *trace*, the dry run of a publish.
 //!
-//! The holder of a grant learns its rights, and nothing about the subscribers of the granting tenant. An administrator learns which grants
-//! let other tenants read the subject or send requests to it.
+//! The holder of a grant learns its rights, and nothing about the subscribers of the granting tenant. An administrator
+//! learns which grants let other tenants read the subject or send requests to it.
 
 use glocal_core::access::bundle::{Grant, GrantAccess};
 use glocal_core::name::RawName;
@@ -49,7 +49,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// Tells an administrator of the grants with which other tenants may read or call the name. Their subscribers are not its business.
+    /// Tells an administrator of the grants with which other tenants may read or call the name. Their subscribers are
+    /// not its business.
     pub(super) fn list_grants(&self, name: RawName<'_>, step: &mut Step) {
         if self.asker.rank != Rank::Administrator {
             return;

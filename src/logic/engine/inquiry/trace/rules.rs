@@ -1,5 +1,5 @@
-//! Explains which of a tenant's access rules denies or allows a subject, for a *trace*, the dry run of a publish. Only administrators and
-//! higher ranks see the rule itself.
+//! Explains which of a tenant's access rules denies or allows a subject, for a *trace*, the dry run of a publish. Only
+//! administrators and higher ranks see the rule itself.
 
 use glocal_core::access::bundle::AgentRule;
 use glocal_core::access::identity::{Principal, Role};

@@ -1,4 +1,5 @@
-//! Finds subscription filters that resemble a subject, so that a *trace*, the dry run of a publish, can point out a likely typing error.
+//! Finds subscription filters that resemble a subject, so that a *trace*, the dry run of a publish, can point out a
+//! likely typing error.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -22,8 +23,8 @@ const VISIT_WORK: usize = 20;
 /// Work for asking the policy, for each rule of the tenant.
 const RULE_WORK: usize = 10;
 
-/// Returns the filters that are nearest to `name`, among those to which `reader` could subscribe itself. The search ends after
-/// [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are left out, because whoever knows one can forge replies.
+/// Returns the filters that are nearest to `name`, among those to which `reader` could subscribe itself. The search
+/// ends after [`TRACE_SIMILAR_WORK_MAX`]. Reply subjects are left out, because whoever knows one can forge replies.
 pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>, name: RawName<'_>) -> Vec<String> {
     let policy = shared.policy();
     // A filter that matches belongs to a broker out of reach.
@@ -55,7 +56,8 @@ pub(super) fn filters(shared: &Shared, tenant: &Tenant, reader: &Arc<Principal>,
     nearest.into_iter().map(|(_, filter)| filter).collect()
 }
 
-/// Replaces the wildcards of a filter by the tokens of the subject at their places: `orders.*` and `odrers.new` give `orders.new`.
+/// Replaces the wildcards of a filter by the tokens of the subject at their places: `orders.*` and `odrers.new` give
+/// `orders.new`.
 fn filled(filter: &str, subject: &str) -> String {
     let mut tokens = subject.split('.');
     let mut parts = Vec::new();
@@ -69,8 +71,8 @@ fn filled(filter: &str, subject: &str) -> String {
     parts.join(".")
 }
 
-/// Returns the number of edits between a filter and a subject, if they are few for the filter's length. Wildcards and the case of
-/// letters cost nothing.
+/// Returns the number of edits between a filter and a subject, if they are few for the filter's length. Wildcards and
+/// the case of letters cost nothing.
 fn edits(filter: &str, subject: &str, work: &mut usize) -> Option<usize> {
     let max = (1 + filter.len() / 10).min(TRACE_EDITS_MAX);
     let other = filled(filter, subject);

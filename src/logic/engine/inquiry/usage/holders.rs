@@ -15,8 +15,8 @@ pub struct Holder {
     pub tenant: String,
     /// Broker of the store.
     pub node: String,
-    /// `<region>/<agent>` or the uid of a client, `@<store>` for another store, or `#<hash>` for an unknown writer of retained
-    /// messages.
+    /// `<region>/<agent>` or the uid of a client, `@<store>` for another store, or `#<hash>` for an unknown writer of
+    /// retained messages.
     pub name: String,
     /// Its largest part of one of the store's limits.
     pub percent: u8,

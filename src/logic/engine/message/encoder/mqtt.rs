@@ -1,5 +1,5 @@
-//! Encodes deliveries to an MQTT session: one [record](crate::message::record) for all of its matching subscriptions. Results of operations
-//! become *notes*, events for the session's state machine.
+//! Encodes deliveries to an MQTT session: one [record](crate::message::record) for all of its matching subscriptions.
+//! Results of operations become *notes*, events for the session's state machine.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::Deny;
@@ -65,7 +65,8 @@ impl Encoder for Mqtt {
     }
 }
 
-/// Returns the record of a delivery, or `None` if no subscription takes the message. `ids` gets the subscription identifiers.
+/// Returns the record of a delivery, or `None` if no subscription takes the message. `ids` gets the subscription
+/// identifiers.
 fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r>> {
     let Delivery { session, subs, message, .. } = *delivery;
     let name = message.destination.raw().as_str().as_bytes();

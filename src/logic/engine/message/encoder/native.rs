@@ -1,4 +1,5 @@
-//! Encodes deliveries and responses in Glocal's native client protocol. One frame names all matching subscriptions of a session.
+//! Encodes deliveries and responses in Glocal's native client protocol. One frame names all matching subscriptions of a
+//! session.
 
 use std::borrow::Cow;
 
@@ -61,7 +62,8 @@ fn write_ext(ext: &mut ExtBuilder, delivery: &Delivery<'_, '_>) {
     ext.redelivered(message.redelivered).shown(message.shown.filter(|shown| !shown.is_empty()));
 }
 
-/// Returns the tenant that decides how the sender's name is shown: the session's own, or that of the message for a superuser.
+/// Returns the tenant that decides how the sender's name is shown: the session's own, or that of the message for a
+/// superuser.
 fn viewer<'m>(session: &'m SessionHandle, message: &'m Message<'_>) -> &'m str {
     match session.principal().role() {
         Role::Tenant | Role::Unchecked => session.principal().tenant().as_str(),

@@ -1,5 +1,5 @@
-//! Internal session through which the broker publishes *advisories* (event notifications) and the republished messages of streams in one
-//! tenant.
+//! Internal session through which the broker publishes *advisories* (event notifications) and the republished messages
+//! of streams in one tenant.
 
 use std::sync::Arc;
 

@@ -1,11 +1,13 @@
-//! Redirects a NATS client's key-value and object operations to the buckets of the local *site*, a tenant's further stream store on this
-//! broker. Such a bucket hides the one of the same name in the main store (*home*).
+//! Redirects a NATS client's key-value and object operations to the buckets of the local *site*, a tenant's further
+//! stream store on this broker. Such a bucket hides the one of the same name in the main store (*home*).
 //!
-//! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a site's own
-//! bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket get the site's form, as
-//! if the client had a nats-server of its own. A mirror has no subjects, and hides nothing. Other protocols name their store.
+//! NATS clients write keys and objects with plain subjects, whatever their domain, so such a publish must reach a
+//! site's own bucket. A client without a domain must then read that bucket, too. So all plain names of such a bucket
+//! get the site's form, as if the client had a nats-server of its own. A mirror has no subjects, and hides nothing.
+//! Other protocols name their store.
 //!
-//! Some libraries do put their domain before a key, without noticing that the bucket is a mirror. Such a write goes to the origin.
+//! Some libraries do put their domain before a key, without noticing that the bucket is a mirror. Such a write goes to
+//! the origin.
 
 use glocal_core::home::{API_PREFIX, HomeGroup};
 use glocal_core::limits::WORK_TABLE_NODE;
@@ -109,7 +111,8 @@ impl Client {
     }
 }
 
-/// Returns a subject of the bucket that a publish or a request with a plain name is about. It is the same for all of them.
+/// Returns a subject of the bucket that a publish or a request with a plain name is about. It is the same for all of
+/// them.
 fn sample_subject(name: &str, payload: &[u8], work: &mut Work) -> Option<String> {
     let Some(request) = name.strip_prefix(API_PREFIX) else { return sample_of_subject(name) };
     let tokens: Vec<&str> = request.splitn(5, '.').collect();

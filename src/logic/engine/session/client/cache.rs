@@ -1,5 +1,5 @@
-//! Caches, for each subject that a session publishes to, the decision of the access policy, the subscribers, and the frame templates
-//! (*prepared copies*).
+//! Caches, for each subject that a session publishes to, the decision of the access policy, the subscribers, and the
+//! frame templates (*prepared copies*).
 //!
 //! A decision holds for one policy epoch and one generation of its tenant's table. Its key is the class and the name,
 //! byte for byte as the client wrote it.
@@ -105,7 +105,8 @@ impl Resolution {
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
             HomeGroup::Unknown if home.taker == Taker::Lost => true,
-            // A NATS client notices that no stream answers. An MQTT client would mistake the subscribers' acknowledgement for a commit.
+            // A NATS client notices that no stream answers. An MQTT client would mistake the subscribers'
+            // acknowledgement for a commit.
             HomeGroup::Unknown if is_mqtt => {
                 home.is_away || home.broker == shared.own || found.far_streams == FarStreams::Unknown
             }
@@ -115,7 +116,8 @@ impl Resolution {
             shared.far_topics.note(&tenant, &shared.node, destination.raw(), &found);
         }
         if home.is_some_and(|home| home.is_for_own_site()) {
-            // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would count as lost.
+            // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would
+            // count as lost.
             found.forget_presumed();
         }
         Self {
@@ -194,8 +196,8 @@ impl Resolution {
 }
 
 impl MatchCache<Resolution> {
-    /// Returns the resolution of a name, and true if it was decided now instead of found in the cache. The search pauses at
-    /// the end of the current turn.
+    /// Returns the resolution of a name, and true if it was decided now instead of found in the cache. The search
+    /// pauses at the end of the current turn.
     pub(crate) fn resolve(
         &mut self,
         shared: &Shared,

@@ -1,5 +1,5 @@
-//! Opens and withdraws the [calls](glocal_core::call) of a session: its requests to another tenant that has granted access. That tenant
-//! sees a substitute reply subject.
+//! Opens and withdraws the [calls](glocal_core::call) of a session: its requests to another tenant that has granted
+//! access. That tenant sees a substitute reply subject.
 
 use std::sync::Arc;
 

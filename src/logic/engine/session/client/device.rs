@@ -1,4 +1,5 @@
-//! Methods of the protocol-independent `Client` that only MQTT sessions use, such as resuming a session on a new connection.
+//! Methods of the protocol-independent `Client` that only MQTT sessions use, such as resuming a session on a new
+//! connection.
 
 use std::sync::Arc;
 

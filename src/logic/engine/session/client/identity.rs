@@ -1,5 +1,5 @@
-//! The authenticated identity of a client session. It also counts and logs the operations that the access policy refuses, and can log those
-//! that it allows.
+//! The authenticated identity of a client session. It also counts and logs the operations that the access policy
+//! refuses, and can log those that it allows.
 
 use core::net::SocketAddr;
 use std::sync::Arc;

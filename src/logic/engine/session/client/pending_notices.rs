@@ -9,7 +9,8 @@ use glocal_wire::control::Unreached;
 use crate::deliver::unreached::Missed;
 use crate::message::encoder::append;
 
-/// Shortest time between two notices that tell a client that its unacknowledged publishes have missed a broker, in milliseconds.
+/// Shortest time between two notices that tell a client that its unacknowledged publishes have missed a broker, in
+/// milliseconds.
 const UNREACHED_NOTICE_MS: u64 = 250;
 
 /// Notices that the client has not got yet.

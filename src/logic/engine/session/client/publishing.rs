@@ -37,7 +37,8 @@ use crate::message::sender::Sender;
 /// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.
 const SITE_OPENING_RETRY_MS: u64 = 10;
 
-/// State that a session keeps from one publish to the next. It is apart from the cache, from which each step borrows its resolution.
+/// State that a session keeps from one publish to the next. It is apart from the cache, from which each step borrows
+/// its resolution.
 #[derive(Debug)]
 pub(super) struct Publishes {
     pub(super) seqs: [u64; 4],
@@ -82,8 +83,8 @@ impl Client {
     /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
     ///
     /// # Errors
-    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are the next
-    /// ones until there is room. If a part of the message was already sent, the rest waits without this limit.
+    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are
+    /// the next ones until there is room. If a part of the message was already sent, the rest waits without this limit.
     pub(crate) fn publish<'m>(
         &mut self,
         identity: &Identity,
@@ -183,8 +184,8 @@ impl Publishes {
         })
     }
 
-    /// Tells the control half of the session's first publish in a tenant, and of its first reply to another broker. The publish
-    /// then comes again.
+    /// Tells the control half of the session's first publish in a tenant, and of its first reply to another broker. The
+    /// publish then comes again.
     #[inline(always)]
     fn announce(&mut self, attempt: Attempt<'_, '_>, effects: &mut Effects) -> Result<(), Unpublished<'static>> {
         let Attempt { identity, resolution, now, .. } = attempt;

@@ -1,5 +1,5 @@
-//! Handles the JetStream pull requests of a session. They are ordinary publishes that the broker also tracks for flow control, see
-//! [`Puller`].
+//! Handles the JetStream pull requests of a session. They are ordinary publishes that the broker also tracks for flow
+//! control, see [`Puller`].
 
 use glocal_core::access::naming::written_raw;
 use glocal_core::deny::Deny;

@@ -171,7 +171,8 @@ fn carry_out(steps: &[Step]) -> (Vec<Vec<u8>>, Vec<String>, Vec<u64>) {
                     Change::Subscribe => subscribe(client, *filter, sid + 100, false, &mut effects),
                     Change::Unsubscribe => effects.commands.push(Command::Unsubscribe { session, sid, max: None }),
                     Change::Limit(max) => {
-                        // Prepared copies may count earlier deliveries later than other copies do, so these are flushed first.
+                        // Prepared copies may count earlier deliveries later than other copies do, so these are flushed
+                        // first.
                         effects.flush(&node.shared, NOW);
                         effects.commands.push(Command::Unsubscribe { session, sid, max: Some(*max) });
                     }

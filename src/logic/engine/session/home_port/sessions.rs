@@ -1,8 +1,8 @@
 //! Subscribes the store of persistent MQTT sessions to the filters whose messages it must queue, its *interests*.
 //!
-//! The filters of this store's own MQTT clients are announced to other brokers, so their messages arrive also while the clients are away.
-//! The store also queues messages for the tenant's stores at other brokers. Those filters are not announced, because they concern only
-//! the messages that are published at this broker.
+//! The filters of this store's own MQTT clients are announced to other brokers, so their messages arrive also while the
+//! clients are away. The store also queues messages for the tenant's stores at other brokers. Those filters are not
+//! announced, because they concern only the messages that are published at this broker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

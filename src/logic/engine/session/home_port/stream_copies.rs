@@ -1,8 +1,8 @@
-//! Transport for stream replication. It sends the requests of sources and mirrors (*copies*) to the store that has their origin stream, and
-//! matches the responses.
+//! Transport for stream replication. It sends the requests of sources and mirrors (*copies*) to the store that has
+//! their origin stream, and matches the responses.
 //!
-//! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that was asked
-//! last for its store, and is addressed to this port.
+//! A request is never queued here, because its copy repeats it. An answer counts only if it comes from the broker that
+//! was asked last for its store, and is addressed to this port.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home::HomeGroup;
@@ -48,7 +48,8 @@ pub(super) struct Reach {
 }
 
 impl Port {
-    /// Sends the request of a copy. [`Self::follow_stores`] must then follow every change of the routes and of the bundle.
+    /// Sends the request of a copy. [`Self::follow_stores`] must then follow every change of the routes and of the
+    /// bundle.
     pub fn ask(&mut self, shared: &Shared, request: StreamCopyRequest<'_>, now: Time, batch: &mut Batch) {
         let site = request.site.cloned();
         let reach = self.find_store(shared, request.site);

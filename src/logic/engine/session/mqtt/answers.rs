@@ -1,5 +1,5 @@
-//! Tracks an MQTT client's publishes of QoS 1 and 2, and decides when each gets its acknowledgement (`PUBACK` or `PUBREC`) or its refusal.
-//! These *answers* are sent in the order of the publishes.
+//! Tracks an MQTT client's publishes of QoS 1 and 2, and decides when each gets its acknowledgement (`PUBACK` or
+//! `PUBREC`) or its refusal. These *answers* are sent in the order of the publishes.
 //!
 //! In the table, a *store* keeps streams, and the *session store* keeps persistent MQTT sessions.
 //!
@@ -10,16 +10,17 @@
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
-//! Two waits end after `MQTT_PATIENCE_MS_MAX`, because a network partition would lead to an acknowledgement, too. One is the wait for the
-//! *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The other is the wait for other brokers, if
-//! this broker has a session store.
+//! Two waits end after `MQTT_PATIENCE_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
+//! is the wait for the *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The
+//! other is the wait for other brokers, if this broker has a session store.
 //!
-//! A retained message also waits for the home, but only for a while: an unreachable home must not stop a *site*, a broker with a further
-//! store of the tenant.
+//! A retained message also waits for the home, but only for a while: an unreachable home must not stop a *site*, a
+//! broker with a further store of the tenant.
 //!
-//! A publish that is not acknowledged leaves a note of the steps that are done, so that its retransmission skips them. In MQTT 3.1.1, a
-//! refusal ends the connection only when the stores have responded to the later publishes, because a clean session would miss these
-//! responses. For the same reason, a repeat waits until the stores have responded to its first attempt.
+//! A publish that is not acknowledged leaves a note of the steps that are done, so that its retransmission skips them.
+//! In MQTT 3.1.1, a refusal ends the connection only when the stores have responded to the later publishes, because a
+//! clean session would miss these responses. For the same reason, a repeat waits until the stores have responded to its
+//! first attempt.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -114,8 +115,8 @@ impl Answers {
         self.open_number()
     }
 
-    /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an attempt on this
-    /// connection waits for its answer.
+    /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an
+    /// attempt on this connection waits for its answer.
     fn earlier(&mut self, sent: Sent) -> Option<Done> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
         let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
@@ -271,7 +272,8 @@ impl Answers {
         }
     }
 
-    /// Records that the home has answered about a retained message. Returns false if the wait for that has ended before.
+    /// Records that the home has answered about a retained message. Returns false if the wait for that has ended
+    /// before.
     pub(super) fn end_retaining(&mut self, number: u64) -> bool {
         self.find(number).is_some_and(|pending| std::mem::take(&mut pending.awaits_retaining))
     }

@@ -1,4 +1,5 @@
-//! State that an MQTT connection keeps about its requests to the broker's session store, see [`glocal_core::mqtt::stored`].
+//! State that an MQTT connection keeps about its requests to the broker's session store, see
+//! [`glocal_core::mqtt::stored`].
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use crate::shared::caller::Caller;
 
 /// Longest wait of a connection for an answer of its session store, in milliseconds. It then gives the store up.
 const MQTT_STORE_ANSWER_MS_MAX: u64 = 15_000;
-/// Number of plain messages that follow a retained one through the store, before their publisher waits until all have passed.
+/// Number of plain messages that follow a retained one through the store, before their publisher waits until all have
+/// passed.
 const MQTT_FOLLOWERS_MAX: u8 = 64;
 
 /// Attachment of the connection to the store, also called a *period*. It ends when this is dropped.
@@ -23,7 +25,8 @@ pub(super) struct Attached {
     pub(super) attachment: Attachment,
     /// Time for which the session stays afterwards.
     pub(super) expiry_seconds: u32,
-    /// True if the session has had live copies. Its requests must not overtake these messages, or it would get them again.
+    /// True if the session has had live copies. Its requests must not overtake these messages, or it would get them
+    /// again.
     pub(super) is_takeover: bool,
     /// True once the store has answered.
     pub(super) is_open: bool,
@@ -35,8 +38,8 @@ pub(super) struct Attached {
     gives_up_at: Time,
 }
 
-/// Publishes of this session that reach even clean sessions through the store, as retained ones do. Later publishes must not overtake them
-/// by direct delivery.
+/// Publishes of this session that reach even clean sessions through the store, as retained ones do. Later publishes
+/// must not overtake them by direct delivery.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ViaStore {
     /// Number of those that the store has not answered.
@@ -59,8 +62,8 @@ pub(super) struct Stored {
     pub(super) retries_at: Option<Time>,
     /// True if the session is on disk.
     pub(super) is_persistent: bool,
-    /// True if the tenant's plan did not enable stored sessions when the connection began. A stored session of the client is then left over
-    /// from an earlier plan.
+    /// True if the tenant's plan did not enable stored sessions when the connection began. A stored session of the
+    /// client is then left over from an earlier plan.
     pub(super) began_without_key: bool,
     /// True if the store has the will of the connection.
     pub(super) has_will: bool,
@@ -70,7 +73,8 @@ pub(super) struct Stored {
     /// Number that tells the connection from others of its client.
     pub(super) connection: u32,
     pub(super) connected_at: Time,
-    /// Number of the connection's publishes, up to 255. The first ones are *greetings*, which a slow link between stores never drops.
+    /// Number of the connection's publishes, up to 255. The first ones are *greetings*, which a slow link between
+    /// stores never drops.
     pub(super) published: u8,
     /// True if it has a will or has retained a message. Its messages with QoS 0 then keep their order with these.
     pub(super) is_ordered: bool,
@@ -132,7 +136,8 @@ impl ViaStore {
         (self.unanswered > 0).then_some(self.until)
     }
 
-    /// Returns true if the next plain message must wait. Otherwise a steady publisher would never return to the direct way.
+    /// Returns true if the next plain message must wait. Otherwise a steady publisher would never return to the direct
+    /// way.
     pub(super) const fn is_full(&self) -> bool {
         self.unanswered > 0 && self.followers >= MQTT_FOLLOWERS_MAX
     }

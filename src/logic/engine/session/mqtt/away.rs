@@ -1,8 +1,8 @@
-//! Runs an MQTT session after its connection has ended. It publishes the will, queues messages while a persistent session is *parked*
-//! (waiting in memory for its client), and ends the session.
+//! Runs an MQTT session after its connection has ended. It publishes the will, queues messages while a persistent
+//! session is *parked* (waiting in memory for its client), and ends the session.
 //!
-//! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2 that fit
-//! into its queue, and counts all others as dropped.
+//! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2
+//! that fit into its queue, and counts all others as dropped.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::queue::sched::Drops;

@@ -90,8 +90,8 @@ impl MqttSession {
         begun.map(|()| true)
     }
 
-    /// Returns true for a device of another region, at a broker that never reaches its streams. All its publishes would be acknowledged
-    /// as messages that no stream wants.
+    /// Returns true for a device of another region, at a broker that never reaches its streams. All its publishes would
+    /// be acknowledged as messages that no stream wants.
     fn is_astray(&self, tenant: &Tenant) -> bool {
         let shared = &self.identity.shared;
         let section = tenant.section();
@@ -130,8 +130,8 @@ impl MqttSession {
         Err(MqttEnd::refused(code_of(reason), format!("the will is refused: {text}")))
     }
 
-    /// Returns a new session, or the parked one and true. Returns `None` while the session with this client id is neither over nor
-    /// ready to be resumed. So its will always precedes the messages of this connection.
+    /// Returns a new session, or the parked one and true. Returns `None` while the session with this client id is
+    /// neither over nor ready to be resumed. So its will always precedes the messages of this connection.
     fn register_client_id(
         &mut self,
         client_id: &str,
@@ -181,7 +181,8 @@ impl MqttSession {
     }
 }
 
-/// Refuses an administrator behind a proxy. A password must not give its rights, also if the name has got them after its enrolment.
+/// Refuses an administrator behind a proxy. A password must not give its rights, also if the name has got them after
+/// its enrolment.
 pub(super) fn check_proxied(identity: &Identity) -> Result<(), MqttEnd> {
     if identity.tenant().is_some_and(|tenant| tenant.section().is_administrator(&identity.principal)) {
         let text = "an administrator cannot log in with a password: enrol the device under another name";

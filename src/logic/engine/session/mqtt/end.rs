@@ -76,7 +76,8 @@ pub struct Refusal {
 /// Effect of the end of a connection on its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisconnectKind {
-    /// The session follows the options of its `CONNECT`: it is parked if it is persistent, and a will is published in its time.
+    /// The session follows the options of its `CONNECT`: it is parked if it is persistent, and a will is published in
+    /// its time.
     Lost,
     /// The broker cannot keep the session. A will is published at once.
     Shutdown,

@@ -1,7 +1,7 @@
 //! Narrows an MQTT topic filter to the subjects that the tenant's allow rules let the client read.
 //!
-//! A client that may read only `user1.>` can subscribe to `#`, as with Mosquitto. Routes, shares and stores then learn `user1.>`, and
-//! never `>`. Otherwise each device of a fleet would draw all messages of its tenant to its broker.
+//! A client that may read only `user1.>` can subscribe to `#`, as with Mosquitto. Routes, shares and stores then learn
+//! `user1.>`, and never `>`. Otherwise each device of a fleet would draw all messages of its tenant to its broker.
 
 use glocal_core::access::bundle::Section;
 use glocal_core::access::identity::Principal;
@@ -11,8 +11,8 @@ use glocal_wire::mqtt::names::is_hidden;
 
 use crate::limits::MQTT_NARROWED_MAX;
 
-/// Returns the parts of a filter that the allow rules give a client. None covers another. Each rule that overlaps the filter uses
-/// one unit of `room`.
+/// Returns the parts of a filter that the allow rules give a client. None covers another. Each rule that overlaps the
+/// filter uses one unit of `room`.
 ///
 /// # Errors
 /// [`Deny::Limit`] if too many rules overlap the filter.

@@ -1,5 +1,5 @@
-//! Handles the events (*notes*) that other tasks send to an MQTT session: results of publishes, refusals, and session takeovers. It then
-//! writes the acknowledgements that are due.
+//! Handles the events (*notes*) that other tasks send to an MQTT session: results of publishes, refusals, and session
+//! takeovers. It then writes the acknowledgements that are due.
 
 use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};
@@ -92,8 +92,8 @@ impl State {
         }
     }
 
-    /// Ends the connection if a new one has claimed its client id. One that waits for a session store gets its `CONNACK` first. Otherwise
-    /// two clients with one id could push each other out for ever.
+    /// Ends the connection if a new one has claimed its client id. One that waits for a session store gets its
+    /// `CONNACK` first. Otherwise two clients with one id could push each other out for ever.
     fn follow_claim(&mut self) {
         if matches!(self.phase, Phase::Greeting(_)) && self.store.attached.is_some() {
             return;
@@ -145,8 +145,8 @@ impl State {
         self.count_not_retained(usize::from(is_uncounted));
     }
 
-    /// Tells a client of MQTT 5 that its message is published, but not retained. One of 3.1.1 could only lose its connection. It
-    /// would then repeat the message without end, and subscribers and streams would get each repeat.
+    /// Tells a client of MQTT 5 that its message is published, but not retained. One of 3.1.1 could only lose its
+    /// connection. It would then repeat the message without end, and subscribers and streams would get each repeat.
     pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
         if self.terms.version == Version::V5 {
             self.answers

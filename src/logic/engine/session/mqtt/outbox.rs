@@ -1,8 +1,8 @@
-//! Encodes the messages for an MQTT client as packets. It tracks the deliveries that the client has not acknowledged, and those that wait
-//! to be sent.
+//! Encodes the messages for an MQTT client as packets. It tracks the deliveries that the client has not acknowledged,
+//! and those that wait to be sent.
 //!
-//! No packet leaves after its message has expired, not even a repeat: nobody knows whether the earlier connection has written it. A
-//! repeat of QoS 2 that is given up becomes a `PUBREL`, because the client may hold its packet id.
+//! No packet leaves after its message has expired, not even a repeat: nobody knows whether the earlier connection has
+//! written it. A repeat of QoS 2 that is given up becomes a `PUBREL`, because the client may hold its packet id.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,8 @@ use super::terms::Terms;
 use crate::limits::MEMBERS_PER_WORK;
 use crate::message::record::{Record, Retain};
 
-/// Size of the unacknowledged deliveries of a persistent session from which it gets no further one, in bytes. They stay in memory.
+/// Size of the unacknowledged deliveries of a persistent session from which it gets no further one, in bytes. They stay
+/// in memory.
 const MQTT_UNANSWERED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Number of entries for which an empty queue keeps memory.
@@ -77,7 +78,8 @@ enum Kept {
     Nothing,
     /// It has the entry with this sequence.
     Entry(u64),
-    /// It must commit the client's `PUBREC` before `PUBREL` may leave. Otherwise it could send the message again after a kill.
+    /// It must commit the client's `PUBREC` before `PUBREL` may leave. Otherwise it could send the message again after
+    /// a kill.
     Receipt,
     /// It has the packet id, until `PUBCOMP`.
     PacketId,
@@ -140,12 +142,14 @@ pub(super) struct Outbox {
     unanswered_bytes: usize,
     /// Number of the last entries of `unanswered` that the current connection has not got.
     unsent: usize,
-    /// Memory that the tenant grants one holder, as of the last `set_room`; `None` before that. `usize::MAX` if there is no shortage.
+    /// Memory that the tenant grants one holder, as of the last `set_room`; `None` before that. `usize::MAX` if there
+    /// is no shortage.
     room_bytes: Option<usize>,
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
-    /// True while deliveries from before the session was stored are unanswered. The store's entries could collide with their packet ids.
+    /// True while deliveries from before the session was stored are unanswered. The store's entries could collide with
+    /// their packet ids.
     is_draining: bool,
     /// News for the session store.
     acknowledgements: Vec<Acknowledgement>,
@@ -221,7 +225,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Records that the client does not get an entry. If an earlier connection has got it, the client may still hold its packet id.
+    /// Records that the client does not get an entry. If an earlier connection has got it, the client may still hold
+    /// its packet id.
     pub(super) fn give_up(&mut self, entry: Entry, qos: Qos) {
         let needs_release = entry.is_repeat && entry.has_packet_id && qos == Qos::Two;
         let acknowledgement = if needs_release { Acknowledgement::Received } else { Acknowledgement::Done };
@@ -260,8 +265,8 @@ impl Outbox {
         self.unsent += 1;
     }
 
-    /// Leaves the lower packet ids to the session store. The others begin at a `random` place: the session outlives this outbox, so the
-    /// client may still hold ids of an earlier one.
+    /// Leaves the lower packet ids to the session store. The others begin at a `random` place: the session outlives
+    /// this outbox, so the client may still hold ids of an earlier one.
     pub(super) fn leave_ids_to_store(&mut self, random: u32) {
         if self.stored_ids == 0 && self.unanswered.is_empty() {
             self.last_id = STORED_PACKET_IDS + packet_id(random.into()) - 1;
@@ -328,8 +333,8 @@ impl Outbox {
         self.unsent > 0 && self.unanswered.len() - self.unsent < terms.unanswered_max
     }
 
-    /// Appends the next packet that an earlier connection has left unanswered, if [`Self::may_resend`]. Gives the delivery up if
-    /// `may_read` refuses its name, and returns the reason if the client cannot take it.
+    /// Appends the next packet that an earlier connection has left unanswered, if [`Self::may_resend`]. Gives the
+    /// delivery up if `may_read` refuses its name, and returns the reason if the client cannot take it.
     pub(super) fn resend(
         &mut self,
         terms: &Terms,
@@ -403,7 +408,8 @@ impl Outbox {
         self.take_held()
     }
 
-    /// Returns the number of unanswered deliveries and waiting messages. The next two functions count positions in this order.
+    /// Returns the number of unanswered deliveries and waiting messages. The next two functions count positions in this
+    /// order.
     pub(super) fn len(&self) -> usize {
         self.unanswered.len() + self.backlog.len()
     }

@@ -1,7 +1,7 @@
 //! Sending side of an MQTT session: turns queued and retained messages into packets.
 //!
-//! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they slow their publishers, like
-//! those for any slow subscriber. Messages of the other classes pass them.
+//! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they slow their
+//! publishers, like those for any slow subscriber. Messages of the other classes pass them.
 
 use std::task::{Context, Poll};
 
@@ -197,7 +197,8 @@ impl State {
         is_forged
     }
 
-    /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have changed since.
+    /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have
+    /// changed since.
     fn send_held(&mut self, turn: &mut Turn<'_>) {
         while turn.has_room() && self.outbox.may_resend(&self.terms) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
@@ -223,8 +224,8 @@ impl State {
         }
     }
 
-    /// Puts the messages in the lanes before the entries of the session store, if they have come earlier. This keeps the order of a
-    /// publisher's messages on both ways, and a long queue in the store does not stop the lanes.
+    /// Puts the messages in the lanes before the entries of the session store, if they have come earlier. This keeps
+    /// the order of a publisher's messages on both ways, and a long queue in the store does not stop the lanes.
     fn hold_older(&mut self, turn: &mut Turn<'_>) {
         let Some(since) = self.outbox.entries_since() else { return };
         let is_older = |lanes: &SessionLanes, class: &Class| lanes.since(*class).is_some_and(|at| at <= since);
@@ -295,7 +296,8 @@ impl State {
         self.send(record, arrival, turn);
     }
 
-    /// Notes a retained message while a subscription is new. Returns false for a value that is older than one that the client has.
+    /// Notes a retained message while a subscription is new. Returns false for a value that is older than one that the
+    /// client has.
     #[inline]
     fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
         let Some(recent) = &mut self.recent else { return true };
@@ -308,8 +310,8 @@ impl State {
         true
     }
 
-    /// Sends the values that the session store has offered, and whose live copies have not come. `is_left` is true if the lanes
-    /// have messages, which may be such copies.
+    /// Sends the values that the session store has offered, and whose live copies have not come. `is_left` is true if
+    /// the lanes have messages, which may be such copies.
     fn send_offered(&mut self, is_left: bool, turn: &mut Turn<'_>) {
         let Some(mut recent) = self.recent.take() else { return };
         while !is_left
@@ -414,7 +416,8 @@ impl State {
             let mut drops = Drops::new();
             let is_stuck = self.handle().inbox().with(|lanes| {
                 lanes.shed(now, &mut drops);
-                // A stuck session loses messages until the next look. Its queue groups must prefer their other members before.
+                // A stuck session loses messages until the next look. Its queue groups must prefer their other members
+                // before.
                 self.handle().set_parked(lanes.is_stuck(now.plus_millis(2 * LOOK_MS)));
                 lanes.is_stuck(now)
             });

@@ -1,9 +1,10 @@
-//! Prevents loss and duplicates just after an MQTT session has moved from memory into the *session store*, which keeps persistent sessions
-//! on disk.
+//! Prevents loss and duplicates just after an MQTT session has moved from memory into the *session store*, which keeps
+//! persistent sessions on disk.
 //!
-//! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other sessions, but queue
-//! nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes all live copies from other brokers directly, which
-//! also keeps their order. A marked message then comes on one way or on both, and its id tells the second copy.
+//! Other stores learn its filters a moment later. Until then they mark the live copies that they queue for other
+//! sessions, but queue nothing for this one. So for [`MQTT_OVERLAP_MS`], the session takes all live copies from other
+//! brokers directly, which also keeps their order. A marked message then comes on one way or on both, and its id tells
+//! the second copy.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ use super::outbox::Arrival;
 use crate::limits::{MQTT_PATIENCE_MS_MAX, MQTT_REPEAT_MS_MAX};
 use crate::message::record::Record;
 
-/// Maximum number of messages that a session remembers after a takeover to detect their second copy, live or from the store. It may get
-/// further ones twice.
+/// Maximum number of messages that a session remembers after a takeover to detect their second copy, live or from the
+/// store. It may get further ones twice.
 const MQTT_OVERLAP_IDS_MAX: usize = 65_536;
 
 /// Estimated memory of one id, in bytes.
@@ -50,7 +51,8 @@ impl Overlap {
         !self.is_running
     }
 
-    /// Returns true if the store has had time to deliver its copies of these messages to the connection that began at `connected_at`.
+    /// Returns true if the store has had time to deliver its copies of these messages to the connection that began at
+    /// `connected_at`.
     pub(super) fn is_stale(&self, connected_at: Time, now: Time) -> bool {
         now >= connected_at.max(self.until).plus_millis(MQTT_REPEAT_MS_MAX)
     }

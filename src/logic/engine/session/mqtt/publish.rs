@@ -43,7 +43,8 @@ pub(super) enum Attempt {
 }
 
 impl State {
-    /// Publishes a message of QoS 0 without retain flag and properties, if its copies are prepared. Returns false otherwise.
+    /// Publishes a message of QoS 0 without retain flag and properties, if its copies are prepared. Returns false
+    /// otherwise.
     #[inline]
     pub(super) fn publish_plain(&mut self, publish: &Publish<'_>, now: Time, effects: &mut Effects) -> bool {
         let body = Body { payload: publish.payload, ..Body::default() };
@@ -55,7 +56,8 @@ impl State {
             && self.client.offer_plain(&self.identity, None, &self.name, body, now, effects)
     }
 
-    /// Returns true if the current message of QoS 0 may bypass the session store, because it need not stay in order with messages there.
+    /// Returns true if the current message of QoS 0 may bypass the session store, because it need not stay in order
+    /// with messages there.
     fn may_pass_store(&mut self) -> bool {
         let is_free = self.store.published >= MQTT_GREETINGS_MAX && self.store.via_store.ends_at().is_none();
         self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))
@@ -224,7 +226,8 @@ impl State {
         attempt
     }
 
-    /// Remembers a message that a site acknowledges although nobody wants it. Its device will believe that it is stored.
+    /// Remembers a message that a site acknowledges although nobody wants it. Its device will believe that it is
+    /// stored.
     fn note_unreceived(&self, message: &Message<'_>, now: Time) {
         // A retained message is kept, and the requester of a response may have left.
         if message.retain || is_reserved(message.name) {
@@ -274,7 +277,8 @@ impl State {
         Writer { client: fnv1a(self.key.bytes()), connection: self.store.connection, age_ms }
     }
 
-    /// Returns a will in the form in which a session store publishes it, with the age that its connection has at the time `at`.
+    /// Returns a will in the form in which a session store publishes it, with the age that its connection has at the
+    /// time `at`.
     pub(super) fn stored_will(&self, will: &Will, at: Time) -> stored::Will {
         let Message { name, extras, payload, qos, retain, .. } = will.message();
         let message = queued::Message {

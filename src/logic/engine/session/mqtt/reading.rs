@@ -1,10 +1,12 @@
-//! Fetches the retained messages for new MQTT subscriptions, page by page, from the *home*, the broker that stores the tenant's streams.
+//! Fetches the retained messages for new MQTT subscriptions, page by page, from the *home*, the broker that stores the
+//! tenant's streams.
 //!
-//! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot know the size
-//! of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks for it again later.
+//! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot
+//! know the size of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks
+//! for it again later.
 //!
-//! Live messages do not wait for all that, and other brokers may not know the subscription yet. So a job later reads the values
-//! that have changed since, and the session skips [those of which it has got a live copy](super::recent).
+//! Live messages do not wait for all that, and other brokers may not know the subscription yet. So a job later reads
+//! the values that have changed since, and the session skips [those of which it has got a live copy](super::recent).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +24,8 @@ use super::recent::Recent;
 use crate::limits::MQTT_COMMIT_MS_MAX;
 use crate::message::record::Tag;
 
-/// Pauses before the further reads of a job, in milliseconds. The first one suits near brokers, and the second one slow links.
+/// Pauses before the further reads of a job, in milliseconds. The first one suits near brokers, and the second one slow
+/// links.
 const REREAD_PAUSES_MS: [u64; 2] = [500, 5_000];
 
 /// Subscription that gets retained messages.
@@ -300,8 +303,8 @@ impl Reading {
         !self.pages.is_empty()
     }
 
-    /// Returns the rest of the first page, the tag of its subscription, and the time of its arrival. The rest is empty if the
-    /// subscription has ended.
+    /// Returns the rest of the first page, the tag of its subscription, and the time of its arrival. The rest is empty
+    /// if the subscription has ended.
     pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag, Time)> {
         let Answered { job, messages, at, .. } = self.pages.front()?;
         Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag, *at))

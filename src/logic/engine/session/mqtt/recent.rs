@@ -1,10 +1,12 @@
 //! Makes a new MQTT subscription end with the present retained value of each topic.
 //!
-//! A retained message travels twice: to the store, and as a live copy to the subscribers. A new subscription has two races with it.
+//! A retained message travels twice: to the store, and as a live copy to the subscribers. A new subscription has two
+//! races with it.
 //!
 //! - The live copy arrives before the older value that the subscription has read. The session then skips that value.
-//! - The publisher's broker does not know the subscription yet, and the store gets the message after the read. A session store
-//!   then offers the value, and any other session [reads again](super::reading). Both skip the topics that have had a live copy.
+//! - The publisher's broker does not know the subscription yet, and the store gets the message after the read. A
+//!   session store then offers the value, and any other session [reads again](super::reading). Both skip the topics
+//!   that have had a live copy.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +20,8 @@ const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 /// Time that an offered value waits for its live copy, in milliseconds.
 const MQTT_LIVE_COPY_WAIT_MS: u64 = 500;
 
-/// Error of the age of a value that has come from another store, in milliseconds. It lacks the time on the link, which varies.
+/// Error of the age of a value that has come from another store, in milliseconds. It lacks the time on the link, which
+/// varies.
 const MQTT_AGE_ERROR_MS: u64 = 100;
 
 /// Retained messages that have changed since a session's newest subscriptions began.
@@ -56,8 +59,8 @@ impl Recent {
         self.note(name, Seen { at, published_at: None });
     }
 
-    /// Notes that the client has got a value from the store's table. It may be older than a live copy before it, so offers that were
-    /// published since `published_at` count again.
+    /// Notes that the client has got a value from the store's table. It may be older than a live copy before it, so
+    /// offers that were published since `published_at` count again.
     pub(super) fn note_stored(&mut self, name: &[u8], published_at: Time, at: Time) {
         self.note(name, Seen { at, published_at: Some(published_at) });
     }
@@ -82,7 +85,8 @@ impl Recent {
         self.has_changed(name, self.subscribed_at)
     }
 
-    /// Returns true if the client is known to have neither a live copy of a topic, nor a later value than one from this time.
+    /// Returns true if the client is known to have neither a live copy of a topic, nor a later value than one from this
+    /// time.
     pub(super) fn lacks(&self, name: &[u8], published_at: Time) -> bool {
         let latest = published_at.plus_millis(MQTT_AGE_ERROR_MS);
         let is_older = |seen: &Seen| seen.published_at.is_some_and(|at| at <= latest);

@@ -1,5 +1,5 @@
-//! Keeps an MQTT session's subscriptions registered in two places: in the routing table, for live messages, and in the broker's store of
-//! persistent sessions.
+//! Keeps an MQTT session's subscriptions registered in two places: in the routing table, for live messages, and in the
+//! broker's store of persistent sessions.
 
 use glocal_core::limits::MQTT_FILTERS_MAX;
 use glocal_core::mqtt::stored::{NewSubscription, Request, StoreState, Subscription};
@@ -13,7 +13,8 @@ use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTI
 use crate::session::client::Effects;
 
 impl State {
-    /// Answers a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store must answer first.
+    /// Answers a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store must
+    /// answer first.
     pub(super) fn answer_deferred(&mut self, now: Time, effects: &mut Effects) -> bool {
         let Some(answer) = &mut self.deferred else { return true };
         if !std::mem::replace(&mut answer.is_registered, true) {
@@ -33,8 +34,8 @@ impl State {
         if has_store && is_first && !self.subscriptions.is_empty() {
             self.attach(true, now);
         } else if is_first && self.store.state == StoreState::Degraded {
-            // The store retains the wills that it owes as soon as it works again, without a live copy. A session that attaches
-            // only then must get its retained messages again.
+            // The store retains the wills that it owes as soon as it works again, without a live copy. A session that
+            // attaches only then must get its retained messages again.
             self.store.retries_at = Some(now);
         }
         let (Some(answer), Some(attached)) = (&self.deferred, &self.store.attached) else { return };

@@ -1,8 +1,9 @@
-//! Recognises *repeats*: MQTT publishes that a client retransmits because it has got no acknowledgement. A repeat does only the steps that
-//! the first attempt has not done.
+//! Recognises *repeats*: MQTT publishes that a client retransmits because it has got no acknowledgement. A repeat does
+//! only the steps that the first attempt has not done.
 //!
-//! A publish is a repeat if it has the packet id and the [fingerprint](Publish::fingerprint) of an unanswered or unreleased one, and the
-//! DUP flag. QoS 2 needs no flag while its session is in memory. In doubt a message is new, because a duplicate does less harm than a loss.
+//! A publish is a repeat if it has the packet id and the [fingerprint](Publish::fingerprint) of an unanswered or
+//! unreleased one, and the DUP flag. QoS 2 needs no flag while its session is in memory. In doubt a message is new,
+//! because a duplicate does less harm than a loss.
 
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Connect, Publish, Qos, Version};

@@ -1,7 +1,9 @@
-//! Maps MQTT shared subscriptions to queue groups, and passes a leaving member's undelivered messages on to another member.
+//! Maps MQTT shared subscriptions to queue groups, and passes a leaving member's undelivered messages on to another
+//! member.
 //!
-//! A member hands on what it holds at the end of its connection, and again at the end of its session. A persistent session keeps
-//! what no connected member takes. A delivery of QoS 2 that has begun is never handed on (MQTT 5, section 4.8.2).
+//! A member hands on what it holds at the end of its connection, and again at the end of its session. A persistent
+//! session keeps what no connected member takes. A delivery of QoS 2 that has begun is never handed on (MQTT 5, section
+//! 4.8.2).
 
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
@@ -22,11 +24,11 @@ use crate::message::record::Record;
 use crate::message::sender::Sender;
 use crate::session::client::{Effects, Identity};
 
-/// Returns the queue group of a shared subscription: `<name>/<filter>` if the filter has wildcards. If that is too long, a hash replaces
-/// the filter, and the name is cut as far as needed.
+/// Returns the queue group of a shared subscription: `<name>/<filter>` if the filter has wildcards. If that is too
+/// long, a hash replaces the filter, and the name is cut as far as needed.
 ///
-/// Filters without wildcards never overlap, so their group is the share's name alone, with the prefix `%24` if the topic begins with `$`.
-/// Clients of other protocols, and members at brokers of earlier releases, know it by that name.
+/// Filters without wildcards never overlap, so their group is the share's name alone, with the prefix `%24` if the
+/// topic begins with `$`. Clients of other protocols, and members at brokers of earlier releases, know it by that name.
 pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
     /// Size of a slash and a hash.
     const HASH_BYTES: usize = 17;
@@ -42,7 +44,8 @@ pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
 }
 
 impl State {
-    /// Hands on the unanswered and the waiting messages of a session without a connection. Returns false if another turn is needed.
+    /// Hands on the unanswered and the waiting messages of a session without a connection. Returns false if another
+    /// turn is needed.
     pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
         let Some(leaving) = &self.leaving else { return true };
         let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
@@ -88,8 +91,8 @@ impl State {
         matches!(self.phase, Phase::Away { since, .. } if at <= since.plus_millis(PUBLISHER_WAIT_MS_MAX))
     }
 
-    /// Gives a message of a share to another member. Returns true if that has worked. For an expired message it returns `is_last`: the
-    /// message is dropped only if the session ends.
+    /// Gives a message of a share to another member. Returns true if that has worked. For an expired message it returns
+    /// `is_last`: the message is dropped only if the session ends.
     fn hand_on(&self, record: &Record<'_>, arrival: Arrival, is_last: bool, now: Time, effects: &mut Effects) -> bool {
         let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
@@ -107,8 +110,8 @@ impl State {
             }
         }
         let record = Record { headers: headers.as_deref().unwrap_or(record.headers), ..*record };
-        // The publisher is not known any more, and must not seem to be this session. So the message has a nameless sender, like
-        // one that a stream republishes, and keeps the header with the true one.
+        // The publisher is not known any more, and must not seem to be this session. So the message has a nameless
+        // sender, like one that a stream republishes, and keeps the header with the true one.
         let sender = leaving.sender.get_or_init(|| {
             let Identity { shared, principal, id, .. } = &self.identity;
             let nobody = Principal::announced(principal.tenant().clone(), None, None);

@@ -95,7 +95,8 @@ pub(super) enum Phase {
     /// The session has no connection.
     Away {
         since: Time,
-        /// Time of the next attempt for work that waits, such as the will. With [`Time::IMMEDIATELY`], there is work now.
+        /// Time of the next attempt for work that waits, such as the will. With [`Time::IMMEDIATELY`], there is work
+        /// now.
         retries_at: Option<Time>,
     },
 }

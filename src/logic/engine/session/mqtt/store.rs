@@ -1,10 +1,11 @@
-//! Connects an MQTT session to the broker's *session store*, which keeps persistent sessions on disk. It opens the stored session, handles
-//! the store's events, and releases or ends the session.
+//! Connects an MQTT session to the broker's *session store*, which keeps persistent sessions on disk. It opens the
+//! stored session, handles the store's events, and releases or ends the session.
 //!
-//! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean session is known to
-//! the store from its first subscription on, and works without the store if that fails.
+//! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean
+//! session is known to the store from its first subscription on, and works without the store if that fails.
 //!
-//! A store that opens takes over the sessions that have begun in memory, also parked ones. Their earlier messages stay in memory.
+//! A store that opens takes over the sessions that have begun in memory, also parked ones. Their earlier messages stay
+//! in memory.
 
 use std::sync::Arc;
 
@@ -154,8 +155,8 @@ impl State {
         self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
     }
 
-    /// Gives the store a session from memory. If the client connected before the plan enabled stored sessions, its old stored session ends,
-    /// so that the old queue does not follow newer messages.
+    /// Gives the store a session from memory. If the client connected before the plan enabled stored sessions, its old
+    /// stored session ends, so that the old queue does not follow newer messages.
     fn hand_over(&mut self, now: Time) {
         let ends_old = std::mem::take(&mut self.store.began_without_key);
         self.attach(ends_old || !self.terms.is_persistent(), now);
@@ -357,8 +358,8 @@ impl State {
         sender::with(message.headers, &name)
     }
 
-    /// Handles `PUBREL`. Returns false if the session is not stored. Otherwise `PUBCOMP` waits for the commit, because the client may
-    /// then use the id for a new message.
+    /// Handles `PUBREL`. Returns false if the session is not stored. Otherwise `PUBCOMP` waits for the commit, because
+    /// the client may then use the id for a new message.
     pub(super) fn release_stored(&mut self, id: u16, now: Time) -> bool {
         let key = self.key();
         let Some(attached) = self.store.attached.as_mut().filter(|_| self.store.is_persistent) else { return false };

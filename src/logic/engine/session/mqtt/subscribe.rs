@@ -123,7 +123,8 @@ impl State {
         if new.filters.is_empty() {
             return Err(Deny::NotInAllowList);
         }
-        // Filters with a leading wildcard come last: the store's search for retained messages uses the last one to hide topics with `$`.
+        // Filters with a leading wildcard come last: the store's search for retained messages uses the last one to hide
+        // topics with `$`.
         new.filters.sort_unstable();
         new.filters.sort_by_key(|filter| matches!(filter.tokens().next(), Some("*" | ">")));
         let filters: Arc<[RawFilter]> = new.filters.into();
@@ -162,7 +163,8 @@ impl State {
         }
     }
 
-    /// Adds a filter of names. If the allow rules do not cover it, adds the parts that they do cover, which may be none.
+    /// Adds a filter of names. If the allow rules do not cover it, adds the parts that they do cover, which may be
+    /// none.
     fn add_permitted(
         &mut self,
         new: &mut NewSubscription<'_>,
@@ -224,7 +226,8 @@ impl State {
             (Code::NotAuthorized, "the tenant's rules no longer allow a subscription of this session")
         };
         let Some(answer) = self.deferred.as_mut().filter(|answer| answer.added.contains_key(&first)) else {
-            // MQTT cannot end one subscription. Without a session, the client subscribes again and learns of the refusal.
+            // MQTT cannot end one subscription. Without a session, the client subscribes again and learns of the
+            // refusal.
             return self.discard(MqttEnd::refused(code, text));
         };
         if let Some((position, filter)) = answer.added.get(&first) {

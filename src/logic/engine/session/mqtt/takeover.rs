@@ -1,8 +1,9 @@
 //! Session takeover across brokers: a new MQTT connection ends the older sessions with its client id.
 //!
-//! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to each broker with
-//! such a subscription. The older session there publishes its will, ends, and answers. The new one gets its `CONNACK` after all
-//! answers, or after the round trip and [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both sessions can live.
+//! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to
+//! each broker with such a subscription. The older session there publishes its will, ends, and answers. The new one
+//! gets its `CONNACK` after all answers, or after the round trip and [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both
+//! sessions can live.
 
 use glocal_core::deny::Deny;
 use glocal_core::mesh::routes::{BrokerIndex, Hop};

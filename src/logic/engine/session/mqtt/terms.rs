@@ -1,5 +1,5 @@
-//! The options that an MQTT client has chosen in its `CONNECT`, such as protocol version, keep-alive, session expiry and maximum packet
-//! size.
+//! The options that an MQTT client has chosen in its `CONNECT`, such as protocol version, keep-alive, session expiry
+//! and maximum packet size.
 
 use glocal_core::limits::MQTT_PARKED_SECONDS_MAX;
 use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};

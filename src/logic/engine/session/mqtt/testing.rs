@@ -1,4 +1,5 @@
-//! Test helper: an MQTT client that drives a session's state machine as the broker does, and shows the broker's packets as text.
+//! Test helper: an MQTT client that drives a session's state machine as the broker does, and shows the broker's packets
+//! as text.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

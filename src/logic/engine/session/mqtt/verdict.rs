@@ -1,5 +1,5 @@
-//! Parses a message store's JSON response to an MQTT publish, or to a request about retained messages. The result is a commit, a missing
-//! stream, or a refusal.
+//! Parses a message store's JSON response to an MQTT publish, or to a request about retained messages. The result is a
+//! commit, a missing stream, or a refusal.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::TEXT_BYTES_MAX;

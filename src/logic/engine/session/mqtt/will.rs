@@ -1,10 +1,12 @@
-//! Publishes the will of an MQTT connection, after the messages of that connection and before those of the client's next one.
+//! Publishes the will of an MQTT connection, after the messages of that connection and before those of the client's
+//! next one.
 //!
-//! Messages with QoS 0 and those with QoS 1 and 2 wait in different lanes of an edge, so a small one can overtake a large one. Two waits
-//! keep a will in its place:
+//! Messages with QoS 0 and those with QoS 1 and 2 wait in different lanes of an edge, so a small one can overtake a
+//! large one. Two waits keep a will in its place:
 //!
 //! 1. The will waits until the edges have sent what its connection has left in the other lane.
-//! 2. The session keeps its client id until the edges have sent the will, and the brokers that acknowledge it have done so.
+//! 2. The session keeps its client id until the edges have sent the will, and the brokers that acknowledge it have done
+//!    so.
 //!
 //! Both waits are short, because an edge may be cut. A relay has lanes of its own, and can still change the order.
 //!
@@ -27,8 +29,8 @@ use crate::limits::{
 use crate::session::client::{Effects, Published};
 
 impl State {
-    /// Publishes the will of a connection that has ended at `since`, with the rights and the rate of this moment. Returns the time of
-    /// the next attempt if it must wait.
+    /// Publishes the will of a connection that has ended at `since`, with the rights and the rate of this moment.
+    /// Returns the time of the next attempt if it must wait.
     pub(super) fn publish_will(&mut self, since: Time, now: Time, effects: &mut Effects) -> Option<Time> {
         let qos = self.will.as_ref()?.message().qos;
         effects.batch.work.begin();
@@ -86,7 +88,8 @@ impl State {
             && self.is_on_edges(other, since, effects)
     }
 
-    /// Returns true if an edge that works has yet to send a frame that the tenant has queued in this class until the time `until`.
+    /// Returns true if an edge that works has yet to send a frame that the tenant has queued in this class until the
+    /// time `until`.
     fn is_on_edges(&self, class: Class, until: Time, effects: &mut Effects) -> bool {
         let tenant = self.client.tenant().key();
         let links = self.identity.shared.links();
@@ -116,7 +119,8 @@ impl State {
             && tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some())
     }
 
-    /// Gives a will without a live copy to the session store, which retains it and queues it for the sessions of all stores.
+    /// Gives a will without a live copy to the session store, which retains it and queues it for the sessions of all
+    /// stores.
     fn leave_to_store(&mut self, will: &Will, now: Time) {
         let message = will.message();
         let has_store = self.client.tenant().session_store() != StoreState::Off;

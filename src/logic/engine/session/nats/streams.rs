@@ -1,4 +1,5 @@
-//! JetStream workarounds for NATS clients: answers without Glocal's own JSON keys, and a status for open pulls at a shutdown.
+//! JetStream workarounds for NATS clients: answers without Glocal's own JSON keys, and a status for open pulls at a
+//! shutdown.
 
 use bytes::BytesMut;
 use glocal_core::access::naming::written_raw;
@@ -11,11 +12,12 @@ use super::NatsSession;
 use crate::deliver::home::pull::{shutdown, with_header};
 use crate::session::client::Outgoing;
 
-/// Language in the CONNECT of the Python package `nats-core`, on which `nats-jetstream` is built. That of nats-py is `python3`.
+/// Language in the CONNECT of the Python package `nats-core`, on which `nats-jetstream` is built. That of nats-py is
+/// `python3`.
 pub(super) const STRICT_LANGUAGE: &str = "python";
 
-/// Returns the headers of a request about streams or consumers, with one that asks for the keys of nats-server alone. Returns `None`
-/// for other messages, and if the client has chosen the keys itself.
+/// Returns the headers of a request about streams or consumers, with one that asks for the keys of nats-server alone.
+/// Returns `None` for other messages, and if the client has chosen the keys itself.
 pub(super) fn ask_for_nats_keys(outgoing: &Outgoing<'_>) -> Option<Vec<u8>> {
     let name = std::str::from_utf8(written_raw(outgoing.name)).ok().filter(|name| name.starts_with(STREAMS_PREFIX))?;
     let name = home_form(name);
@@ -26,7 +28,8 @@ pub(super) fn ask_for_nats_keys(outgoing: &Outgoing<'_>) -> Option<Vec<u8>> {
 }
 
 impl NatsSession {
-    /// Writes the status that ends the open pulls at a shutdown. Some clients would otherwise wait for them after they reconnect.
+    /// Writes the status that ends the open pulls at a shutdown. Some clients would otherwise wait for them after they
+    /// reconnect.
     pub(super) fn end_pulls(&self, out: &mut BytesMut) {
         let pulls = self.client.as_ref().filter(|_| self.options.headers).and_then(|client| client.handle().pulls());
         let (Some(pulls), Some(tenant)) = (pulls, self.identity.tenant()) else { return };

@@ -1,8 +1,8 @@
-//! Tells the broker that stores a tenant's streams (its *home*) about a session's *listeners*: its subscriptions to the deliver subjects of
-//! JetStream push consumers.
+//! Tells the broker that stores a tenant's streams (its *home*) about a session's *listeners*: its subscriptions to the
+//! deliver subjects of JetStream push consumers.
 //!
-//! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does not hear of.
-//! Notices above the tenant's rate wait.
+//! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does
+//! not hear of. Notices above the tenant's rate wait.
 
 use glocal_core::home::{LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::limits::{LISTEN_REPEAT_MS, RELIABLE_TICK_MS, WORK_TABLE_NODE};

@@ -1,5 +1,5 @@
-//! Tracks a session's connection to each stream store from which it consumes: the tenant's main store (*home*) and its further ones
-//! (*sites*). Each has its own flow control window and credit.
+//! Tracks a session's connection to each stream store from which it consumes: the tenant's main store (*home*) and its
+//! further ones (*sites*). Each has its own flow control window and credit.
 
 use glocal_core::home::{CREDIT_SUBJECT, HomeGroup};
 use glocal_core::home_broker::HomeBroker;

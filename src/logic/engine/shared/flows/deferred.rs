@@ -1,10 +1,12 @@
 //! Buffers the `bulk` messages of sessions that find a slow target's window full.
 //!
-//! One TCP connection orders its bytes. If its session stopped at the full window, a later `ctrl` message would wait for the whole
-//! transfer. So the broker accepts a limited amount beyond the window, and defers its copies for other brokers.
+//! One TCP connection orders its bytes. If its session stopped at the full window, a later `ctrl` message would wait
+//! for the whole transfer. So the broker accepts a limited amount beyond the window, and defers its copies for other
+//! brokers.
 //!
-//! A deferred message has no sequence number yet. Each session's queue waits for the window in turn, as the session itself would, so
-//! a long queue delays no other publisher. A session's later messages for the same brokers stay behind its queue.
+//! A deferred message has no sequence number yet. Each session's queue waits for the window in turn, as the session
+//! itself would, so a long queue delays no other publisher. A session's later messages for the same brokers stay behind
+//! its queue.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,8 +94,8 @@ impl Deferred {
         copies.filter(|copy| copy.counts).map(|copy| copy.broker)
     }
 
-    /// Returns the queue behind which a session's message for `brokers` must stay. A new session takes over such a queue from a closed
-    /// session of its client, so that a reconnect keeps the order.
+    /// Returns the queue behind which a session's message for `brokers` must stay. A new session takes over such a
+    /// queue from a closed session of its client, so that a reconnect keeps the order.
     pub(crate) fn ahead_of(
         &mut self,
         session: &Arc<SessionHandle>,
@@ -110,7 +112,8 @@ impl Deferred {
         overlaps(queue).then_some(queue)
     }
 
-    /// Reserves a place for a session's next message, if its client and the tenant, with `tenant_bytes_max`, have the capacity.
+    /// Reserves a place for a session's next message, if its client and the tenant, with `tenant_bytes_max`, have the
+    /// capacity.
     pub(crate) fn reserve(
         &mut self,
         session: &Arc<SessionHandle>,

@@ -1,4 +1,5 @@
-//! Tracks a publisher that waits for its acknowledgement, and combines the results of a message's copies into that one acknowledgement.
+//! Tracks a publisher that waits for its acknowledgement, and combines the results of a message's copies into that one
+//! acknowledgement.
 
 use std::sync::Arc;
 
@@ -20,15 +21,16 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Notes that all copies in one class are done, and have reached `targets`. Returns the number for the acknowledgement if it
-    /// is due.
+    /// Notes that all copies in one class are done, and have reached `targets`. Returns the number for the
+    /// acknowledgement if it is due.
     pub(crate) fn finish(&self, targets: u32) -> Option<u32> {
         let targets = self.composite.as_ref().map_or(Some(targets), |composite| composite.finish_part(targets))?;
         Some(self.reported_targets.unwrap_or(targets))
     }
 }
 
-/// Acknowledgement that consists of several parts. The first part is the publish itself, until all its copies are queued.
+/// Acknowledgement that consists of several parts. The first part is the publish itself, until all its copies are
+/// queued.
 #[derive(Debug)]
 pub(crate) struct CompositeAck(Mutex<Parts>);
 
@@ -57,8 +59,8 @@ impl CompositeAck {
         Arc::clone(composite)
     }
 
-    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one. A session store counts if nothing
-    /// else does, because clients take 0 for a loss.
+    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one. A session store counts
+    /// if nothing else does, because clients take 0 for a loss.
     pub(crate) fn finish_part(&self, targets: u32) -> Option<u32> {
         let mut parts = self.0.lock();
         parts.open = parts.open.saturating_sub(1);

@@ -1,7 +1,8 @@
-//! Passes the requests and grants of one edge between its lanes, this broker's [lines](crate::shared::lines) and the peer.
+//! Passes the requests and grants of one edge between its lanes, this broker's [lines](crate::shared::lines) and the
+//! peer.
 //!
-//! Both ends learn from the bundle which lines an edge passes, and may disagree while a change spreads. That stalls no lane:
-//! a broker answers every request, and charges traffic without a grant to its line afterwards.
+//! Both ends learn from the bundle which lines an edge passes, and may disagree while a change spreads. That stalls no
+//! lane: a broker answers every request, and charges traffic without a grant to its line afterwards.
 
 use std::collections::BTreeMap;
 
@@ -175,8 +176,8 @@ impl Link {
         }
     }
 
-    /// Returns the credits of the tenants that the edge carries. The peer resets the lanes of any other tenant, and must
-    /// not learn whether that tenant exists.
+    /// Returns the credits of the tenants that the edge carries. The peer resets the lanes of any other tenant, and
+    /// must not learn whether that tenant exists.
     fn of_wire(&self, lanes: &[LineCredit], shared: &Shared) -> Vec<LaneCredit> {
         let of_wire = |lane: &LineCredit| {
             let key = shared.tenant(&lane.tenant)?.key();

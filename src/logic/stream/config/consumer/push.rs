@@ -14,8 +14,8 @@ impl ConsumerConfig {
         !self.deliver_subject.is_empty()
     }
 
-    /// Returns true if a new consumer is kept only in memory. Its client must ask for that with `mem_storage`: nats.js needs a minute
-    /// to notice that a consumer is lost. With retention by interest, messages depend on the consumer.
+    /// Returns true if a new consumer is kept only in memory. Its client must ask for that with `mem_storage`: nats.js
+    /// needs a minute to notice that a consumer is lost. With retention by interest, messages depend on the consumer.
     pub(crate) fn is_transient(&self, stream: &StreamConfig) -> bool {
         self.mem_storage && self.is_plain_reader() && stream.retention != Retention::Interest
     }

@@ -28,7 +28,8 @@ impl StreamConfig {
         self.name.starts_with("KV_") || self.name.starts_with("OBJ_")
     }
 
-    /// Returns true if the stream gets no messages but its own publishes and those of its sites, under their own subjects.
+    /// Returns true if the stream gets no messages but its own publishes and those of its sites, under their own
+    /// subjects.
     pub(crate) fn collects_only_sites(&self) -> bool {
         let is_of_sites =
             |source: &Origin| source.is_of_all_sites() && source.name == self.name && source.rules().eq([(">", "")]);

@@ -5,7 +5,8 @@ use glocal_core::jetstream::{ApiError, QUARANTINE_KEY};
 use super::StreamConfig;
 
 impl StreamConfig {
-    /// Returns the configuration of the hidden stream that holds such messages. It has no subjects, and deletes nothing.
+    /// Returns the configuration of the hidden stream that holds such messages. It has no subjects, and deletes
+    /// nothing.
     pub(crate) fn of_quarantine(stream: &str, site: &str) -> Self {
         // No request can name a stream with spaces, not even in a release that does not hide it.
         let mut config = Self { name: format!("quarantine of {stream} for {site}"), ..Self::default() };

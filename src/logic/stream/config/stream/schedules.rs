@@ -1,8 +1,8 @@
 //! The settings that confine schedules and roll-ups.
 //!
-//! `allow_msg_schedules` forces `allow_rollup_hdrs`, because a schedule replaces the earlier messages of its subject. The command line gives
-//! it to each stream, so there it does not mean that the owner wants writers to delete. Such a stream is known by its subject for schedules,
-//! or by the metadata.
+//! `allow_msg_schedules` forces `allow_rollup_hdrs`, because a schedule replaces the earlier messages of its subject.
+//! The command line gives it to each stream, so there it does not mean that the owner wants writers to delete. Such a
+//! stream is known by its subject for schedules, or by the metadata.
 
 use glocal_core::jetstream::{ApiError, SCHEDULES_KEY, SCHEDULES_SUFFIX};
 

@@ -1,16 +1,17 @@
-//! Gives owners to a site's *backlog*: the messages in its marked logs that the home has not collected. So one device that floods in a cut
-//! does not stop its neighbours.
+//! Gives owners to a site's *backlog*: the messages in its marked logs that the home has not collected. So one device
+//! that floods in a cut does not stop its neighbours.
 //!
-//! Each writer has a *reserve*: what it has written in the last day. A name is *greedy* if its backlog is above the average of all writers.
-//! It is then refused before the site is full, so that the reserves of those with a far smaller backlog stay free. They take a quarter of the
-//! site at most. Equal writers, or one alone, leave no reserve.
+//! Each writer has a *reserve*: what it has written in the last day. A name is *greedy* if its backlog is above the
+//! average of all writers. It is then refused before the site is full, so that the reserves of those with a far smaller
+//! backlog stay free. They take a quarter of the site at most. Equal writers, or one alone, leave no reserve.
 //!
-//! Among many small writers, a camera is above the average at once. It may still use the reserve that a flood has left for it: as much
-//! as the home has collected from it in the last day.
+//! Among many small writers, a camera is above the average at once. It may still use the reserve that a flood has left
+//! for it: as much as the home has collected from it in the last day.
 //!
-//! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes of each writer, and
-//! credits a part when the home has all of it. The row of the log has the counts for the next start. It is written when it lacks an eighth
-//! of a writer's bytes. A reserve is a seventh larger than its count, which makes up for that loss after a crash.
+//! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes
+//! of each writer, and credits a part when the home has all of it. The row of the log has the counts for the next
+//! start. It is written when it lacks an eighth of a writer's bytes. A reserve is a seventh larger than its count,
+//! which makes up for that loss after a crash.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,12 +25,14 @@ use crate::key::Kind;
 use crate::limits::{BACKLOG_EXCESS_FACTOR, RESERVE_PERIOD_NS, RESERVE_PERIODS};
 use crate::rows::Written;
 
-/// Maximum number of writers that a site tells apart for one tenant. Further ones have no reserve, and share one account.
+/// Maximum number of writers that a site tells apart for one tenant. Further ones have no reserve, and share one
+/// account.
 const BACKLOG_WRITERS_MAX: usize = 16_384;
-/// Maximum number of parts into which a site divides the uncollected messages of one stream. It credits a part when the home has all of it.
+/// Maximum number of parts into which a site divides the uncollected messages of one stream. It credits a part when the
+/// home has all of it.
 const BACKLOG_PARTS_MAX: usize = 16;
-/// Time for which a site waits before it stores the counts of a stream's writers again, in milliseconds for each writer. A thousand
-/// writers then cost about 4 kB/s while their counts grow quickly.
+/// Time for which a site waits before it stores the counts of a stream's writers again, in milliseconds for each
+/// writer. A thousand writers then cost about 4 kB/s while their counts grow quickly.
 const RESERVE_SAVE_MS_PER_WRITER: u64 = 10;
 /// Number of writers of a stream up to which a site does not wait for that.
 const RESERVE_SAVED_AT_ONCE_MAX: usize = 64;
@@ -105,7 +108,8 @@ impl Backlogs {
 }
 
 impl Log {
-    /// Returns the log with the counts of its row. No count of an imported row exceeds `bytes_max`, so no sum overflows.
+    /// Returns the log with the counts of its row. No count of an imported row exceeds `bytes_max`, so no sum
+    /// overflows.
     fn load(row: &Written, bytes_max: u64) -> Self {
         let mut log = Self { period: row.period, ..Self::default() };
         let mut part = Part { last_seq: row.seq, ..Part::default() };
@@ -265,8 +269,9 @@ impl Keeper {
 
     /// Refuses a message for any stream of a site if it would take the reserve of other writers.
     ///
-    /// Otherwise returns the bytes by which the message may exceed the quota. MQTT sessions also queue the refused messages of a greedy
-    /// name, and these queues would use up the reserves. So the queues do not count for a writer with a far smaller backlog.
+    /// Otherwise returns the bytes by which the message may exceed the quota. MQTT sessions also queue the refused
+    /// messages of a greedy name, and these queues would use up the reserves. So the queues do not count for a writer
+    /// with a far smaller backlog.
     #[inline]
     pub(in crate::keeper) fn check_reserve(
         &mut self,
@@ -299,7 +304,8 @@ impl Keeper {
 
         // Near the end of a disk, its estimate is too coarse to keep a small reserve from a flood.
         let is_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
-        // The reserves may add up to more than their limit. So one writer gets half of it at most, and the last quarter is for small ones.
+        // The reserves may add up to more than their limit. So one writer gets half of it at most, and the last quarter
+        // is for small ones.
         let own_reserve_bytes = earned_bytes(self.ledger.held(writer, Resource::Reserve), own_bytes);
         let is_within_reserve = own_bytes + bytes <= own_reserve_bytes.min(reserve_bytes_max / 2);
         let kept_bytes = if is_by_disk {
@@ -321,7 +327,8 @@ impl Keeper {
         Ok(if far_exceeds(largest_bytes, own_bytes) { self.queued_bytes() } else { 0 })
     }
 
-    /// Returns the free bytes and a quarter of the tightest limit of a stream: the site's capacity, or the `max_bytes` of a marked log.
+    /// Returns the free bytes and a quarter of the tightest limit of a stream: the site's capacity, or the `max_bytes`
+    /// of a marked log.
     fn last_quarter(&self, id: StreamId) -> Result<(u64, u64), ApiError> {
         let capacity_bytes = self.capacity_bytes();
         let of_site = (capacity_bytes.saturating_sub(self.used_bytes()), capacity_bytes / 4);

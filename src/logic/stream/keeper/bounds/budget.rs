@@ -1,12 +1,13 @@
-//! Applies a tenant's rate limits to the work of its streams that no publish has paid for, such as redeliveries, gets and heartbeats.
+//! Applies a tenant's rate limits to the work of its streams that no publish has paid for, such as redeliveries, gets
+//! and heartbeats.
 //!
-//! A publish has paid at its broker for being stored, and for one delivery to each consumer that exists. All further messages are
-//! charged here, at the tenant's rates. Each kind of [`Work`] has buckets of its own, so a job that fails again and again delays
-//! neither gets nor heartbeats.
+//! A publish has paid at its broker for being stored, and for one delivery to each consumer that exists. All further
+//! messages are charged here, at the tenant's rates. Each kind of [`Work`] has buckets of its own, so a job that fails
+//! again and again delays neither gets nor heartbeats.
 //!
-//! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier owners, so
-//! consumers and schedules take turns without a queue. Sources and mirrors are too many for that, so they pay before, see
-//! [`Budget::await_turn`].
+//! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier
+//! owners, so consumers and schedules take turns without a queue. Sources and mirrors are too many for that, so they
+//! pay before, see [`Budget::await_turn`].
 
 use std::collections::BTreeMap;
 
@@ -121,8 +122,8 @@ impl Budget {
         now.plus_micros(micros)
     }
 
-    /// Checks that an owner may move a message now. Otherwise it pays for the message, and gets the time of its turn: after those of
-    /// all owners that have asked before.
+    /// Checks that an owner may move a message now. Otherwise it pays for the message, and gets the time of its turn:
+    /// after those of all owners that have asked before.
     pub(in crate::keeper) fn await_turn(
         &mut self,
         work: Work,
@@ -157,8 +158,8 @@ impl Budget {
         self.charge(work, None, amount, now);
     }
 
-    /// Charges a retained message of this size that a name gets for a subscription. In a tenant that limits only sessions, the rates
-    /// of one session apply.
+    /// Charges a retained message of this size that a name gets for a subscription. In a tenant that limits only
+    /// sessions, the rates of one session apply.
     pub(in crate::keeper) fn charge_value(&mut self, name: AccountId, bytes: u64, now: Time) {
         let RateLimits { messages_per_s, bytes_per_s, session_messages_per_s, session_bytes_per_s, .. } = self.limits;
         let micros = |amount: u64, rate: Option<u64>| rate.map_or(0, |rate| (amount * 1_000_000).div_ceil(rate.max(1)));
@@ -237,8 +238,8 @@ impl Keeper {
         self.budget.charge(work, Some(to), amount, self.now)
     }
 
-    /// Makes the deliveries of a stream count as repeats up to its last message, which the store itself has put there: a dead letter,
-    /// or a redriven or republished message, or an advisory. Such messages could go round for ever.
+    /// Makes the deliveries of a stream count as repeats up to its last message, which the store itself has put there:
+    /// a dead letter, or a redriven or republished message, or an advisory. Such messages could go round for ever.
     pub(in crate::keeper) fn note_moved(&mut self, stream: StreamId) {
         let Some(state) = self.state(stream).ok().filter(|_| self.budget.is_limited()) else { return };
         for consumer in self.catalog.consumers_of_mut(stream) {
@@ -247,7 +248,8 @@ impl Keeper {
         }
     }
 
-    /// Forgets full buckets, and turns that their owners have not used. Returns the time of the next call, while sessions have buckets.
+    /// Forgets full buckets, and turns that their owners have not used. Returns the time of the next call, while
+    /// sessions have buckets.
     pub(in crate::keeper) fn forget_full_buckets(&mut self) -> Option<Time> {
         let Budget { buckets, turns, .. } = &mut self.budget;
         self.cache.visit(buckets.len() + turns.len());

@@ -1,7 +1,7 @@
 //! Estimates the size of the messages that a site can hold: its quota, or less on a small disk.
 //!
-//! Messages take more room on the disk than their size, and the files show them only after a checkpoint. So the estimate starts from the
-//! last time at which the files have changed.
+//! Messages take more room on the disk than their size, and the files show them only after a checkpoint. So the
+//! estimate starts from the last time at which the files have changed.
 
 use crate::keeper::Keeper;
 use crate::store::DiskUse;
@@ -17,7 +17,8 @@ pub(in crate::keeper) struct Measured {
 impl Measured {
     fn capacity_bytes(self) -> u64 {
         let DiskUse { used_bytes, room_bytes } = self.disk;
-        // The files can be mostly those of other tenants, or nearly empty. They then say little about the cost of a message.
+        // The files can be mostly those of other tenants, or nearly empty. They then say little about the cost of a
+        // message.
         let of_files = u128::from(room_bytes) * u128::from(self.held_bytes) / u128::from(used_bytes.max(1));
         let more_bytes = u64::try_from(of_files).unwrap_or(u64::MAX).clamp(room_bytes / 4, room_bytes);
         self.held_bytes.saturating_add(more_bytes)

@@ -1,7 +1,8 @@
 //! Deletes stored messages that have expired, by the `max_age` of their stream or by their own `Nats-TTL`.
 //!
-//! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value [`EXPIRES`]. If the
-//! last message of a subject expires, a *marker* can take its place, so that watchers of a bucket learn of it.
+//! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value
+//! [`EXPIRES`]. If the last message of a subject expires, a *marker* can take its place, so that watchers of a bucket
+//! learn of it.
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
@@ -70,8 +71,8 @@ impl Ttl {
 
     /// Returns the time to live that a stream applies, and writes it into the headers if it is another one.
     ///
-    /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive it, and
-    /// its end would get no marker of its own.
+    /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive
+    /// it, and its end would get no marker of its own.
     pub(in crate::keeper) fn fit(self, config: &StreamConfig, headers: &mut Bytes) -> Self {
         const LINE_BYTES: usize = 32;
         let marker_seconds = marker_seconds(config);

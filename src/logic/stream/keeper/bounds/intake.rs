@@ -1,6 +1,7 @@
 //! Tells whether a stream refuses publishes for lack of room.
 //!
-//! The copy of a full stream is `current`, because a refused message never waits for it. So only the origin can say that messages are lost.
+//! The copy of a full stream is `current`, because a refused message never waits for it. So only the origin can say
+//! that messages are lost.
 
 use glocal_core::jetstream::ErrorKind;
 
@@ -17,7 +18,8 @@ impl Keeper {
         }
     }
 
-    /// Returns the reason for which a stream would now refuse its last publish again. If that one was stored, it tries the smallest message.
+    /// Returns the reason for which a stream would now refuse its last publish again. If that one was stored, it tries
+    /// the smallest message.
     pub(in crate::keeper) fn refusal_for_room(&self, id: StreamId) -> Option<String> {
         let stream = self.catalog.stream(id).ok().filter(|stream| !stream.subjects().is_empty())?;
         let smallest = Shape { subject: "".into(), bytes: 1, content_bytes: 0 };

@@ -1,7 +1,7 @@
 //! Accounts for everything that a tenant's clients make its store hold, and decides who may have more.
 //!
-//! Each byte belongs to one *account*: the name in a client's certificate, or another store of the tenant. A name's *share* of a
-//! limit is half of that limit, divided by the number of names that use it.
+//! Each byte belongs to one *account*: the name in a client's certificate, or another store of the tenant. A name's
+//! *share* of a limit is half of that limit, divided by the number of names that use it.
 //!
 //! | resource | who pays | when the limit is reached |
 //! | --- | --- | --- |
@@ -136,8 +136,9 @@ impl Ledger {
 
     /// Returns true if an account may have `bytes` more of a resource that cannot be taken back.
     ///
-    /// It may if it then holds no more than its share, or no more than is still free (dynamic thresholds, Choudhury and Hahne 1998).
-    /// So one name gets half of the limit at most, and the other half has room for the shares of all others.
+    /// It may if it then holds no more than its share, or no more than is still free (dynamic thresholds, Choudhury and
+    /// Hahne 1998). So one name gets half of the limit at most, and the other half has room for the shares of all
+    /// others.
     pub(in crate::keeper) fn admits(&self, id: AccountId, resource: Resource, bytes: u64, limit: u64) -> bool {
         let free = limit.checked_sub(self.total(resource) + bytes);
         free.is_some_and(|free| self.is_modest(id, resource, bytes, free, limit))
@@ -175,7 +176,8 @@ impl Ledger {
         debug_assert_eq!(credited, bytes, "{id:?} gives back more {resource:?} than it holds");
     }
 
-    /// Same as [`Self::credit`] for a size that a damaged row may have falsified. Returns the bytes that the account had of it.
+    /// Same as [`Self::credit`] for a size that a damaged row may have falsified. Returns the bytes that the account
+    /// had of it.
     pub(in crate::keeper) fn credit_up_to(&mut self, id: AccountId, resource: Resource, bytes: u64) -> u64 {
         let Some(account) = self.accounts.get_mut(&id) else { return 0 };
         let held = account.held.get_mut(resource as usize).filter(|held| **held > 0);
@@ -233,8 +235,8 @@ impl Ledger {
     }
 }
 
-/// Returns the size to which the largest of some holders must shrink, so that all together have `limit` at most. The others lose
-/// nothing (max-min fairness).
+/// Returns the size to which the largest of some holders must shrink, so that all together have `limit` at most. The
+/// others lose nothing (max-min fairness).
 pub(in crate::keeper) fn fair_level(mut sizes: Vec<u64>, limit: u64) -> u64 {
     sizes.sort_unstable();
     let mut left = limit;

@@ -1,7 +1,7 @@
 //! Records the work that a store has refused for lack of room, for the operator's list of problems.
 //!
-//! The check that refuses notes the cause, because only it knows if the client was within its share. The end of the operation adds the
-//! client's name. Nothing here is stored, so after a start the next refusal shows a cause again.
+//! The check that refuses notes the cause, because only it knows if the client was within its share. The end of the
+//! operation adds the client's name. Nothing here is stored, so after a start the next refusal shows a cause again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use crate::keeper::{Keeper, Operation, StreamId};
 
 /// Number of a store's records of refusals from which on further full streams of the tenant share one.
 const REFUSAL_RECORDS_MAX: usize = 32;
-/// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is one percent.
+/// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is
+/// one percent.
 const QUOTA_FULL_BYTES: u64 = 4_096;
 
 /// Recent refusals of one cause.
@@ -164,8 +165,8 @@ impl Keeper {
         refusals.records.iter_mut().map(report).collect()
     }
 
-    /// Returns true if the quota has no room for a usual message. A stream that deletes its oldest messages still takes new ones then,
-    /// and so does the reserve of a site's modest writers. With these, only a refusal tells.
+    /// Returns true if the quota has no room for a usual message. A stream that deletes its oldest messages still takes
+    /// new ones then, and so does the reserve of a site's modest writers. With these, only a refusal tells.
     pub(in crate::keeper) fn is_out_of_room(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
         let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);

@@ -1,5 +1,5 @@
-//! Enforces the retention of streams. It deletes messages by limit, age, acknowledgement and request, and then the rows that they
-//! leave behind.
+//! Enforces the retention of streams. It deletes messages by limit, age, acknowledgement and request, and then the rows
+//! that they leave behind.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
@@ -91,8 +91,8 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Spares a stream the step of [`Self::maintain_stream`] after a plain message, if that step would find nothing to do and no
-    /// earlier time. The stream must have been settled before the message.
+    /// Spares a stream the step of [`Self::maintain_stream`] after a plain message, if that step would find nothing to
+    /// do and no earlier time. The stream must have been settled before the message.
     pub(in crate::keeper) fn skip_needless_maintenance(&mut self, stream_id: StreamId) -> Result<(), ApiError> {
         let stream = self.catalog.stream(stream_id)?;
         let state = &stream.state;
@@ -185,7 +185,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if a message has a schedule or awaits the first copy, or if a consumer other than `except` has not finished it.
+    /// Returns true if a message has a schedule or awaits the first copy, or if a consumer other than `except` has not
+    /// finished it.
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
         Ok(self.copies_view().awaits_copy(stream)?
             || self.is_schedule(stream, entry)?
@@ -276,7 +277,8 @@ impl Keeper {
 
         self.job().may_step_aside = true;
         match (request.seq, request.keep) {
-            // One step is enough if no row of a subject must change, and if no message has arrived since the request began.
+            // One step is enough if no row of a subject must change, and if no message has arrived since the request
+            // began.
             (0, 0) if filters.is_empty() && state.subjects == 0 && state.last == last => {
                 self.remove_all(stream)?;
                 return Ok(Progress::Done(self.job().state::<Purge>().purged + state.messages));

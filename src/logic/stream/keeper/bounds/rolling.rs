@@ -1,7 +1,8 @@
 //! Keeps the logs of a home rolling when the tenant's quota is reached.
 //!
-//! The owner of a log with `max_bytes` and `discard: old` prefers new messages to old ones. So above the quota, such a log deletes as much
-//! as it adds, and other streams cannot stop it. It never goes below half of its `max_bytes` for that, its *floor*. A smaller log refuses.
+//! The owner of a log with `max_bytes` and `discard: old` prefers new messages to old ones. So above the quota, such a
+//! log deletes as much as it adds, and other streams cannot stop it. It never goes below half of its `max_bytes` for
+//! that, its *floor*. A smaller log refuses.
 //!
 //! Sites do not roll, because the home may lack their oldest messages.
 
@@ -20,7 +21,8 @@ pub(in crate::keeper) struct Rolled {
     last_at: Option<Time>,
 }
 
-/// Bytes that a log has added above the quota, less those that it has deleted since. It is negative after the deletion of a larger message.
+/// Bytes that a log has added above the quota, less those that it has deleted since. It is negative after the deletion
+/// of a larger message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Debt(i64);
 
@@ -64,7 +66,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Deletes the oldest message of a log with an open debt. Forgets the debt if the quota has room again, or if the log is at its floor.
+    /// Deletes the oldest message of a log with an open debt. Forgets the debt if the quota has room again, or if the
+    /// log is at its floor.
     pub(in crate::keeper) fn roll(&mut self, id: StreamId) -> Result<(), StepError> {
         let stream = self.catalog.stream(id)?;
         let floor = self.floor_of(stream).filter(|_| self.used_bytes() > self.quota.bytes);

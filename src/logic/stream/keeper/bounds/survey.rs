@@ -1,9 +1,9 @@
-//! Measures the backlog of a tenant's consumers for the operator, and finds those that are stuck. Such a *survey* reads no rows and
-//! changes none.
+//! Measures the backlog of a tenant's consumers for the operator, and finds those that are stuck. Such a *survey* reads
+//! no rows and changes none.
 //!
-//! Surveys add no work to the path of a message. Instead, each survey notes how many messages a consumer has finished, and compares
-//! this with the last one. So the time without progress is as exact as surveys are frequent, and begins again when the tenant is
-//! opened.
+//! Surveys add no work to the path of a message. Instead, each survey notes how many messages a consumer has finished,
+//! and compares this with the last one. So the time without progress is as exact as surveys are frequent, and begins
+//! again when the tenant is opened.
 
 use std::cmp::Reverse;
 
@@ -76,7 +76,8 @@ pub struct Backlog {
 pub enum QueueState {
     /// It has no backlog, makes progress, or has not waited long.
     Ok,
-    /// Its client has left, and the home will delete it. Libraries leave such consumers behind, for example after a list of keys.
+    /// Its client has left, and the home will delete it. Libraries leave such consumers behind, for example after a
+    /// list of keys.
     Unused,
     /// It is paused on purpose.
     Paused,
@@ -235,8 +236,8 @@ impl Consumer {
         backlog
     }
 
-    /// Returns true if all messages wait for a later try that a worker or the backoff has asked for. Tries that follow each other
-    /// within [`QUEUE_STUCK_MS`] are no rest.
+    /// Returns true if all messages wait for a later try that a worker or the backoff has asked for. Tries that follow
+    /// each other within [`QUEUE_STUCK_MS`] are no rest.
     fn is_resting(&self) -> bool {
         let Some(&(end, seq)) = self.phases.waiting.first() else { return false };
         let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
@@ -267,7 +268,8 @@ impl Consumer {
         let phases = &self.phases;
         let has_leases = !phases.waiting.is_empty();
         let lease_ms = if has_leases { self.row.config.lease_ns(1) / 1_000_000 } else { 0 };
-        // A worker may extend the lease of a long job for as long as it likes. That is a problem only if other messages wait.
+        // A worker may extend the lease of a long job for as long as it likes. That is a problem only if other messages
+        // wait.
         let others_wait = backlog.pending > 0 || !phases.due.is_empty() || phases.redelivered > 0;
         // Between two fetches, a worker has neither a lease nor a pull.
         let has_worker = has_leases || backlog.pulls > 0 || now < self.used_at.plus_millis(QUEUE_STUCK_MS);

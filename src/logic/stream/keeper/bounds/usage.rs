@@ -56,7 +56,8 @@ pub struct Totals {
     pub stale_acknowledgements: u64,
     /// Number of publishes and acknowledgements that were dropped without an answer. It is not stored.
     pub lost: u64,
-    /// Number of messages that logs have deleted for the quota, before they have reached their own limits. It is not stored.
+    /// Number of messages that logs have deleted for the quota, before they have reached their own limits. It is not
+    /// stored.
     pub rolled: u64,
     /// Estimated memory of configurations, message ids, open messages, open batches and waiting pulls, in bytes.
     pub memory_bytes: u64,
@@ -65,8 +66,8 @@ pub struct Totals {
 /// Numbers of publishes and acknowledgements that were dropped without an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Refused publishes without a reply subject, messages of abandoned batches, and refused messages of the store itself, such as
-    /// advisories.
+    /// Refused publishes without a reply subject, messages of abandoned batches, and refused messages of the store
+    /// itself, such as advisories.
     pub refused: u64,
     /// Operations that met a store that was unusable or full.
     pub unavailable: u64,
@@ -163,8 +164,8 @@ impl Keeper {
         if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
     }
 
-    /// Checks that there is memory for a publisher's message id or batch. Names that hold little of it have a further eighth of the
-    /// memory, so a flood of ids does not lock them out.
+    /// Checks that there is memory for a publisher's message id or batch. Names that hold little of it have a further
+    /// eighth of the memory, so a flood of ids does not lock them out.
     pub(in crate::keeper) fn check_publisher_memory(
         &mut self,
         publisher: AccountId,

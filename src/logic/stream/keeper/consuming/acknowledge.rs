@@ -1,8 +1,8 @@
 //! Handles the JetStream acknowledgements with which workers finish, reject or extend the delivery of a message.
 //!
-//! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker that
-//! prefetches is always some deliveries behind, and would otherwise never finish anything. With a *fence*, an earlier delivery cannot
-//! even do that. The consumer's configuration or the header `Glocal-Tell: stale` asks for one.
+//! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker
+//! that prefetches is always some deliveries behind, and would otherwise never finish anything. With a *fence*, an
+//! earlier delivery cannot even do that. The consumer's configuration or the header `Glocal-Tell: stale` asks for one.
 
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
@@ -23,7 +23,8 @@ use crate::keeper::{
 use crate::limits::ROW_CACHE_MS;
 use crate::rows::{Open, Phase};
 
-/// Number of acknowledged deliveries that the home remembers for each tenant, to answer a repeated acknowledgement again.
+/// Number of acknowledged deliveries that the home remembers for each tenant, to answer a repeated acknowledgement
+/// again.
 const FINISHED_DELIVERIES_MAX: usize = 65_536;
 
 /// Body of an acknowledgement.
@@ -99,8 +100,9 @@ fn delay_ns(text: &[u8]) -> Option<u64> {
 }
 
 impl Consumers<'_> {
-    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It gets a status
-    /// only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes acknowledgements from clients here.
+    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It
+    /// gets a status only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes
+    /// acknowledgements from clients here.
     pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let now = self.now();
         if !operation.rights.is_own() {
@@ -207,7 +209,8 @@ impl Consumers<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is invalid.
+    /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is
+    /// invalid.
     fn answer_earlier(
         &mut self,
         delivery: Delivery,
@@ -300,8 +303,8 @@ impl Consumers<'_> {
         self.set_open(id, seq, Some(open))
     }
 
-    /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not count it as an
-    /// attempt.
+    /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not
+    /// count it as an attempt.
     pub(super) fn undelivered(&mut self, to: &Address, reply: &str) {
         if !self.is_open() {
             return;
@@ -324,7 +327,8 @@ impl Consumers<'_> {
 }
 
 impl Catalog {
-    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for this store.
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<sequence>.<delivery number>.<time>.<pending>`, or its form for
+    /// this store.
     pub(in crate::keeper) fn delivery(&self, subject: &str, sites: &Sites) -> Option<Delivery> {
         // Another store may have a consumer with the same names.
         if Addressed::parse(subject).is_some_and(|addressed| addressed.store != sites.own_name()) {

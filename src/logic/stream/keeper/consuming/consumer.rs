@@ -1,4 +1,5 @@
-//! Holds the state of one JetStream consumer: its position, its unfinished (*open*) messages and its waiting pull requests.
+//! Holds the state of one JetStream consumer: its position, its unfinished (*open*) messages and its waiting pull
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) is_seeking: bool,
     pub(in crate::keeper) chosen: Chosen,
     open: BTreeMap<u64, Open>,
-    /// Last message that was open when the consumer was loaded or changed. Up to it, open messages may not match the filters.
+    /// Last message that was open when the consumer was loaded or changed. Up to it, open messages may not match the
+    /// filters.
     pub(in crate::keeper) inherited: u64,
     pub(in crate::keeper) phases: Phases,
     pub(in crate::keeper) pulls: Pulls,
@@ -174,8 +176,8 @@ impl Consumer {
         now.plus_micros((self.row.config.lease_ns(deliveries) / 1000).max(LEASE_MS_MIN * 1000))
     }
 
-    /// Returns the time until which the lease of a message's last allowed delivery is extended. Late acknowledgements show that
-    /// workers are behind, not dead.
+    /// Returns the time until which the lease of a message's last allowed delivery is extended. Late acknowledgements
+    /// show that workers are behind, not dead.
     pub(in crate::keeper) fn grace_end(&self, open: Open) -> Option<Time> {
         let is_last_lease = matches!(open.phase, Phase::Leased(_)) && self.row.config.is_last(open.deliveries);
         if is_last_lease { Some(self.lease_end(open.deliveries, self.late_at?)) } else { None }

@@ -1,5 +1,5 @@
-//! Delivers a consumer's messages to waiting pull requests. It also redelivers a message when its *lease*, the time that a worker has
-//! to acknowledge it, has expired.
+//! Delivers a consumer's messages to waiting pull requests. It also redelivers a message when its *lease*, the time
+//! that a worker has to acknowledge it, has expired.
 
 use glocal_core::jetstream::{ErrorKind, StatusLine};
 use glocal_core::limits::ACK_PENDING_MAX;
@@ -15,7 +15,8 @@ use crate::keeper::{Answer, ConsumerId, Deadline, Owner, Progress, StepError, Ta
 use crate::limits::{LEASE_MS_MIN, STREAM_RETRY_MS};
 use crate::rows::{Open, Phase};
 
-/// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as long.
+/// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as
+/// long.
 const PACED_PULL_MS_MAX: u64 = 1000;
 
 /// Reason why a consumer delivers nothing now.
@@ -202,7 +203,8 @@ impl Consumers<'_> {
         Ok(Progress::More)
     }
 
-    /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can overtake it.
+    /// Returns the candidate if the tenant's rates allow its delivery. Otherwise returns a new message that can
+    /// overtake it.
     fn within_rates(&mut self, id: ConsumerId, candidate: Candidate) -> Result<Progress<Option<Candidate>>, StepError> {
         let consumer = self.catalog().consumer(id)?;
         if consumer.failures_paid_at > self.now() {
@@ -280,7 +282,8 @@ impl Consumers<'_> {
             Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
             result => result?,
         };
-        // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first change.
+        // Without acknowledgements, the delivery finishes the message. The rows for that are read before the first
+        // change.
         let is_deleted = !acknowledges && self.prepare_finish(id, seq)?;
 
         let consumer = self.catalog().consumer(id)?;

@@ -1,8 +1,9 @@
-//! Applies credit-based flow control to the deliveries from consumers to a client's session. It also handles the other control
-//! messages that the client's broker sends about its pull requests.
+//! Applies credit-based flow control to the deliveries from consumers to a client's session. It also handles the other
+//! control messages that the client's broker sends about its pull requests.
 //!
-//! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends a
-//! session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release have no window.
+//! The mesh delivers in order, so a full session would block its whole tenant on its broker. The keeper therefore sends
+//! a session at most its window, and continues when the broker gives credit. Pulls from a broker of an older release
+//! have no window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +98,8 @@ impl Flow {
 }
 
 impl Consumers<'_> {
-    /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need no permission.
+    /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need
+    /// no permission.
     pub(in crate::keeper) fn control_flow(&mut self, operation: &Operation) {
         let ended = operation.subject.strip_prefix(END_PREFIX);
         match (&*operation.subject, &operation.reply, ended) {
@@ -108,8 +110,8 @@ impl Consumers<'_> {
             (LISTEN_SUBJECT, ..) => self.listen(operation),
             (LEAVE_SUBJECT, ..) => self.leave(operation),
             (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
-            // A client's answer to flow control has no reply subject. So it gets here even if its stream has the name `END`, and
-            // nobody waits for a refusal.
+            // A client's answer to flow control has no reply subject. So it gets here even if its stream has the name
+            // `END`, and nobody waits for a refusal.
             _ => drop(self.take_answer(operation)),
         }
     }
@@ -170,7 +172,8 @@ impl Consumers<'_> {
         }
     }
 
-    /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the next call.
+    /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the
+    /// next call.
     pub(in crate::keeper) fn forget_idle_windows(&mut self) -> Option<Time> {
         let Parts { cache, flow, now, .. } = self.parts();
         let Flow { sessions, stalled, .. } = flow;

@@ -1,7 +1,7 @@
 //! Tracks the consumers of `glocal forward`, so that the store itself can tell if messages reach their receiver.
 //!
-//! A consumer belongs to a forward if a forward has created it, or has sent a note for it. Stalls and losses follow from
-//! acknowledgements and deletions alone. A note only adds the cause, and cannot end either.
+//! A consumer belongs to a forward if a forward has created it, or has sent a note for it. Stalls and losses follow
+//! from acknowledgements and deletions alone. A note only adds the cause, and cannot end either.
 
 use std::collections::BTreeSet;
 
@@ -223,7 +223,8 @@ impl Consumer {
 }
 
 impl ForwardRow {
-    /// The distance counts in both directions, so that a loss under a clock that was far ahead is not reported for ever.
+    /// The distance counts in both directions, so that a loss under a clock that was far ahead is not reported for
+    /// ever.
     const fn missed_idle_ms(&self, clock_ns: u64) -> u64 {
         clock_ns.abs_diff(self.missed_ns) / 1_000_000
     }

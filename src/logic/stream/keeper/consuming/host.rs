@@ -1,7 +1,8 @@
-//! Connects the consumers to the keeper. This file lists all that they can reach, because the field with the keeper is private to it.
+//! Connects the consumers to the keeper. This file lists all that they can reach, because the field with the keeper is
+//! private to it.
 //!
-//! The keeper and the consumers call each other within one step. For example, an acknowledgement deletes a message, and the deletion
-//! withdraws it from the other consumers. So [`Consumers`] borrows the keeper, and its state stays there.
+//! The keeper and the consumers call each other within one step. For example, an acknowledgement deletes a message, and
+//! the deletion withdraws it from the other consumers. So [`Consumers`] borrows the keeper, and its state stays there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Tracks *listeners*: the client sessions that subscribe to the deliver subject of a JetStream push consumer.
 //!
-//! The home announces each deliver subject. The broker of a session that subscribes to exactly this subject sends `$JS.FC.LISTEN`,
-//! repeats it, and sends `$JS.FC.LEAVE` at the end. The listener is then *bound* to each consumer with its subject and queue group:
-//! it waits there as a pull that never ends.
+//! The home announces each deliver subject. The broker of a session that subscribes to exactly this subject sends
+//! `$JS.FC.LISTEN`, repeats it, and sends `$JS.FC.LEAVE` at the end. The listener is then *bound* to each consumer with
+//! its subject and queue group: it waits there as a pull that never ends.
 //!
-//! Listeners are kept apart from consumers. So a listener is bound at once to a further consumer with its subject, and again after
-//! a failed commit.
+//! Listeners are kept apart from consumers. So a listener is bound at once to a further consumer with its subject, and
+//! again after a failed commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -199,7 +199,8 @@ impl Consumers<'_> {
         (consumer.row.config.deliver_group == *key.group).then_some(&mut consumer.pulls)
     }
 
-    /// Binds a listener to a consumer that does not have it, if there is room and the listener may read all its messages.
+    /// Binds a listener to a consumer that does not have it, if there is room and the listener may read all its
+    /// messages.
     fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
         let now = self.now();
         let Some(listener) = self.listeners().all.get(key) else { return };
@@ -253,7 +254,8 @@ impl Consumers<'_> {
         self.note_refused(&key, denial);
     }
 
-    /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull consumer.
+    /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull
+    /// consumer.
     pub(in crate::keeper) fn open_push(&mut self, id: ConsumerId) {
         let is_closed = self.catalog().stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
         let Some(config) = self.push_config(id).filter(|_| !is_closed) else { return };
@@ -267,7 +269,8 @@ impl Consumers<'_> {
         }
     }
 
-    /// Unbinds all listeners of a consumer without a status, and withdraws its deliver subject. Ignores a pull consumer.
+    /// Unbinds all listeners of a consumer without a status, and withdraws its deliver subject. Ignores a pull
+    /// consumer.
     pub(in crate::keeper) fn close_push(&mut self, id: ConsumerId) {
         let Some(config) = self.push_config(id) else { return };
         let subject: Arc<str> = config.deliver_subject.as_str().into();

@@ -1,7 +1,8 @@
 //! Tracks the messages that each consumer has yet to deliver: their number, and the place of the next one.
 //!
-//! One row has these two figures for the consumers in a block of numbers. It overrides their position rows, so a publish or a
-//! deletion writes one row for up to [`PENDING_BLOCK`] consumers. Stores of earlier releases have only the position rows.
+//! One row has these two figures for the consumers in a block of numbers. It overrides their position rows, so a
+//! publish or a deletion writes one row for up to [`PENDING_BLOCK`] consumers. Stores of earlier releases have only the
+//! position rows.
 
 use std::ops::RangeInclusive;
 
@@ -90,7 +91,8 @@ impl Consumers<'_> {
         })
     }
 
-    /// Returns the first matching message that a consumer has chosen or not looked at. No later call repeats any part of this search.
+    /// Returns the first matching message that a consumer has chosen or not looked at. No later call repeats any part
+    /// of this search.
     pub(in crate::keeper) fn next_match(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
         if let Some(&seq) = self.catalog().consumer(id)?.chosen.sequences.first() {
             let entry = self.entry(id.stream, seq)?.ok_or_else(ApiError::damaged)?;
@@ -122,7 +124,8 @@ impl Consumers<'_> {
         result
     }
 
-    /// Finds the next match of a consumer that has passed or lost it. Otherwise `METRICS` might have to search for all consumers at once.
+    /// Finds the next match of a consumer that has passed or lost it. Otherwise `METRICS` might have to search for all
+    /// consumers at once.
     pub(super) fn look_ahead(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let has_moved = consumer.next_match <= consumer.position.looked;

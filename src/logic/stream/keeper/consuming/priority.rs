@@ -1,6 +1,7 @@
 //! Implements JetStream's priority groups: rules by which a consumer chooses among its waiting pull requests.
 //!
-//! A pin is not stored. After a restart of the home, the worker that had it gets the status 423, and all workers compete again.
+//! A pin is not stored. After a restart of the home, the worker that had it gets the status 423, and all workers
+//! compete again.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::time::Time;

@@ -312,8 +312,8 @@ impl Pulls {
         visited
     }
 
-    /// Lets the served pulls with `no_wait` end at a time, so that their clients need not wait for a whole batch at a low rate.
-    /// Returns the number of visited pulls.
+    /// Lets the served pulls with `no_wait` end at a time, so that their clients need not wait for a whole batch at a
+    /// low rate. Returns the number of visited pulls.
     pub(in crate::keeper) fn limit_no_wait(&mut self, end: Time) -> usize {
         if !self.has_no_wait {
             return 0;
@@ -370,8 +370,9 @@ impl Pull {
         Answer::status(self.to.clone(), &format!("{} {}", error.code, error.description))
     }
 
-    /// Returns the refusal of a pull whose client may not read the next message. It names the sequence, so that somebody can
-    /// delete the message or move the consumer, but not the subject. NATS clients show only the status line.
+    /// Returns the refusal of a pull whose client may not read the next message. It names the sequence, so that
+    /// somebody can delete the message or move the consumer, but not the subject. NATS clients show only the status
+    /// line.
     pub(super) fn blocked_at(&self, seq: u64) -> Answer {
         let line = StatusLine::PermissionDenied.line();
         Answer::status(self.to.clone(), &format!("{line}: this client may not read message {seq}"))

@@ -1,10 +1,11 @@
-//! Adds what a JetStream push consumer needs beyond a pull consumer: delivery to several subscribers (*listeners*), heartbeats, flow
-//! control, and changes of its deliver subject.
+//! Adds what a JetStream push consumer needs beyond a pull consumer: delivery to several subscribers (*listeners*),
+//! heartbeats, flow control, and changes of its deliver subject.
 //!
 //! With a queue group, each message goes to one listener. Without one, it goes to all, and the slowest sets the speed.
 //!
-//! The window of a session protects its broker. Flow control protects the client, whose library reads the socket long before the
-//! program takes a message: the consumer puts a request between its messages, and the client answers when it has got that far.
+//! The window of a session protects its broker. Flow control protects the client, whose library reads the socket long
+//! before the program takes a message: the consumer puts a request between its messages, and the client answers when it
+//! has got that far.
 
 use glocal_core::home::FLOW_PREFIX;
 use glocal_core::jetstream::ApiError;
@@ -51,7 +52,8 @@ impl Signals {
         self.heartbeat_at = period_ns.map(|ns| now.plus_micros(ns / 1000));
     }
 
-    /// Returns the size of the deliveries that may be unanswered. It grows, so that a long round trip does not limit the speed.
+    /// Returns the size of the deliveries that may be unanswered. It grows, so that a long round trip does not limit
+    /// the speed.
     fn unanswered_bytes_max(&self) -> u64 {
         UNANSWERED_BYTES_MIN.saturating_mul(2_u64.saturating_pow(self.answers)).min(UNANSWERED_BYTES_MAX)
     }
@@ -87,8 +89,8 @@ impl Consumer {
 }
 
 impl Consumers<'_> {
-    /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the output, and
-    /// its listener the last one in the queue.
+    /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the
+    /// output, and its listener the last one in the queue.
     pub(super) fn after_push(&mut self, id: ConsumerId, seq: u64, bytes: u64) -> Result<(), ApiError> {
         let now = self.now();
         let consumer = self.catalog_mut().consumer_mut(id)?;
@@ -179,9 +181,9 @@ impl Consumers<'_> {
         self.tell_listeners(id, &status, "")
     }
 
-    /// Sends a status to the listeners, after their messages. One without `reply` skips congested brokers. Unlike the heartbeat of a
-    /// pull, it waits for the commit of these messages: a client that has not got the delivery that a heartbeat names takes it for
-    /// lost.
+    /// Sends a status to the listeners, after their messages. One without `reply` skips congested brokers. Unlike the
+    /// heartbeat of a pull, it waits for the commit of these messages: a client that has not got the delivery that a
+    /// heartbeat names takes it for lost.
     fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
         let Parts { catalog, cache, flow, output, .. } = self.parts();
         for pull in &catalog.consumer(id)?.pulls.queue {
@@ -207,8 +209,8 @@ impl Consumers<'_> {
         Ok(true)
     }
 
-    /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery continues, because its
-    /// end would give the message up.
+    /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery
+    /// continues, because its end would give the message up.
     fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let Parts { catalog, cache, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;

@@ -1,13 +1,14 @@
 //! Indexes a stream's consumers by their subject filters, so that a message visits only the consumers that it matches.
 //!
-//! The method is tuple space search. The *shape* of a filter is its number of tokens and the positions of its wildcards. The index
-//! has the filters of each shape under the hash of their literal tokens. To match a subject, it hashes the subject's tokens at the
-//! same positions, and looks that hash up, once for each shape. For example, the filters `orders.*.1` to `orders.*.1000` have one
-//! shape, so the subject `orders.eu.7` needs one look-up: that of the hash of `orders` and `7`.
+//! The method is tuple space search. The *shape* of a filter is its number of tokens and the positions of its
+//! wildcards. The index has the filters of each shape under the hash of their literal tokens. To match a subject, it
+//! hashes the subject's tokens at the same positions, and looks that hash up, once for each shape. For example, the
+//! filters `orders.*.1` to `orders.*.1000` have one shape, so the subject `orders.eu.7` needs one look-up: that of the
+//! hash of `orders` and `7`.
 //!
-//! After an update of its filters, a consumer can have unfinished (*open*) messages that the new filters do not match. It has
-//! *inherited* them, and is listed as an *heir*, so that the deletion of such a message still reaches it. Every consumer that is
-//! loaded or updated with open messages counts as an heir.
+//! After an update of its filters, a consumer can have unfinished (*open*) messages that the new filters do not match.
+//! It has *inherited* them, and is listed as an *heir*, so that the deletion of such a message still reaches it. Every
+//! consumer that is loaded or updated with open messages counts as an heir.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher as _;
@@ -50,8 +51,8 @@ impl Shape {
         shape
     }
 
-    /// Returns the hash of the tokens of a subject or filter at this shape's literal positions, or `None` if its number of tokens
-    /// does not fit the shape.
+    /// Returns the hash of the tokens of a subject or filter at this shape's literal positions, or `None` if its number
+    /// of tokens does not fit the shape.
     fn hash(self, text: &str, mut hasher: SipHasher13) -> Option<Hash> {
         let mut tokens = text.as_bytes().split(|byte| *byte == b'.');
         for position in 0..self.length {

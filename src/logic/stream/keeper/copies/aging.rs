@@ -1,11 +1,13 @@
-//! Expires the messages of a mirror despite clock skew between the mirror and its *origin*, the stream that it replicates.
+//! Expires the messages of a mirror despite clock skew between the mirror and its *origin*, the stream that it
+//! replicates.
 //!
-//! Its messages have the times of the origin, whose clock may differ from the mirror's by any amount. So a message expires only when
-//! both clocks say so. Each batch has the origin's clock, and during a network partition the monotonic clock carries it on.
+//! Its messages have the times of the origin, whose clock may differ from the mirror's by any amount. So a message
+//! expires only when both clocks say so. Each batch has the origin's clock, and during a network partition the
+//! monotonic clock carries it on.
 //!
-//! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has expired. If
-//! the origin's clock is still before that at the next contact, the mirror is not current. If the difference is large, an empty
-//! mirror or that of a bucket copies its origin again.
+//! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has
+//! expired. If the origin's clock is still before that at the next contact, the mirror is not current. If the
+//! difference is large, an empty mirror or that of a bucket copies its origin again.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
@@ -18,7 +20,8 @@ use crate::key::Kind;
 use crate::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS};
 use crate::rows::Entry;
 
-/// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow link can delay a batch as long.
+/// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow
+/// link can delay a batch as long.
 const MIRROR_EARLY_NS_MAX: u64 = 60_000_000_000;
 
 /// Knowledge of a mirror about the clock of its origin. It is not stored.
@@ -51,8 +54,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again, if it is
-    /// empty or mirrors a bucket.
+    /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again,
+    /// if it is empty or mirrors a bucket.
     pub(super) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
         let stream = self.catalog().stream(id.stream)?;
         if stream.row.config.mirror.is_none() {
@@ -80,8 +83,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that was ahead, and
-    /// do not know the clock of their origin. Until then they keep the rest.
+    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that
+    /// was ahead, and do not know the clock of their origin. Until then they keep the rest.
     pub(in crate::keeper) fn distrust_expiry(&mut self) {
         self.visit(self.sources().all.len());
         let expires_alone = |stream: &Stream| {

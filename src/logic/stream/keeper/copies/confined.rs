@@ -1,7 +1,7 @@
 //! Checks the copies between a [confined site](glocal_core::access::bundle::Confinement) and other stores.
 //!
-//! The edge has let the requests and batches pass unread. The site's name comes from the broker at which they have entered, and never from
-//! their payload.
+//! The edge has let the requests and batches pass unread. The site's name comes from the broker at which they have
+//! entered, and never from their payload.
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
@@ -49,7 +49,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next request is due.
+    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next
+    /// request is due.
     pub(super) fn end_unwarranted_runs(&mut self, before: &Sites) {
         let Parts { catalog, cache, agenda, answers, sites, quota, now, .. } = self.parts();
         cache.visit(catalog.consumers.len());
@@ -121,7 +122,8 @@ impl Sites {
 impl CopiesView<'_> {
     /// Checks the subject of a message that a copy has got from a confined site.
     ///
-    /// The site may have acknowledged it under older rules. So a refused message waits or is set aside, and is never dropped.
+    /// The site may have acknowledged it under older rules. So a refused message waits or is set aside, and is never
+    /// dropped.
     pub(super) fn check_copied(&self, id: SourceId, message: &Message) -> Result<(), ApiError> {
         let source = self.sources.source(id)?;
         let from = source.store(self.sites);

@@ -1,5 +1,5 @@
-//! Keeps a stream at every site. The home's stream has a mark, and the home sends its *definition* to each site. A site makes a log that
-//! the home collects, or the mirror of a bucket.
+//! Keeps a stream at every site. The home's stream has a mark, and the home sends its *definition* to each site. A site
+//! makes a log that the home collects, or the mirror of a bucket.
 //!
 //! | file | store | job |
 //! | --- | --- | --- |
@@ -9,8 +9,9 @@
 //! | `trim` | site | makes room by deleting messages that the home has |
 //! | `gaps` | both | finds what the operator must know |
 //!
-//! A definition has the time of its last change, and a site ignores one that is older than its own, as from a restored home. A change that
-//! this keeper has seen itself is the latest, whatever the clocks have said. So the home then offers it again with a later time.
+//! A definition has the time of its last change, and a site ignores one that is older than its own, as from a restored
+//! home. A change that this keeper has seen itself is the latest, whatever the clocks have said. So the home then
+//! offers it again with a later time.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,9 @@
-//! Connects the copies to the keeper. This file lists all that they can reach, because the field with the keeper is private to it.
+//! Connects the copies to the keeper. This file lists all that they can reach, because the field with the keeper is
+//! private to it.
 //!
-//! The keeper and the copies call each other within one step. For example, a definition creates a stream, and the new stream plans its
-//! sources. So [`Copies`] borrows the keeper, and its state stays there, unlike that of the session store.
+//! The keeper and the copies call each other within one step. For example, a definition creates a stream, and the new
+//! stream plans its sources. So [`Copies`] borrows the keeper, and its state stays there, unlike that of the session
+//! store.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Stores and deletes the messages of *mirrors*: replicas that keep the sequences and times of their origin stream, so that the
-//! revisions in a key-value bucket stay valid.
+//! Stores and deletes the messages of *mirrors*: replicas that keep the sequences and times of their origin stream, so
+//! that the revisions in a key-value bucket stay valid.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -95,8 +95,9 @@ impl Copies<'_> {
 
     /// Empties a mirror whose origin has another history, and returns its new copy.
     ///
-    /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the place of the
-    /// mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that their values are void.
+    /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the
+    /// place of the mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that
+    /// their values are void.
     pub(super) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
         let stream = StreamId(self.catalog_mut().next_number()?);
         let consumers = self.renew_consumers(id.stream, stream)?;
@@ -127,8 +128,8 @@ impl Copies<'_> {
         Ok(id)
     }
 
-    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a status after
-    /// which clients pull again.
+    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a
+    /// status after which clients pull again.
     fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {
         let Parts { catalog, cache, answers, now, .. } = self.parts();
         let mut successors = Vec::new();
@@ -161,7 +162,8 @@ impl Copies<'_> {
 }
 
 impl CopiesView<'_> {
-    /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have none.
+    /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have
+    /// none.
     pub(super) fn upstream(&self, stream: StreamId) -> Vec<String> {
         let is_mirror = self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.mirror.is_some());
         let Some((_, source)) = self.sources.of(stream).next().filter(|_| is_mirror) else { return Vec::new() };
@@ -169,8 +171,8 @@ impl CopiesView<'_> {
         source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(self.sites)]).collect()
     }
 
-    /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one. NATS clients
-    /// derive the subjects from the name, and would take the bucket for empty.
+    /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one.
+    /// NATS clients derive the subjects from the name, and would take the bucket for empty.
     pub(in crate::keeper) fn check_bucket_name(&self, stream: StreamId, filters: &[RawFilter]) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
         let Some(origin) = config.mirror.as_ref().filter(|origin| origin.name != config.name) else { return Ok(()) };
@@ -211,15 +213,16 @@ impl Stream {
         self.filters.iter().any(|filter| if filter.as_str() == ">" { &subjects } else { filter }.overlaps(wanted))
     }
 
-    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be ahead.
+    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be
+    /// ahead.
     pub(in crate::keeper) const fn born_ns(&self, clock: &Clock, ns: u64) -> u64 {
         if self.row.config.mirror.is_some() { ns } else { clock.past(ns) }
     }
 }
 
 impl Consumer {
-    /// Returns true if the consumer stays when its mirror is reset. The consumer of a downstream source or mirror does not, because
-    /// that copy must notice the reset.
+    /// Returns true if the consumer stays when its mirror is reset. The consumer of a downstream source or mirror does
+    /// not, because that copy must notice the reset.
     fn outlives_history(&self) -> bool {
         self.row.config.is_durable() && !self.is_transient && self.row.copy.is_none()
     }

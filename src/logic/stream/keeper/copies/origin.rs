@@ -1,7 +1,9 @@
-//! Serving side of replication: sends a stream's messages to a source or mirror (the *copy*). [`crate::protocol`] has the rules.
+//! Serving side of replication: sends a stream's messages to a source or mirror (the *copy*). [`crate::protocol`] has
+//! the rules.
 //!
-//! A copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so retention,
-//! quotas and lists treat it like any other consumer. Batches change no row: a *run* in memory knows what is under way.
+//! A copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so
+//! retention, quotas and lists treat it like any other consumer. Batches change no row: a *run* in memory knows what is
+//! under way.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -117,8 +119,8 @@ impl Copies<'_> {
         ApiError::new(ErrorKind::StreamNotFound, description)
     }
 
-    /// Purges a subject for a client of a bucket's mirror. That client has decided by the contents of the mirror, so messages which
-    /// the mirror does not have yet stay.
+    /// Purges a subject for a client of a bucket's mirror. That client has decided by the contents of the mirror, so
+    /// messages which the mirror does not have yet stay.
     fn purge_for_mirror(
         &mut self,
         consumer: Option<ConsumerId>,
@@ -273,7 +275,8 @@ impl Copies<'_> {
         // A full disk is no reason to refuse: the copy may be the only way to empty it.
         self.check_memory(config_bytes(&config))?;
 
-        // A work queue may still have jobs that the copy has stored. The run confirms them, unless the filters have changed.
+        // A work queue may still have jobs that the copy has stored. The run confirms them, unless the filters have
+        // changed.
         let looked = if retention == Retention::WorkQueue && old.is_none() { 0 } else { after };
         let pending = done!(self.count_after(stream, looked, asked.filters)?);
         let id = ConsumerId { stream, number: self.catalog_mut().next_number()? };
@@ -385,7 +388,8 @@ impl Asked<'_> {
         *consumer.filters == *self.filters && consumer.row.copy.as_deref().is_some_and(is_same)
     }
 
-    /// Returns the configuration that clients see. It inherits no `inactive_threshold`, because a cut may last for any time.
+    /// Returns the configuration that clients see. It inherits no `inactive_threshold`, because a cut may last for any
+    /// time.
     fn config(&self) -> Result<ConsumerConfig, ApiError> {
         let Request { store, stream, mode, filters, .. } = self.request;
         let kind = if *mode == Mode::Source { "source" } else { "mirror" };

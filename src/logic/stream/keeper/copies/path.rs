@@ -1,8 +1,8 @@
-//! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers that only
-//! stores write.
+//! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers
+//! that only stores write.
 //!
-//! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two streams can
-//! copy each other, and each has every message once. A stream that republishes a message adds itself.
+//! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two
+//! streams can copy each other, and each has every message once. A stream that republishes a message adds itself.
 
 use bytes::Bytes;
 use glocal_core::home::{EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
@@ -65,7 +65,8 @@ impl Path {
         self.0.join(SEPARATOR).replace(char::is_control, " ")
     }
 
-    /// Returns the stream and the store at which the last `count` entries begin. A confined site can invent the entries before its own.
+    /// Returns the stream and the store at which the last `count` entries begin. A confined site can invent the entries
+    /// before its own.
     pub(in crate::keeper) fn beginning(&self, count: usize, sites: &Sites) -> Option<(&str, &str)> {
         let mut first = None;
         for (stream, store) in self.0.iter().rev().take(count).map_while(|place| split_place(place)) {

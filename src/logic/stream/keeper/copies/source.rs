@@ -1,8 +1,8 @@
-//! Implements the receiving side of stream replication. A *copy* is the state for one replicated stream, its *origin*. A mirror has
-//! one copy, and a source has one for each *site* (a further store of the tenant) that it stands for.
+//! Implements the receiving side of stream replication. A *copy* is the state for one replicated stream, its *origin*.
+//! A mirror has one copy, and a source has one for each *site* (a further store of the tenant) that it stands for.
 //!
-//! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each copy asks
-//! again from its position, without any client.
+//! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each
+//! copy asks again from its position, without any client.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -123,7 +123,8 @@ impl Run {
         self.number & Request::METERED != 0
     }
 
-    /// Notes a stored batch. Returns true if the next request can wait, because the edge is calm and the origin has long been idle.
+    /// Notes a stored batch. Returns true if the next request can wait, because the edge is calm and the origin has
+    /// long been idle.
     fn rests_after(&mut self, has_news: bool, now: Time) -> bool {
         self.idle_since = if has_news { None } else { self.idle_since.or(Some(now)) };
         let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_COPY_IDLE_MS));
@@ -138,8 +139,9 @@ impl Run {
         self.number & Request::OF_MARKED != 0
     }
 
-    /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last of them. It
-    /// stops before a batch that is repeated or out of order, or that names other epochs (*lives*) of the origin than the first one does.
+    /// Returns the number of messages that are not stored yet: those in the waiting batches, plus the lag in the last
+    /// of them. It stops before a batch that is repeated or out of order, or that names other epochs (*lives*) of the
+    /// origin than the first one does.
     fn lag(&self) -> u64 {
         let Some(first) = self.batches.front() else { return 0 };
         let mut held = first.messages.len();
@@ -201,8 +203,8 @@ impl Source {
         }
     }
 
-    /// Returns true for the *template* of a source for all sites: a row that keeps the creator for the copies of the single sites. It
-    /// never sends a request.
+    /// Returns true for the *template* of a source for all sites: a row that keeps the creator for the copies of the
+    /// single sites. It never sends a request.
     pub(in crate::keeper) fn is_template(&self) -> bool {
         self.row.origin.store == ALL_SITES
     }
@@ -306,7 +308,8 @@ impl Sources {
         Self { unreachable, paces, last_run, purges, ..Self::default() }
     }
 
-    /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the copies.
+    /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the
+    /// copies.
     pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
         let counted_bytes = self.all.values().map(|source| source.counted_bytes).sum();
         findings.compare("memory of the answers to copies", self.held_bytes, counted_bytes);

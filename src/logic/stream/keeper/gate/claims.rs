@@ -1,10 +1,10 @@
 //! Checks that the creator of a stream may capture its subjects.
 //!
-//! A stream gets all messages of its subjects, so its creator must be allowed to read them. A stream of a site also takes them away from
-//! the home. If the home has a stream for them, the creator needs the right to update that stream.
+//! A stream gets all messages of its subjects, so its creator must be allowed to read them. A stream of a site also
+//! takes them away from the home. If the home has a stream for them, the creator needs the right to update that stream.
 //!
-//! Only the home knows the names of its streams, so the site asks it. Without an answer, the site refuses all subjects that it
-//! remembers of the home, unless the creator may update every stream.
+//! Only the home knows the names of its streams, so the site asks it. Without an answer, the site refuses all subjects
+//! that it remembers of the home, unless the creator may update every stream.
 
 use glocal_core::home::{subject_overlaps, subjects_collide};
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -18,7 +18,8 @@ use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, Target, done};
 use crate::protocol::{Request, Want, refusal};
 
-/// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for 5 s.
+/// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for
+/// 5 s.
 const CLAIM_WAIT_MS_MAX: u64 = 3_000;
 
 /// Answer of a home that has no objection.
@@ -160,7 +161,8 @@ impl Keeper {
     }
 }
 
-/// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the others.
+/// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the
+/// others.
 pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn Rights) -> Result<(), ApiError> {
     let Some(origin) = config.mirror.as_ref().filter(|_| config.mirror_direct) else { return Ok(()) };
     let all = origin.bucket_subjects();

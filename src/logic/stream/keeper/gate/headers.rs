@@ -1,8 +1,8 @@
-//! Removes the headers that a message must lose when it enters a stream, because they would act there beyond the rights of its
-//! sender.
+//! Removes the headers that a message must lose when it enters a stream, because they would act there beyond the rights
+//! of its sender.
 //!
-//! The stream itself obeys only the headers of a publish. But its mirrors repeat roll-ups, and its readers take other headers
-//! for facts about the stream.
+//! The stream itself obeys only the headers of a publish. But its mirrors repeat roll-ups, and its readers take other
+//! headers for facts about the stream.
 
 use bytes::Bytes;
 use glocal_core::home::{ACKS_HEADER, EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
@@ -45,7 +45,8 @@ pub(super) fn of_imported(block: &Bytes, tenant: &str) -> Bytes {
     }
 }
 
-/// Removes the header that would make readers publish, and an origin that a store of release 0.8.0 has taken from a client.
+/// Removes the header that would make readers publish, and an origin that a store of release 0.8.0 has taken from a
+/// client.
 pub(super) fn of_mirrored(block: &Bytes) -> Bytes {
     without(block, if Stamp::is_in(block) { &[STALLED] } else { &[STALLED, ORIGIN_HEADER] })
 }

@@ -1,7 +1,7 @@
 //! Authorises effects on a *joined* subject: one under which a transform stores the messages of several names.
 //!
-//! With the rule `in.*` to `joined`, a header that acts on "the message's own subject" reaches the messages of all writers of `in.*`.
-//! So it needs the right to write all these names.
+//! With the rule `in.*` to `joined`, a header that acts on "the message's own subject" reaches the messages of all
+//! writers of `in.*`. So it needs the right to write all these names.
 //!
 //! | effect on a joined subject | without that right |
 //! | --- | --- |
@@ -10,9 +10,9 @@
 //! | message id | counts only for the name that the sender has used, see [`crate::keeper::publishing::duplicates`] |
 //! | roll-up in a mirror, also that of a marker | removed: a mirror knows no sender |
 //!
-//! An increment, a time to live and a batch concern only their own messages. Limits per subject are the choice of the stream's
-//! owner. A stream with a transform has no schedules and no sources. Sourced and republished messages and dead letters lose their
-//! roll-ups, and their agents may write the new subjects, like any other publisher there.
+//! An increment, a time to live and a batch concern only their own messages. Limits per subject are the choice of the
+//! stream's owner. A stream with a transform has no schedules and no sources. Sourced and republished messages and dead
+//! letters lose their roll-ups, and their agents may write the new subjects, like any other publisher there.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
@@ -34,7 +34,8 @@ impl Keeper {
         Ok(names.any(|names| names.as_str() != publish.name() && !publish.rights().writes_all(&names)))
     }
 
-    /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right` is the alternative.
+    /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right` is the
+    /// alternative.
     pub(super) fn check_joined(&self, publish: &Publish<'_>, header: &str, other_right: &str) -> Result<(), ApiError> {
         if !self.joins_others(publish)? {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Authorises the messages that the store itself puts into a stream: dead letters and their redrives, scheduled and replicated
-//! messages, expiry markers, and advisories.
+//! Authorises the messages that the store itself puts into a stream: dead letters and their redrives, scheduled and
+//! replicated messages, expiry markers, and advisories.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::key::Kind;
 use crate::rows::{Entry, Stored};
 
 impl Keeper {
-    /// Makes the sender of a request the agent of a consumer's dead letters. [`Self::check_reach`] must have checked its rights.
+    /// Makes the sender of a request the agent of a consumer's dead letters. [`Self::check_reach`] must have checked
+    /// its rights.
     ///
     /// A request that changes nothing takes them over only from an agent that may not write them any more.
     pub(in crate::keeper) fn adopt_letters(
@@ -47,8 +48,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Admits a message that a consumer has given up, as a dead letter with these `facts` in its headers. `stays` is true if
-    /// its stream keeps the message, too.
+    /// Admits a message that a consumer has given up, as a dead letter with these `facts` in its headers. `stays` is
+    /// true if its stream keeps the message, too.
     pub(in crate::keeper) fn admit_letter(
         &mut self,
         id: ConsumerId,
@@ -69,12 +70,14 @@ impl Keeper {
         let stream = stream.ok_or_else(ApiError::stream_not_found)?;
 
         let mut facts = facts.to_vec();
-        // Another agent's redrive would store the message a second time, so a reader could replay what it may not write.
+        // Another agent's redrive would store the message a second time, so a reader could replay what it may not
+        // write.
         if stays && agent.as_ref().is_some_and(|agent| !writes(&**agent, &message.subject)) {
             facts.push((Header::DeadRedrive.name(), "denied"));
         }
         let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
-            // Readers of this stream trust that the named sender has written to the message's subject. The original publisher has not.
+            // Readers of this stream trust that the named sender has written to the message's subject. The original
+            // publisher has not.
             let mover = agent.as_ref().and_then(|agent| agent.sender());
             facts.extend(mover.as_deref().map(|mover| (SENDER_HEADER, mover)));
             facts.push((Header::DeadSender.name(), sender::read(&message.headers).unwrap_or_default()));
@@ -90,7 +93,8 @@ impl Keeper {
         Ok(Admission::new(stream, message, Payment::Afterwards(Work::Failure, Some(id))))
     }
 
-    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter that may go back.
+    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter
+    /// that may go back.
     pub(in crate::keeper) fn admit_redriven(
         &mut self,
         from: StreamId,
@@ -142,7 +146,8 @@ impl Keeper {
         if !(has_sources || renames || is_advisory) || !self.takes_any_payload(id) {
             return false;
         }
-        // Releases up to 0.6.0 have let any client name the stream. So the letter must lie where that stream's letters go.
+        // Releases up to 0.6.0 have let any client name the stream. So the letter must lie where that stream's letters
+        // go.
         let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
             self.cache.visit(4);
             let target = consumer.row.config.dead_letter().and_then(literal);
@@ -157,7 +162,8 @@ impl Keeper {
         self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))
     }
 
-    /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were checked only once.
+    /// Admits the message of a schedule that is due. Schedules of releases up to 0.6.0 have no `author`, and were
+    /// checked only once.
     pub(in crate::keeper) fn admit_scheduled(
         &mut self,
         stream: StreamId,
@@ -211,7 +217,8 @@ impl Keeper {
         Admission::new(stream, message, Payment::Included)
     }
 
-    /// Admits an advisory, if a stream stores its subject. One about a failed delivery names its consumer. A request has paid for any other.
+    /// Admits an advisory, if a stream stores its subject. One about a failed delivery names its consumer. A request
+    /// has paid for any other.
     pub(in crate::keeper) fn admit_advisory(
         &mut self,
         subject: &str,

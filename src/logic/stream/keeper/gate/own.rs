@@ -1,10 +1,11 @@
 //! Keeps a client with a rule by purpose to its own consumers of a bucket, and to the names of its own streams.
 //!
-//! Libraries make up the names of the consumers with which they watch a bucket, so the rule must allow every name. Such a *watcher* finds
-//! only the consumers that it has made, and can make no durable one. The creator is not stored: after a restart, a watcher finds none,
-//! and makes a new one, as it does after any loss of its consumer.
+//! Libraries make up the names of the consumers with which they watch a bucket, so the rule must allow every name. Such
+//! a *watcher* finds only the consumers that it has made, and can make no durable one. The creator is not stored: after
+//! a restart, a watcher finds none, and makes a new one, as it does after any loss of its consumer.
 //!
-//! No rule limits the number of these names. So this file limits how many consumers a watcher has, and how long they outlive it.
+//! No rule limits the number of these names. So this file limits how many consumers a watcher has, and how long they
+//! outlive it.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 
@@ -13,7 +14,8 @@ use crate::config::{ConsumerConfig, limit};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{ConsumerId, Keeper, Rights, StepError};
 
-/// Longest time for which a watcher's unused consumer stays, and its longest lease, in nanoseconds. Libraries ask for five minutes.
+/// Longest time for which a watcher's unused consumer stays, and its longest lease, in nanoseconds. Libraries ask for
+/// five minutes.
 const WATCHER_IDLE_NS_MAX: u64 = 600 * 1_000_000_000;
 /// Maximum number of consumers that one watcher has in a store. A program may watch many keys one by one.
 const WATCHER_CONSUMERS_MAX: u64 = 128;
@@ -31,7 +33,8 @@ impl Keeper {
         if is_hidden { Err(ErrorKind::ConsumerNotFound.into()) } else { Ok(id) }
     }
 
-    /// Refuses a watcher a durable consumer, and the name of another's. `old` is the consumer that has this name already.
+    /// Refuses a watcher a durable consumer, and the name of another's. `old` is the consumer that has this name
+    /// already.
     pub(in crate::keeper) fn check_watcher(
         &self,
         stream: &str,
@@ -70,7 +73,8 @@ impl Keeper {
 
     /// Keeps a watcher that adds a consumer within its share of the quota.
     ///
-    /// Libraries leave a consumer behind for each listing of keys. So at the limit, the client's longest unused one is deleted.
+    /// Libraries leave a consumer behind for each listing of keys. So at the limit, the client's longest unused one is
+    /// deleted.
     pub(in crate::keeper) fn make_room_for_watcher(
         &mut self,
         stream: &str,
@@ -126,7 +130,8 @@ impl Keeper {
     }
 }
 
-/// Returns a test for the streams whose names a client may list. Libraries look for the stream of a subject in this list.
+/// Returns a test for the streams whose names a client may list. Libraries look for the stream of a subject in this
+/// list.
 pub(in crate::keeper) fn listed_for(rights: &dyn Rights) -> impl Fn(&str) -> bool {
     let sees_all = !rights.keeps_to_own() || writes(rights, "$JS.API.STREAM.LIST");
     move |stream| sees_all || may_request(rights, "INFO", stream)

@@ -1,5 +1,5 @@
-//! Authorises incoming messages and their headers before they enter a stream: publishes of clients, republished messages, and those
-//! of a migration.
+//! Authorises incoming messages and their headers before they enter a stream: publishes of clients, republished
+//! messages, and those of a migration.
 
 use std::sync::Arc;
 
@@ -59,7 +59,8 @@ impl<'o> Publish<'o> {
         !self.operation.payload.is_empty()
     }
 
-    /// Returns true if answers may depend on the stored messages of the subject. The right to write it is no right to read it.
+    /// Returns true if answers may depend on the stored messages of the subject. The right to write it is no right to
+    /// read it.
     pub(in crate::keeper) fn is_of_reader(&self) -> bool {
         sees(self.rights(), self.subject())
     }
@@ -238,7 +239,8 @@ impl Keeper {
         if directives.has_line(Header::Acks) {
             message.headers = headers::dropping(&message.headers, &[ACKS_HEADER]);
         }
-        // A redrive puts a letter into this stream even if no publish could. An agent that may update the stream could arrange that.
+        // A redrive puts a letter into this stream even if no publish could. An agent that may update the stream could
+        // arrange that.
         let may_enter = |name: &str| may_request(rights, "UPDATE", name);
         if directives.has_line(Header::DeadStream) && !directives.texts(Header::DeadStream).all(may_enter) {
             message.headers = headers::dropping(&message.headers, &[Header::DeadStream.name()]);
@@ -251,7 +253,8 @@ impl Keeper {
         Ok(Admission { writer: AccountId::of_sender(rights), ..Admission::new(stream, message, Payment::ByOperation) })
     }
 
-    /// Admits a message that a store has republished. It was checked and paid for when it left, see [`Self::release_republished`].
+    /// Admits a message that a store has republished. It was checked and paid for when it left, see
+    /// [`Self::release_republished`].
     pub(in crate::keeper) fn admit_republished(
         &mut self,
         stream: StreamId,

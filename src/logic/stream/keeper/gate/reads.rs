@@ -1,5 +1,5 @@
-//! Authorises each read of a stored message: for the sender of a request, a consumer's worker, a source or mirror, or the subscribers
-//! of another subject.
+//! Authorises each read of a stored message: for the sender of a request, a consumer's worker, a source or mirror, or
+//! the subscribers of another subject.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ impl Locked {
         self.0.payload = Bytes::new();
     }
 
-    /// Returns the value of a counter. It must reach only a publish that [is of a reader](super::Publish::is_of_reader).
+    /// Returns the value of a counter. It must reach only a publish that
+    /// [is of a reader](super::Publish::is_of_reader).
     pub(in crate::keeper) fn counter(&self) -> Option<Counter> {
         Counter::of(&self.0)
     }
@@ -64,12 +65,14 @@ impl Keeper {
             return Err(ApiError::damaged().into());
         };
         self.cache.cost += message.size() / READ_BYTES_PER_COST;
-        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has written.
+        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has
+        // written.
         let headers = without_status(&message.headers);
         Ok(Locked(Stored { headers: if has_sender { headers } else { without_sender(headers) }, ..message }))
     }
 
-    /// Opens a message for the answer to a request. That answer then waits for the tenant's rate, see [`Self::charge_get`].
+    /// Opens a message for the answer to a request. That answer then waits for the tenant's rate, see
+    /// [`Self::charge_get`].
     pub(in crate::keeper) fn release_to_request(
         &mut self,
         Locked(message): Locked,
@@ -80,7 +83,8 @@ impl Keeper {
         Ok(message)
     }
 
-    /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. Returns `None` if the pull has no room for it.
+    /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. Returns `None` if the
+    /// pull has no room for it.
     pub(in crate::keeper) fn release_to_worker(
         &mut self,
         id: ConsumerId,
@@ -116,12 +120,14 @@ impl Keeper {
         Some(Answer { target, ..delivery.clone() })
     }
 
-    /// Opens a message for a source or mirror. The copy's own store pays for it, and its window stops the origin meanwhile.
+    /// Opens a message for a source or mirror. The copy's own store pays for it, and its window stops the origin
+    /// meanwhile.
     pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Rights) -> Option<Stored> {
         check_subject(creator, &message.subject).is_ok().then_some(message)
     }
 
-    /// Returns a republished message for the subscribers of its new subject. With `may_wait`, it waits for the tenant's rate.
+    /// Returns a republished message for the subscribers of its new subject. With `may_wait`, it waits for the tenant's
+    /// rate.
     pub(in crate::keeper) fn release_republished(
         &mut self,
         republication: &Republication,
@@ -137,7 +143,8 @@ impl Keeper {
         }
         self.budget.use_turn(Work::Republish, Owner::Outbox, bytes, self.now);
 
-        // The author has not written to the new subject. Other tenants may read it, so the agent's name stays hidden, too.
+        // The author has not written to the new subject. Other tenants may read it, so the agent's name stays hidden,
+        // too.
         let headers = if sender::read(headers).is_some() {
             let name = agent.sender().unwrap_or_default();
             let tenant = name.split('/').next().unwrap_or_default();

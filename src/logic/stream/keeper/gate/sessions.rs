@@ -1,5 +1,5 @@
-//! Authorises the retained and queued messages of MQTT sessions. These messages wait in the store, so the rights to them are checked
-//! again on their way.
+//! Authorises the retained and queued messages of MQTT sessions. These messages wait in the store, so the rights to
+//! them are checked again on their way.
 
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;

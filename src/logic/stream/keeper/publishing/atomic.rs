@@ -1,8 +1,9 @@
-//! Implements JetStream's atomic batches: messages of one stream that are stored all or not at all. The same commit acknowledges the
-//! deliveries (*jobs*) that their `Glocal-Acks` headers name.
+//! Implements JetStream's atomic batches: messages of one stream that are stored all or not at all. The same commit
+//! acknowledges the deliveries (*jobs*) that their `Glocal-Acks` headers name.
 //!
-//! The messages wait in memory until one has `Nats-Batch-Commit`. They are then checked in several steps, between which nothing else
-//! runs. One step appends them all, so one commit has them all. A restart forgets the open batches, and their publishers get an error.
+//! The messages wait in memory until one has `Nats-Batch-Commit`. They are then checked in several steps, between which
+//! nothing else runs. One step appends them all, so one commit has them all. A restart forgets the open batches, and
+//! their publishers get an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -419,7 +420,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Lets the stream make all deletions that are due, so that none follows a check. Then reads the jobs of all messages.
+    /// Lets the stream make all deletions that are due, so that none follows a check. Then reads the jobs of all
+    /// messages.
     fn prepare_commit(&mut self, stream: StreamId, commit: &mut Commit) -> Result<Progress, StepError> {
         if let Some(message) = commit.batch.first_condition.and_then(|index| commit.batch.messages.get(index)) {
             done!(self.expire_before_publish(stream, &Directives::parse(&message.headers))?);

@@ -1,7 +1,8 @@
 //! Implements JetStream counters: streams in which the last message of a subject is the sum of all its increments.
 //!
-//! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources adds up the
-//! counters of its origins. It keeps their last values in a header, so a message that is missed or repeated does no harm.
+//! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources
+//! adds up the counters of its origins. It keeps their last values in a header, so a message that is missed or repeated
+//! does no harm.
 //!
 //! No increment is refused because of the sum or its size: the right to add to a counter is no right to read it.
 
@@ -23,7 +24,8 @@ use crate::rows::Stored;
 
 /// Header with [`Counter::sources`] as JSON.
 const SOURCES: &str = "Nats-Counter-Sources";
-/// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in bytes.
+/// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in
+/// bytes.
 const SPARE_BYTES: usize = 512;
 
 /// Value of one subject.
@@ -56,7 +58,8 @@ impl Counter {
         }
     }
 
-    /// Replaces the share of one origin, and the contents of its message. Returns `None` if that is no counter, or too large.
+    /// Replaces the share of one origin, and the contents of its message. Returns `None` if that is no counter, or too
+    /// large.
     fn take_over(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
         let name = Header::Increment.name();
         raw_value(&message.headers, name)?;
@@ -73,8 +76,8 @@ impl Counter {
 }
 
 impl Keeper {
-    /// Returns the value that a publish gives its counter, or `None` in a stream without counters. `known` is the present value,
-    /// if that is not stored yet.
+    /// Returns the value that a publish gives its counter, or `None` in a stream without counters. `known` is the
+    /// present value, if that is not stored yet.
     pub(in crate::keeper) fn incremented(
         &mut self,
         publish: &Publish<'_>,

@@ -1,5 +1,5 @@
-//! Parses the message headers that instruct a stream, such as `Nats-TTL` and `Nats-Rollup`. This is their only parser, so the
-//! authorisation in `gate` checks the same values that take effect.
+//! Parses the message headers that instruct a stream, such as `Nats-TTL` and `Nats-Rollup`. This is their only parser,
+//! so the authorisation in `gate` checks the same values that take effect.
 
 use glocal_core::home::{
     ACKS_HEADER, BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER, DEAD_SUBJECT_HEADER, PATH_HEADER,
@@ -7,10 +7,11 @@ use glocal_core::home::{
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::RESPONSE_HEADER;
 
-/// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights of each reader.
+/// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights
+/// of each reader.
 pub(in crate::keeper) const STALLED: &str = "Nats-Consumer-Stalled";
-/// Beginnings of the headers that ask the store or a reader for something. A publish with one that is no [`Header`] is refused,
-/// because an ignored condition would be a lost update.
+/// Beginnings of the headers that ask the store or a reader for something. A publish with one that is no [`Header`] is
+/// refused, because an ignored condition would be a lost update.
 const REQUESTS: [&str; 7] =
     ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
 

@@ -1,8 +1,8 @@
-//! Deduplicates publishes by their message id, and limits the scope of each id: the senders whose messages it can turn into
-//! duplicates.
+//! Deduplicates publishes by their message id, and limits the scope of each id: the senders whose messages it can turn
+//! into duplicates.
 //!
-//! A duplicate is confirmed and not stored. So whoever uses an id first can suppress a later message, and an id must reach no further
-//! than its sender's right to write.
+//! A duplicate is confirmed and not stored. So whoever uses an id first can suppress a later message, and an id must
+//! reach no further than its sender's right to write.
 //!
 //! | sender | its id counts for |
 //! | --- | --- |
@@ -10,8 +10,8 @@
 //! | other agent of the tenant | messages of the tenant with the same subject, and the agent's own messages |
 //! | agent of another tenant | agents of this other tenant |
 //!
-//! A transform can store several names under one subject. For an agent that may not write them all, "the same subject" then means
-//! the name that it has used.
+//! A transform can store several names under one subject. For an agent that may not write them all, "the same subject"
+//! then means the name that it has used.
 
 use std::num::NonZero;
 
@@ -28,8 +28,8 @@ use crate::keeper::gate::Publish;
 use crate::keeper::state::catalog::Hash;
 use crate::keeper::{Author, Keeper, Rights, StepError, StreamId};
 
-/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the subject
-/// before a transform, if the stream has one. `claimed` is `subject` or `name`, whichever the sender may write.
+/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the
+/// subject before a transform, if the stream has one. `claimed` is `subject` or `name`, whichever the sender may write.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Scoped {
     Wide { all: Hash, subject: Hash, name: Option<Hash> },
@@ -90,7 +90,8 @@ impl Keeper {
             Scoped::Narrow { all, subject, name, agent, .. } => {
                 let wide = match find(all) {
                     Some(used) if used.is_shared || used.subject_tag == Some(tag_of(subject)) => Some(used),
-                    // Without a tag, the deleted message may have had this subject, and a finished job must not be stored again.
+                    // Without a tag, the deleted message may have had this subject, and a finished job must not be
+                    // stored again.
                     Some(used) if used.subject_tag.is_some() && self.entry(stream, used.seq)?.is_none() => None,
                     Some(used) if self.is_hidden(stream, used.seq, rights)? => None,
                     used => used,
@@ -108,7 +109,8 @@ impl Keeper {
         Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
     }
 
-    /// Returns the id of a message from another server, if it is still within the duplicate window. It counts for the whole tenant.
+    /// Returns the id of a message from another server, if it is still within the duplicate window. It counts for the
+    /// whole tenant.
     pub(in crate::keeper) fn recent_id(
         &self,
         stream: StreamId,

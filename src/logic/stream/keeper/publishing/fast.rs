@@ -1,7 +1,8 @@
 //! Implements JetStream's fast batches, in which one acknowledgement covers many publishes.
 //!
-//! Each message is stored on its own. Its reply subject ends with `<id>.<flow>.<ok|fail>.<number>.<action>.$FI`. The home confirms
-//! every `flow` messages after their commit, and reports gaps and refusals. With `fail`, the first of these ends the batch.
+//! Each message is stored on its own. Its reply subject ends with `<id>.<flow>.<ok|fail>.<number>.<action>.$FI`. The
+//! home confirms every `flow` messages after their commit, and reports gaps and refusals. With `fail`, the first of
+//! these ends the batch.
 
 use std::collections::BTreeMap;
 

@@ -26,8 +26,8 @@ pub(in crate::keeper) fn without_status(block: &Bytes) -> Bytes {
     }
 }
 
-/// Refuses a block in which some clients find a header that the store does not see, so that nobody has checked it. They end a line at a
-/// lone carriage return, or skip a fixed number of bytes instead of the first line.
+/// Refuses a block in which some clients find a header that the store does not see, so that nobody has checked it. They
+/// end a line at a lone carriage return, or skip a fixed number of bytes instead of the first line.
 pub(in crate::keeper) fn check_lines(block: &[u8]) -> Result<(), ApiError> {
     let mut lines = block.split(|byte| *byte == b'\n');
     let is_first_odd = lines.clone().next().is_some_and(|first| !first.starts_with(VERSION) && first.contains(&b':'));
@@ -40,8 +40,8 @@ pub(in crate::keeper) fn check_lines(block: &[u8]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Removes headers in any spelling: some clients ignore the case of a name and the spaces around it, or end a line at a lone carriage
-/// return.
+/// Removes headers in any spelling: some clients ignore the case of a name and the spaces around it, or end a line at a
+/// lone carriage return.
 pub(in crate::keeper) fn without(block: &Bytes, names: &[&str]) -> Bytes {
     let has_name = |text: &[u8]| names.iter().any(|name| value_in(text, name).is_some());
     let is_named = |line: &[u8]| has_name(line) || line.split(|byte| *byte == b'\r').skip(1).any(has_name);

@@ -1,5 +1,5 @@
-//! Remembers the message ids in each stream's duplicate window, for the deduplication of publishes. All ids are in memory. Their rows
-//! are independent of those of their messages.
+//! Remembers the message ids in each stream's duplicate window, for the deduplication of publishes. All ids are in
+//! memory. Their rows are independent of those of their messages.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

@@ -1,5 +1,5 @@
-//! Chooses the client (*agent*) with whose rights a stream's `subject_transform` and `republish` act. Both act with the rights of the
-//! client that has set them, and end when that client loses them. `gate` checks this for each message.
+//! Chooses the client (*agent*) with whose rights a stream's `subject_transform` and `republish` act. Both act with the
+//! rights of the client that has set them, and end when that client loses them. `gate` checks this for each message.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
@@ -8,9 +8,11 @@ use crate::config::{Mappings, StreamConfig};
 use crate::keeper::{Author, Rights};
 use crate::rows::StreamRow;
 
-/// Returns the agent with whose rights the mappings of a configuration will apply. `old` is the stream before an update.
+/// Returns the agent with whose rights the mappings of a configuration will apply. `old` is the stream before an
+/// update.
 ///
-/// Unchanged mappings keep their agent while it has the rights, so that an update by a short-lived agent does not end them later.
+/// Unchanged mappings keep their agent while it has the rights, so that an update by a short-lived agent does not end
+/// them later.
 pub(in crate::keeper) fn mapping_agent(
     config: &StreamConfig,
     filters: &[RawFilter],

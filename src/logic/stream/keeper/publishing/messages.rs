@@ -1,4 +1,5 @@
-//! Appends single messages to a stream and deletes them, and keeps the index, the usage and the consumers consistent with that.
+//! Appends single messages to a stream and deletes them, and keeps the index, the usage and the consumers consistent
+//! with that.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow};
 
 /// Number of messages that a reader in sequence asks the store for.
 pub(in crate::keeper) const READ_AHEAD: u64 = 256;
-/// Lower bound for the size of a stored message. So a new message evicts at most one older message for each this many bytes.
+/// Lower bound for the size of a stored message. So a new message evicts at most one older message for each this many
+/// bytes.
 const BYTES_PER_TRIM: u64 = 30;
 
 /// Cause of a message's deletion.
@@ -115,7 +117,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reads all rows that [`Self::remove`] needs. A step calls this first if it makes other changes before the removal.
+    /// Reads all rows that [`Self::remove`] needs. A step calls this first if it makes other changes before the
+    /// removal.
     pub(in crate::keeper) fn prepare_removal(
         &mut self,
         stream: StreamId,

@@ -35,8 +35,8 @@ pub(in crate::keeper) struct Receipt {
 pub(in crate::keeper) struct Prepared {
     pub(in crate::keeper) admission: Admission,
     pub(in crate::keeper) counter: Option<Box<Counter>>,
-    /// Size of the publish itself, if its sender may not read the counter. Limits then apply to this size, so that a refusal does not
-    /// reveal the size of the sum.
+    /// Size of the publish itself, if its sender may not read the counter. Limits then apply to this size, so that a
+    /// refusal does not reveal the size of the sum.
     blind_shape: Option<Shape>,
     pub(in crate::keeper) rollup: Option<Rollup>,
     id: Option<Scoped>,
@@ -70,8 +70,8 @@ pub(in crate::keeper) enum Rollup {
 }
 
 impl Keeper {
-    /// Stores a message, or refuses it. A message that no stream stores may be a request for other subscribers. So it is answered
-    /// only if it comes from an MQTT session, or is for a missing bucket of a tenant with sites.
+    /// Stores a message, or refuses it. A message that no stream stores may be a request for other subscribers. So it
+    /// is answered only if it comes from an MQTT session, or is for a missing bucket of a tenant with sites.
     pub(in crate::keeper) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         // Only the store itself writes to the streams of advisories.
         let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
@@ -127,11 +127,13 @@ impl Keeper {
         done!(self.settle_for_room(stream)?);
         let results = self.read_results(acknowledgements)?;
 
-        // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made false.
+        // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made
+        // false.
         let id = self.id_of(&publish)?;
         if let Some(id) = id {
             if let Some(seq) = self.repeated(stream, id, &*operation.rights)? {
-                // Another job may have published the same result. This job is finished, too, or it would be redelivered for ever.
+                // Another job may have published the same result. This job is finished, too, or it would be redelivered
+                // for ever.
                 self.finish_jobs(&results)?;
                 return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
@@ -161,8 +163,8 @@ impl Keeper {
         Ok(Progress::Done(receipt))
     }
 
-    /// Settles a stream whose check for room needs the exact row of a subject: one with `discard: new` and a limit per subject, or that
-    /// of the retained messages.
+    /// Settles a stream whose check for room needs the exact row of a subject: one with `discard: new` and a limit per
+    /// subject, or that of the retained messages.
     pub(in crate::keeper) fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
         if config.max_msgs_per_subject > 0 && (config.discard == Discard::New || config.name == RETAINED_STREAM) {
@@ -171,8 +173,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Checks the conditions and requests of a publish that is no duplicate. `counter` is the value of its subject, if an earlier
-    /// message of the same batch has changed it.
+    /// Checks the conditions and requests of a publish that is no duplicate. `counter` is the value of its subject, if
+    /// an earlier message of the same batch has changed it.
     pub(in crate::keeper) fn prepare(
         &mut self,
         publish: &Publish<'_>,
@@ -340,7 +342,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Returns the error of a wrong expectation about a filter. It has the sequence only for a sender that may read these messages.
+    /// Returns the error of a wrong expectation about a filter. It has the sequence only for a sender that may read
+    /// these messages.
     fn wrong_sequence(
         &mut self,
         stream: StreamId,

@@ -1,7 +1,8 @@
 //! Implements the stream setting `republish`, which publishes each stored message once more, under another subject.
 //!
-//! Above the tenant's rate, such messages wait in the *outbox*. While that is full, the gate admits no further messages to streams that
-//! republish. A republished message leaves with the rights of the store. So a stream that takes it obeys none of its headers.
+//! Above the tenant's rate, such messages wait in the *outbox*. While that is full, the gate admits no further messages
+//! to streams that republish. A republished message leaves with the rights of the store. So a stream that takes it
+//! obeys none of its headers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -127,7 +128,8 @@ impl Keeper {
             (PATH_HEADER, &path.text()),
         ];
         let facts: Vec<_> = facts.into_iter().chain(is_bare.then_some(("Nats-Msg-Size", size.as_str()))).collect();
-        // A republished message is a new one, and may lack the payload. So it must not have the identity of the stored one.
+        // A republished message is a new one, and may lack the payload. So it must not have the identity of the stored
+        // one.
         let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &facts, &[]);
         if is_bare {
             message.drop_payload();
@@ -151,7 +153,8 @@ impl Keeper {
             self.outbox.waiting.shrink_to_fit();
             return Progress::Done(None);
         };
-        // Markers and dead letters enter their streams even if the outbox is full. None is dropped, so the rate gives way at last.
+        // Markers and dead letters enter their streams even if the outbox is full. None is dropped, so the rate gives
+        // way at last.
         let may_wait = self.outbox.bytes - first.bytes() < 2 * self.outbox_bytes_max();
         match self.release_republished(&first, may_wait) {
             Ok(answer) => self.output.answers.push(answer),

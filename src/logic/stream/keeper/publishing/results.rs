@@ -1,8 +1,8 @@
-//! Implements the header `Glocal-Acks`, with which a worker publishes a result and atomically acknowledges the deliveries (*jobs*)
-//! that it came from.
+//! Implements the header `Glocal-Acks`, with which a worker publishes a result and atomically acknowledges the
+//! deliveries (*jobs*) that it came from.
 //!
-//! One step stores the result and finishes its jobs, so one commit has all of it or nothing. These acknowledgements are always
-//! fenced: of two workers with the same job, only the one with the latest delivery stores a result.
+//! One step stores the result and finishes its jobs, so one commit has all of it or nothing. These acknowledgements are
+//! always fenced: of two workers with the same job, only the one with the latest delivery stores a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reads the rows of all jobs, and notes their sizes. The jobs lie anywhere, so one read asks for all rows that are missing.
+    /// Reads the rows of all jobs, and notes their sizes. The jobs lie anywhere, so one read asks for all rows that are
+    /// missing.
     pub(in crate::keeper) fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
         if results.is_empty() {
             return Ok(());
@@ -126,7 +127,8 @@ impl Keeper {
         self.read_front(stream, &removed)
     }
 
-    /// Reads the index of a stream up to its first message that stays. Each removal before it makes the next one the first.
+    /// Reads the index of a stream up to its first message that stays. Each removal before it makes the next one the
+    /// first.
     fn read_front(&self, stream: StreamId, removed: &BTreeSet<(StreamId, u64)>) -> Result<(), StepError> {
         let mut seq = self.state(stream)?.first;
         while removed.contains(&(stream, seq))
@@ -151,7 +153,8 @@ impl Keeper {
         Err(ApiError::stale_delivery(subject))
     }
 
-    /// Returns the room that the jobs leave to their result. Without it, workers could never empty a queue that fills its quota.
+    /// Returns the room that the jobs leave to their result. Without it, workers could never empty a queue that fills
+    /// its quota.
     pub(in crate::keeper) fn room_of_jobs(
         &self,
         results: &Results,

@@ -58,8 +58,8 @@ impl Shape {
         Self { subject: Arc::clone(&message.subject), bytes: message.size(), content_bytes }
     }
 
-    /// Returns the shape of a copied message that had the headers `original` at its origin. The headers that sources add do not
-    /// count towards the largest message, or a copy would stop at one that the first stream has taken.
+    /// Returns the shape of a copied message that had the headers `original` at its origin. The headers that sources
+    /// add do not count towards the largest message, or a copy would stop at one that the first stream has taken.
     pub(in crate::keeper) fn of_copied(message: &Stored, original: &Bytes) -> Self {
         let content_bytes = (without_stamps(original).len() + message.payload.len()) as u64;
         Self { content_bytes, ..Self::of(message) }
@@ -201,11 +201,12 @@ impl Keeper {
         }
     }
 
-    /// Keeps the mirrors of a site out of the room of its own streams. An origin still has what a mirror lacks, but a refused
-    /// publish, such as a sensor's reading, is lost.
+    /// Keeps the mirrors of a site out of the room of its own streams. An origin still has what a mirror lacks, but a
+    /// refused publish, such as a sensor's reading, is lost.
     ///
-    /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always have a quarter.
-    /// Streams that have never stored a message claim at most half, and one whose limit is above that counts as one without.
+    /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always
+    /// have a quarter. Streams that have never stored a message claim at most half, and one whose limit is above that
+    /// counts as one without.
     fn check_mirrors_share(&mut self, stream_id: StreamId, message: &Shape) -> Result<(), StepError> {
         let is_mirror = self.catalog.stream(stream_id)?.row.config.mirror.is_some();
         if !is_mirror || self.site().is_none() || self.catalog.tenant.bytes + message.bytes <= self.quota.bytes / 4 {

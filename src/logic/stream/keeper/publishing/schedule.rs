@@ -1,8 +1,8 @@
 //! Implements JetStream's scheduled messages, which a stream publishes at a later time, once or repeatedly.
 //!
-//! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its subject. When it
-//! is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels the schedule.
-//! The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
+//! A message with the header `Nats-Schedule` is stored like any other, and replaces the earlier messages of its
+//! subject. When it is due, a copy is stored under the subject in `Nats-Schedule-Target`. Deleting the message cancels
+//! the schedule. The row of a schedule has the name of its publisher, on whose behalf the copies are stored.
 
 use bytes::Bytes;
 use glocal_core::jetstream::duration_ns;
@@ -72,7 +72,8 @@ impl Keeper {
             return Err(ApiError::schedule_rollup().into());
         }
 
-        // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest text.
+        // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest
+        // text.
         let next_ns = pattern.repeats().then_some(u64::MAX);
         let message = publish.message(self.clock.ns);
         let headers = headers_of_copy(&message.headers, &message.subject, directives, next_ns);
@@ -100,7 +101,8 @@ impl Keeper {
         self.due_ns(&pattern, ns.min(self.clock.ns), self.clock.ns).ok_or_else(ApiError::schedule_pattern)
     }
 
-    /// Returns the time of a single schedule, or the first time after `from_ns` of a repeating one. Periods count from `since_ns`.
+    /// Returns the time of a single schedule, or the first time after `from_ns` of a repeating one. Periods count from
+    /// `since_ns`.
     pub(in crate::keeper) fn due_ns(&mut self, pattern: &Pattern, since_ns: u64, from_ns: u64) -> Option<u64> {
         match *pattern {
             // 0 would mean that there is no schedule.
@@ -139,7 +141,8 @@ impl Keeper {
         }
     }
 
-    /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise notes its time.
+    /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise
+    /// notes its time.
     pub(in crate::keeper) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
         let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);

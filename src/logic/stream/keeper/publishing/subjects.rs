@@ -1,7 +1,9 @@
-//! Maintains the rows that count a stream's messages for each subject. Limits per subject, roll-ups and look-ups by subject use them.
+//! Maintains the rows that count a stream's messages for each subject. Limits per subject, roll-ups and look-ups by
+//! subject use them.
 //!
-//! Most streams need none. A stream gets them with its first limit, roll-up or request by subject. The rows follow the index:
-//! [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's limit.
+//! Most streams need none. A stream gets them with its first limit, roll-up or request by subject. The rows follow the
+//! index: [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's
+//! limit.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
@@ -112,9 +114,11 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if gets by subject should use rows of subjects. Programs that allow direct gets make them all the time.
+    /// Returns true if gets by subject should use rows of subjects. Programs that allow direct gets make them all the
+    /// time.
     ///
-    /// A large stream without these rows does not get them: that would take seconds, and its summaries make searches short.
+    /// A large stream without these rows does not get them: that would take seconds, and its summaries make searches
+    /// short.
     pub(in crate::keeper) fn has_frequent_gets(&self, id: StreamId) -> Result<bool, ApiError> {
         let stream = self.catalog.stream(id)?;
         let is_cheap = stream.state.unrecorded != 0 || stream.state.messages <= UNSUMMARIZED_MESSAGES_MAX;

@@ -1,7 +1,7 @@
 //! Serves JetStream direct gets for several messages: those from a sequence on, or the last one of each subject.
 //!
-//! The job collects the messages, and the last step sends them all. So a refusal never follows a part of the answer, and the last
-//! messages of several subjects are those of one moment.
+//! The job collects the messages, and the last step sends them all. So a refusal never follows a part of the answer,
+//! and the last messages of several subjects are those of one moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

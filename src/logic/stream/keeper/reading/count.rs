@@ -1,8 +1,8 @@
-//! Counts the messages of a stream that match subject filters. A count takes several steps, and stays exact while the stream changes
-//! between them.
+//! Counts the messages of a stream that match subject filters. A count takes several steps, and stays exact while the
+//! stream changes between them.
 //!
-//! A count covers the sequences from `from` to before `next`. It moves `next` to take in new messages, and `from` to leave out
-//! old ones. A deletion between the two lowers it at once.
+//! A count covers the sequences from `from` to before `next`. It moves `next` to take in new messages, and `from` to
+//! leave out old ones. A deletion between the two lowers it at once.
 
 use glocal_core::name::RawFilter;
 
@@ -83,7 +83,8 @@ impl Count {
 }
 
 impl Keeper {
-    /// Counts the matching messages after the sequence `looked`, which may grow from step to step. The filters must not overlap.
+    /// Counts the matching messages after the sequence `looked`, which may grow from step to step. The filters must not
+    /// overlap.
     pub(in crate::keeper) fn count_after(
         &mut self,
         stream: StreamId,

@@ -1,4 +1,5 @@
-//! Serves the JetStream requests that get one stored message, without a consumer. `batch` has those for several messages.
+//! Serves the JetStream requests that get one stored message, without a consumer. `batch` has those for several
+//! messages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -208,7 +209,8 @@ pub(in crate::keeper) fn time_ns(text: Option<&str>) -> Result<Option<u64>, ApiE
     text.map(|text| clock::parse(text).ok_or_else(ApiError::bad_request)).transpose()
 }
 
-/// Keeps at most `room` bytes of a message's headers and payload, from the byte `from` on. Returns the number of later bytes.
+/// Keeps at most `room` bytes of a message's headers and payload, from the byte `from` on. Returns the number of later
+/// bytes.
 fn cut(message: &mut Stored, mut from: usize, mut room: usize) -> usize {
     let mut left = 0;
     for part in [&mut message.headers, &mut message.payload] {

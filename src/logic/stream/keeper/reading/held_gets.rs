@@ -1,7 +1,7 @@
 //! Delays the responses to JetStream's get requests while the tenant exceeds its rate limit.
 //!
-//! The request has paid for one message of its answer, but not for the bytes. A get above the rate waits like a publish, and is
-//! refused if the wait is too long. Only its answer waits, so the tenant's other operations go on.
+//! The request has paid for one message of its answer, but not for the bytes. A get above the rate waits like a
+//! publish, and is refused if the wait is too long. Only its answer waits, so the tenant's other operations go on.
 
 use std::collections::VecDeque;
 

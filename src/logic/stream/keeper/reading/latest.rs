@@ -1,7 +1,9 @@
-//! Finds the last message of each subject in a stream, for `deliver_policy: last_per_subject` and for gets with `multi_last`.
+//! Finds the last message of each subject in a stream, for `deliver_policy: last_per_subject` and for gets with
+//! `multi_last`.
 //!
-//! Such a consumer begins after the last message of its stream, and first delivers the sequences that a scan has *chosen*. They
-//! are not stored. Those that are left lie between `delivered` and `looked` of its position, so a new scan finds them again.
+//! Such a consumer begins after the last message of its stream, and first delivers the sequences that a scan has
+//! *chosen*. They are not stored. Those that are left lie between `delivered` and `looked` of its position, so a new
+//! scan finds them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +32,8 @@ pub(in crate::keeper) struct Latest {
     filters: Arc<[RawFilter]>,
     /// Lowest sequence that can be chosen.
     from: u64,
-    /// Number of filters at the front whose rows of subjects are yet to be read. The rows replace the index before `next`.
+    /// Number of filters at the front whose rows of subjects are yet to be read. The rows replace the index before
+    /// `next`.
     unread: usize,
     /// Next sequence to read from the index.
     next: u64,
@@ -38,7 +41,8 @@ pub(in crate::keeper) struct Latest {
     pub(in crate::keeper) sequences: BTreeSet<u64>,
 }
 
-/// Scan for a consumer that has lost its chosen sequences. Only one runs at a time, so a restart needs little more memory.
+/// Scan for a consumer that has lost its chosen sequences. Only one runs at a time, so a restart needs little more
+/// memory.
 #[derive(Debug)]
 pub(in crate::keeper) struct Rescan {
     consumer: ConsumerId,
@@ -193,7 +197,8 @@ impl Keeper {
         Ok(Progress::Done(None))
     }
 
-    /// Makes the chosen sequences of a consumer known. If the scan of another consumer runs, that one is completed first.
+    /// Makes the chosen sequences of a consumer known. If the scan of another consumer runs, that one is completed
+    /// first.
     pub(in crate::keeper) fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         if !self.catalog.consumer(id)?.chosen.is_unknown {
             return Ok(Progress::Done(()));

@@ -1,7 +1,7 @@
 //! Keeps readers from getting messages that have expired, but that their stream has not deleted yet.
 //!
-//! A stream deletes one message in each step. After a long stop of the home, or with a lowered `max_age`, that takes a while. A reader
-//! must not get such a message meanwhile, so its own steps delete it first.
+//! A stream deletes one message in each step. After a long stop of the home, or with a lowered `max_age`, that takes a
+//! while. A reader must not get such a message meanwhile, so its own steps delete it first.
 
 use glocal_core::time::Time;
 
@@ -41,11 +41,13 @@ impl Keeper {
         let tokens: [&str; 4] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let (name, wait_ms_max) = match tokens {
             ["DIRECT", "GET", name, _] | ["STREAM", "MSG", "GET", name] => (name, None),
-            // A watcher waits for as many messages as the answer calls pending. The update of a queue's consumer cannot step aside.
+            // A watcher waits for as many messages as the answer calls pending. The update of a queue's consumer cannot
+            // step aside.
             ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_queue(name) => {
                 (name, None)
             }
-            // Clients ask for this before anything else, so the wait is limited. The answer correctly counts what is still stored.
+            // Clients ask for this before anything else, so the wait is limited. The answer correctly counts what is
+            // still stored.
             ["STREAM" | "CONSUMER", "INFO", name, _] => (name, Some(EXPIRY_WAIT_MS_MAX)),
             _ => return Ok(Progress::Done(())),
         };
@@ -87,7 +89,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Makes one step of a stream's work if it is needed. A stream that cannot delete, because a row is damaged, stops no reader.
+    /// Makes one step of a stream's work if it is needed. A stream that cannot delete, because a row is damaged, stops
+    /// no reader.
     fn work_if(&mut self, stream: StreamId, is_needed: Result<bool, StepError>) -> Result<Progress, StepError> {
         let result = match is_needed {
             Ok(true) => self.maintain_stream(stream),

@@ -1,5 +1,5 @@
-//! Searches a stream's index for the first, the last or all messages that match subject filters. A search runs in short steps and
-//! keeps its position between them, so that other work can run meanwhile.
+//! Searches a stream's index for the first, the last or all messages that match subject filters. A search runs in short
+//! steps and keeps its position between them, so that other work can run meanwhile.
 //!
 //! This module also parses the filter in a request, and checks that a client may read the messages of a filter.
 
@@ -85,8 +85,9 @@ impl Keeper {
 
     /// Returns the last matching message.
     ///
-    /// Rows are read only forwards. So this searches ever longer parts at the end of the stream until one has a match, and then
-    /// halves the rest after the latest match. No part is passed twice, and a long part ends at its first match.
+    /// Rows are read only forwards. So this searches ever longer parts at the end of the stream until one has a match,
+    /// and then halves the rest after the latest match. No part is passed twice, and a long part ends at its first
+    /// match.
     pub(in crate::keeper) fn find_last(
         &mut self,
         stream: StreamId,

@@ -1,10 +1,12 @@
 //! Writes and invalidates the summaries that speed up searches in a stream, see [`crate::summary`].
 //!
 //! - A large stream writes the summary of each span that has filled. A search writes those that are missing or damaged.
-//! - In a log, messages leave at the front, and other deletions are rare. Each of those lowers the counts of its summary.
-//! - Queues and streams with a limit for each subject delete anywhere, all the time. They leave their summaries as they are, and
-//!   note up to which span the counts are too high. Such a summary still shows where nothing matches.
-//! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives its span.
+//! - In a log, messages leave at the front, and other deletions are rare. Each of those lowers the counts of its
+//!   summary.
+//! - Queues and streams with a limit for each subject delete anywhere, all the time. They leave their summaries as they
+//!   are, and note up to which span the counts are too high. Such a summary still shows where nothing matches.
+//! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives
+//!   its span.
 
 use glocal_core::jetstream::ApiError;
 use siphasher::sip128::SipHasher13;

@@ -1,8 +1,8 @@
 //! Iterates over the messages of a stream that match subject filters. All searches and counts consist of such *walks*.
 //!
-//! A walk asks the summary of each span (a fixed range of sequences) that it enters at the span's beginning. It passes the span if
-//! nothing matches, or if its visitor needs only the number of matches. It scans the index everywhere else, so a summary may be
-//! missing or damaged.
+//! A walk asks the summary of each span (a fixed range of sequences) that it enters at the span's beginning. It passes
+//! the span if nothing matches, or if its visitor needs only the number of matches. It scans the index everywhere else,
+//! so a summary may be missing or damaged.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -151,7 +151,8 @@ impl<'f> Walk<'f> {
         Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
     }
 
-    /// Plans the move into a span without a sound summary, and writes the summary if possible. No span up to the sequence `until` has one.
+    /// Plans the move into a span without a sound summary, and writes the summary if possible. No span up to the
+    /// sequence `until` has one.
     fn plan_without_summary(&self, cache: &mut Cache, span: u64, until: u64) -> Result<Move, StepError> {
         let first = cache.entries(self.spans.stream, span * SPAN, until)?.first().map_or(until + 1, |entry| entry.seq);
         if first / SPAN > span {

@@ -1,7 +1,8 @@
-//! Publishes JetStream advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to the tenant.
+//! Publishes JetStream advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to
+//! the tenant.
 //!
-//! A stream with such subjects stores the advisories of its own store. An event arises in the middle of a step, which must not
-//! miss a row any more. So the advisory waits in memory for the next step.
+//! A stream with such subjects stores the advisories of its own store. An event arises in the middle of a step, which
+//! must not miss a row any more. So the advisory waits in memory for the next step.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +20,8 @@ use crate::keeper::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, T
 use crate::limits::{DEAD_LETTER_RESERVE_BYTES, WAITING_ADVISORIES_MAX};
 use crate::rows::{Entry, Open};
 
-/// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the quota.
+/// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the
+/// quota.
 const DEAD_REASON_CHARS_MAX: usize = 256;
 
 /// Advisories that wait for their streams.
@@ -186,8 +188,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`. `failed` is
-    /// the consumer, if the advisory is about a delivery.
+    /// Publishes an advisory, and passes it to its stream. `name` is the subject after `$JS.EVENT.ADVISORY.`. `failed`
+    /// is the consumer, if the advisory is about a delivery.
     pub(in crate::keeper) fn send_advisory(&mut self, name: &str, facts: &Value, failed: Option<ConsumerId>) {
         let subject = format!("{EVENT_PREFIX}ADVISORY.{name}");
         let payload = Bytes::from(facts.to_string());

@@ -58,7 +58,8 @@ impl Answer {
         Self { is_delivery: false, ..self }
     }
 
-    /// Returns the answer to a request: the object `content` with a type, such as `stream_info_response` for `STREAM.INFO.S`.
+    /// Returns the answer to a request: the object `content` with a type, such as `stream_info_response` for
+    /// `STREAM.INFO.S`.
     pub(in crate::keeper) fn typed(to: Address, request: &str, content: Value) -> Self {
         let tokens: Vec<&str> = request.splitn(4, '.').collect();
         let kind = match *tokens {
@@ -73,7 +74,8 @@ impl Answer {
 }
 
 impl Operation {
-    /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their senders.
+    /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their
+    /// senders.
     pub(crate) fn is_counted_if_lost(&self) -> bool {
         self.is_message() || (self.mqtt.is_none() && !self.subject.starts_with("$JS.API.") && !self.is_flow())
     }
@@ -128,7 +130,8 @@ impl Keeper {
         if config.no_ack { None } else { Some(&config.name) }
     }
 
-    /// Returns one page of a list. `items` begins at the offset. The page has fewer than `limit` items if they are large.
+    /// Returns one page of a list. `items` begins at the offset. The page has fewer than `limit` items if they are
+    /// large.
     pub(in crate::keeper) fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value {
         let Page { total, offset, limit } = page;
         let mut taken = Vec::new();
@@ -167,8 +170,8 @@ pub(in crate::keeper) fn merged(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// Returns a header block with `facts` in front. Old headers are left out if a fact has their name, if they begin with a text in
-/// `dropped`, or if the block would be too large.
+/// Returns a header block with `facts` in front. Old headers are left out if a fact has their name, if they begin with
+/// a text in `dropped`, or if the block would be too large.
 pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) -> Bytes {
     const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
     let mut out = FIRST_LINE.to_vec();

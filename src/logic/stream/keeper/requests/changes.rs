@@ -1,11 +1,13 @@
-//! Checks a *set of changes* to streams and consumers as a whole, and then makes them. A dry run is the same request without its second half.
+//! Checks a *set of changes* to streams and consumers as a whole, and then makes them. A dry run is the same request
+//! without its second half.
 //!
-//! The checks are those of the single requests, but they see the wanted result, see [`super::draft`]. So two streams can swap their subjects,
-//! and two consumers their filters. If one change is refused, none is made. No other operation runs between the checks and the changes.
+//! The checks are those of the single requests, but they see the wanted result, see [`super::draft`]. So two streams
+//! can swap their subjects, and two consumers their filters. If one change is refused, none is made. No other operation
+//! runs between the checks and the changes.
 //!
-//! Each step does one [`Task`], which costs as much as a step of a single request. The exception is [`Task::Move`]: all streams that
-//! exchange subjects change in one step, so no commit has a subject in two streams or in none. A crash can leave the other changes
-//! half made. The same request then makes the rest.
+//! Each step does one [`Task`], which costs as much as a step of a single request. The exception is [`Task::Move`]: all
+//! streams that exchange subjects change in one step, so no commit has a subject in two streams or in none. A crash can
+//! leave the other changes half made. The same request then makes the rest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,7 +48,8 @@ pub(in crate::keeper) enum Purpose {
     Check,
     /// Makes all changes or none.
     Make,
-    /// Makes the definitions of a site that pass without the refused ones. The caller has checked the right to send them.
+    /// Makes the definitions of a site that pass without the refused ones. The caller has checked the right to send
+    /// them.
     Define,
 }
 
@@ -100,7 +103,8 @@ pub(in crate::keeper) struct ChangeSet {
 }
 
 impl Operation {
-    /// Returns true for a request whose body is a set of changes. It has the subject of one of them, so it needs no right of its own.
+    /// Returns true for a request whose body is a set of changes. It has the subject of one of them, so it needs no
+    /// right of its own.
     pub(in crate::keeper) fn is_change_set(&self) -> bool {
         !self.headers.is_empty()
             && self.subject.strip_prefix("$JS.API.").and_then(read_request).is_some()
@@ -249,7 +253,8 @@ impl Change {
 impl Keeper {
     /// Answers a client's set of changes.
     pub(in crate::keeper) fn serve_changes(&mut self, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        // A site would have to ask the home about the subjects of each stream, and other operations would run meanwhile.
+        // A site would have to ask the home about the subjects of each stream, and other operations would run
+        // meanwhile.
         if self.site().is_some() {
             return Err(malformed("only the home takes it").into());
         }

@@ -1,7 +1,7 @@
 //! Holds the streams and consumers that a set of changes wants, see [`super::changes`].
 //!
-//! Each check that compares a stream or consumer with others sees the catalog through a *draft*. A single request has an empty one, so
-//! both kinds of requests pass the same code.
+//! Each check that compares a stream or consumer with others sees the catalog through a *draft*. A single request has
+//! an empty one, so both kinds of requests pass the same code.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Removes Glocal's own JSON keys from JetStream responses, for clients that refuse a key which nats-server does not have.
+//! Removes Glocal's own JSON keys from JetStream responses, for clients that refuse a key which nats-server does not
+//! have.
 
 use glocal_core::home::KEYS_HEADER;
 use glocal_core::jetstream::ORDER_KEY;

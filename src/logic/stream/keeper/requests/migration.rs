@@ -1,9 +1,9 @@
 //! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server or an export, with
 //! their sequences and times.
 //!
-//! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its rules deletes
-//! anything, because all deletions come from the other server. An open stream never closes again, so nobody can choose the
-//! sequence or the time of a message that stands beside published ones.
+//! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its
+//! rules deletes anything, because all deletions come from the other server. An open stream never closes again, so
+//! nobody can choose the sequence or the time of a message that stands beside published ones.
 //!
 //! | request | effect |
 //! | --- | --- |
@@ -14,7 +14,8 @@
 //! | `UNFINISHED` | gives such a consumer the open messages that it has at its origin |
 //! | `OPEN` | opens the stream |
 //!
-//! The stream of retained messages is never closed. `STORE` adds the values of an export to it, as it would those of another store.
+//! The stream of retained messages is never closed. `STORE` adds the values of an export to it, as it would those of
+//! another store.
 
 mod batches;
 mod check;

@@ -1,8 +1,8 @@
-//! Applies updates of a stream or consumer that name only the changed settings: a JSON merge patch (RFC 7396) under the header
-//! `Glocal-Merge: true`.
+//! Applies updates of a stream or consumer that name only the changed settings: a JSON merge patch (RFC 7396) under the
+//! header `Glocal-Merge: true`.
 //!
-//! The home merges, so two clients that change different settings at the same time lose none of them. Each step of an update
-//! merges again, which gives the same result.
+//! The home merges, so two clients that change different settings at the same time lose none of them. Each step of an
+//! update merges again, which gives the same result.
 
 use glocal_core::home::MERGE_HEADER;
 use glocal_core::jetstream::ApiError;

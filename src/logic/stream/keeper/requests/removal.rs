@@ -1,5 +1,5 @@
-//! Defines the audit events for clients' deletions and purges of streams. They wait for the commit as responses do, so only a stored
-//! removal is logged.
+//! Defines the audit events for clients' deletions and purges of streams. They wait for the commit as responses do, so
+//! only a stored removal is logged.
 
 use bytes::Bytes;
 

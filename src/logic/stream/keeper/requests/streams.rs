@@ -26,7 +26,8 @@ use crate::key::Kind;
 use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, SUBJECT_LIST_BYTES_MAX};
 use crate::rows::{Entry, StateRow, StreamRow};
 
-/// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit all.
+/// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit
+/// all.
 const FILTERS_PER_STREAM: usize = 8;
 
 /// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
@@ -63,7 +64,8 @@ impl Keeper {
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
-    /// Returns the stream that has this configuration already, or `None` if its name is free. Clients create their streams at every start.
+    /// Returns the stream that has this configuration already, or `None` if its name is free. Clients create their
+    /// streams at every start.
     pub(super) fn created_before(&self, config: &StreamConfig) -> Result<Option<StreamId>, ApiError> {
         match self.catalog.stream_id(&config.name) {
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == *config => Ok(Some(stream_id)),
@@ -159,7 +161,8 @@ impl Keeper {
         ))
     }
 
-    /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its number.
+    /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its
+    /// number.
     pub(in crate::keeper) fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
         let allows_more = self.quota.is_replicated || self.quota.ignores_replicas;
         if config.replicas() > before.max(1) && !allows_more { Err(ApiError::replicas()) } else { Ok(()) }
@@ -171,7 +174,8 @@ impl Keeper {
         config.ignored().chain(has_one_copy.then_some("num_replicas"))
     }
 
-    /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of deleting old ones.
+    /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of
+    /// deleting old ones.
     pub(in crate::keeper) fn check_max_bytes(
         &self,
         config: &StreamConfig,

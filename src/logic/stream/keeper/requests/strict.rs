@@ -1,7 +1,8 @@
 //! Refuses unknown and repeated JSON keys in the JetStream requests that delete, redrive or pause.
 //!
-//! Other requests ignore an unknown key, so that newer clients keep working. Here a key narrows the request: without its
-//! misspelt `filter`, a purge would delete everything. A null means "not given", as for nats-server, because clients send it.
+//! Other requests ignore an unknown key, so that newer clients keep working. Here a key narrows the request: without
+//! its misspelt `filter`, a purge would delete everything. A null means "not given", as for nats-server, because
+//! clients send it.
 
 use std::fmt;
 

@@ -24,7 +24,8 @@ impl Keeper {
         self.ledger.total(Resource::Memory) > self.memory_bytes_max / 4 * 3
     }
 
-    /// Returns true if an account may have memory for something that the store can do without. Such things leave a quarter free.
+    /// Returns true if an account may have memory for something that the store can do without. Such things leave a
+    /// quarter free.
     pub(super) fn has_spare_memory(&self, account: AccountId, bytes: u64) -> bool {
         self.ledger.admits(account, Resource::Memory, bytes, self.memory_bytes_max / 4 * 3)
     }
@@ -38,7 +39,8 @@ impl Keeper {
 impl Sessions {
     /// Makes one step of the work that must precede a request for memory, so that filters of the past do not refuse it.
     ///
-    /// The subscriptions of ended sessions go first. So each peer, too, learns of their end before it must admit a new filter.
+    /// The subscriptions of ended sessions go first. So each peer, too, learns of their end before it must admit a new
+    /// filter.
     pub(super) fn make_way(&mut self, keeper: &mut Keeper) -> Progress {
         if let Some(number) = self.maintenance.dismantling.pop_first() {
             self.dismantle_client(keeper, number);
@@ -68,7 +70,8 @@ impl Sessions {
         false
     }
 
-    /// Returns the unused filter that gives way to an account. A name within its share keeps its own until memory is short.
+    /// Returns the unused filter that gives way to an account. A name within its share keeps its own until memory is
+    /// short.
     fn unused_to_end(&self, keeper: &Keeper, account: AccountId) -> Option<&UnusedFilter> {
         let unused = &self.filters.unused;
         let may_lose = |payer: &AccountId| {

@@ -1,7 +1,7 @@
 //! Audits the store of MQTT sessions and the ledger, see [`crate::keeper::state::audit`].
 //!
-//! It loads a second store from the rows, as a start does, and compares the two. Then it recounts the queues from their entries, the
-//! indexes from the sessions, and the accounts from all of them.
+//! It loads a second store from the rows, as a start does, and compares the two. Then it recounts the queues from their
+//! entries, the indexes from the sessions, and the accounts from all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

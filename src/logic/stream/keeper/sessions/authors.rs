@@ -1,7 +1,8 @@
-//! Counts the entries of one queue by their *authors*, the names that have caused them. A full queue then drops those of its largest
-//! authors, see [`super::trim`].
+//! Counts the entries of one queue by their *authors*, the names that have caused them. A full queue then drops those
+//! of its largest authors, see [`super::trim`].
 //!
-//! Only a queue that is long gets such a count, and no row has it. The entries that the queue already has are read in steps.
+//! Only a queue that is long gets such a count, and no row has it. The entries that the queue already has are read in
+//! steps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -77,8 +78,8 @@ impl Authors {
 
     /// Returns true if an author has more than three quarters of an equal part of a limit.
     ///
-    /// A queue above the limit always has such an author. The entries of these authors are at least a quarter of it, so a search
-    /// finds one soon.
+    /// A queue above the limit always has such an author. The entries of these authors are at least a quarter of it, so
+    /// a search finds one soon.
     pub(super) fn is_large(&self, author: AccountId, limit: Amount) -> bool {
         let count = self.sizes.len().max(1) as u64;
         let part = |limit: u64| (limit - limit / 4) / count;

@@ -23,7 +23,8 @@ pub(super) const PACKET_ID_BYTES: u64 = 40;
 /// Number of open packet ids for which a session needs no room, so that QoS 2 works for a name at its limit.
 pub(super) const FREE_PACKET_IDS: usize = 8;
 
-/// Size up to which the will of a resumed session needs no room, in bytes. A name above its limit can still use what it has.
+/// Size up to which the will of a resumed session needs no room, in bytes. A name above its limit can still use what it
+/// has.
 const SMALL_WILL_BYTES: u64 = 512;
 
 /// Use of a packet id that a session has yet to complete.
@@ -51,8 +52,8 @@ pub(super) struct StoredWill {
     pub(super) connection: u32,
     /// Time at which that connection has begun.
     pub(super) connected_ns: u64,
-    /// Time at which the store publishes the will, if the connection began before the store was last started. Otherwise it is `None`,
-    /// and the connection publishes its will itself.
+    /// Time at which the store publishes the will, if the connection began before the store was last started. Otherwise
+    /// it is `None`, and the connection publishes its will itself.
     pub(super) due: Option<Time>,
 }
 
@@ -263,7 +264,8 @@ impl Sessions {
         }
     }
 
-    /// Sets the time at which a session without a connection ends. From here on, a jump of the wall clock does not change it.
+    /// Sets the time at which a session without a connection ends. From here on, a jump of the wall clock does not
+    /// change it.
     pub(super) fn plan_absence(&mut self, keeper: &Keeper, number: Number) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let seconds = client.expiry_seconds.min(self.terms.session_seconds);

@@ -1,7 +1,8 @@
-//! Holds the work on wills that a store of MQTT sessions cannot do yet, its *debts*: in memory, and in the order of their times.
+//! Holds the work on wills that a store of MQTT sessions cannot do yet, its *debts*: in memory, and in the order of
+//! their times.
 //!
-//! A debt stays until the commit that has its effect is stored, so a failed commit loses none. Each has a [`Slot`], and a later debt replaces
-//! an earlier one there. So a device that comes and goes takes the room of one retained will.
+//! A debt stays until the commit that has its effect is stored, so a failed commit loses none. Each has a [`Slot`], and
+//! a later debt replaces an earlier one there. So a device that comes and goes takes the room of one retained will.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

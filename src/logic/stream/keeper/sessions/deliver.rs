@@ -21,8 +21,8 @@ use crate::limits::MQTT_STEP_ITEMS_MAX;
 const MQTT_WINDOW_MESSAGES_MAX: usize = 1024;
 /// Size of these entries from which it gets no further one, in bytes.
 const MQTT_WINDOW_BYTES_MAX: u64 = 256 * 1024;
-/// Least number of packet ids that a queue skips before its first new delivery of QoS 2 after a start. It skips less than twice as many,
-/// so half of all ids lie between the new ones and the ones that it has skipped.
+/// Least number of packet ids that a queue skips before its first new delivery of QoS 2 after a start. It skips less
+/// than twice as many, so half of all ids lie between the new ones and the ones that it has skipped.
 const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 
 /// Message for one client.
@@ -62,8 +62,8 @@ impl Sessions {
 
     /// Moves a queue to distant packet ids, once after each start.
     ///
-    /// The rows may come from a backup. The client can then still hold the id of a later delivery of QoS 2, and would take a new message
-    /// with that id for a repeat. The distance varies, because one backup can be restored twice.
+    /// The rows may come from a backup. The client can then still hold the id of a later delivery of QoS 2, and would
+    /// take a new message with that id for a repeat. The distance varies, because one backup can be restored twice.
     pub(super) fn skip_packet_ids(&mut self, keeper: &mut Keeper, number: Number) {
         if self.clients.get_mut(&number).is_some_and(|client| std::mem::take(&mut client.is_loaded)) {
             let count = MQTT_SKIPPED_IDS_MIN + fnv1a(keeper.clock.ns.to_le_bytes()) % MQTT_SKIPPED_IDS_MIN;
@@ -177,7 +177,8 @@ impl Sessions {
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
     }
 
-    /// Gives a connected client's session a value outside its queue. Only the session knows whether it has got the live copy.
+    /// Gives a connected client's session a value outside its queue. Only the session knows whether it has got the live
+    /// copy.
     pub(super) fn offer_value(&self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
         if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment)
             && let Some(entry) = self.entry_for(keeper, number, ids, offer)

@@ -1,4 +1,5 @@
-//! Encodes the entries in the queues of MQTT sessions. Each is the value of one row, and begins with the time of its message.
+//! Encodes the entries in the queues of MQTT sessions. Each is the value of one row, and begins with the time of its
+//! message.
 //!
 //! The rest of an entry for a peer travels unchanged, see [`super::peers`].
 
@@ -19,10 +20,12 @@ pub(super) enum Audience {
     Persistent,
     /// See [`Takers::All`].
     All,
-    /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it changes the table.
+    /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it
+    /// changes the table.
     Value,
-    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it only to those that may have
-    /// missed that copy: to [new subscriptions](super::newcomers), and to all if it has waited in a peer's queue.
+    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it only to those
+    /// that may have missed that copy: to [new subscriptions](super::newcomers), and to all if it has waited in a
+    /// peer's queue.
     Silent,
 }
 
@@ -147,8 +150,8 @@ pub(super) struct WantChange {
     pub(super) want: Want,
     /// True if the store needs the filter's retained messages.
     pub(super) needs_values: bool,
-    /// Name that pays for the filter. It is `None` if several names hold it, or if the store is of release 0.7.0. The store itself
-    /// then pays.
+    /// Name that pays for the filter. It is `None` if several names hold it, or if the store is of release 0.7.0. The
+    /// store itself then pays.
     pub(super) payer: Option<AccountId>,
 }
 

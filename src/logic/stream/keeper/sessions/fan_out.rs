@@ -1,7 +1,7 @@
 //! Appends a message to the queues of all MQTT sessions that subscribe to it.
 //!
-//! A message for many receivers takes several steps, and a commit may follow each of them. It then has rows of its own until its
-//! last receiver has it. So after a kill, every receiver still gets it once.
+//! A message for many receivers takes several steps, and a commit may follow each of them. It then has rows of its own
+//! until its last receiver has it. So after a kill, every receiver still gets it once.
 
 use bytes::Bytes;
 use glocal_core::limits::MQTT_OVERLAP_MS;
@@ -34,7 +34,8 @@ pub(super) struct FanOut {
     pub(super) next: Number,
     /// Number of its rows, once it has some.
     pub(super) row: Option<u64>,
-    /// The receivers that are left, highest number first: subscriptions of clients by their ids, and peers with their demands.
+    /// The receivers that are left, highest number first: subscriptions of clients by their ids, and peers with their
+    /// demands.
     pub(super) receivers: Option<Vec<(Number, u64)>>,
 }
 
@@ -94,8 +95,8 @@ impl Sessions {
         self.fan_outs.push_front(fan_out);
     }
 
-    /// Returns true if a session that this store has taken over gets a message by direct routing (its *live* copy), or has got it so
-    /// before.
+    /// Returns true if a session that this store has taken over gets a message by direct routing (its *live* copy), or
+    /// has got it so before.
     fn has_live_copy(&self, keeper: &Keeper, number: Number, fan_out: &FanOut, message: &Message<'_>) -> bool {
         let live_until = self.clients.get(&number).map_or(Time::IMMEDIATELY, |client| client.live_until);
         if let Some(arrived_at) = fan_out.arrived_at {

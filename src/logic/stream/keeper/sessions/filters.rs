@@ -1,5 +1,5 @@
-//! Indexes the MQTT subscription filters of a store: those of its own clients, and those that the tenant's other stores (*peers*) ask
-//! for.
+//! Indexes the MQTT subscription filters of a store: those of its own clients, and those that the tenant's other stores
+//! (*peers*) ask for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -219,7 +219,8 @@ impl Summary {
 impl Filters {
     /// Calls `visit` with the holders of each filter that matches a name. Returns the number of look-ups.
     ///
-    /// The sorted map serves as a trie: the search goes one token deeper only if some filter begins with the tokens so far.
+    /// The sorted map serves as a trie: the search goes one token deeper only if some filter begins with the tokens so
+    /// far.
     pub(super) fn find(&self, name: &str, mut visit: impl FnMut(&Holders)) -> usize {
         let mut lookups = 0;
         if !self.all.is_empty() {

@@ -1,4 +1,5 @@
-//! Connects the store of MQTT sessions to the *keeper*, the state machine of a tenant's streams, which owns and calls it.
+//! Connects the store of MQTT sessions to the *keeper*, the state machine of a tenant's streams, which owns and calls
+//! it.
 //!
 //! The store is taken out of the keeper while it works, so that it can use the keeper's rows and streams.
 
@@ -101,7 +102,8 @@ impl Keeper {
         }
     }
 
-    /// Notes whether a session store passes the changes of the retained messages on. Returns true if one has done so until now.
+    /// Notes whether a session store passes the changes of the retained messages on. Returns true if one has done so
+    /// until now.
     pub(in crate::keeper) fn follow_retained(&mut self, is_followed: bool) -> bool {
         let Ok(id) = self.catalog.stream_id(RETAINED_STREAM) else { return false };
         let Ok(stream) = self.catalog.stream_mut(id) else { return false };

@@ -1,4 +1,5 @@
-//! Runs the background work of the store of MQTT sessions: sending, applying the entries of other stores, timers, and cleaning up.
+//! Runs the background work of the store of MQTT sessions: sending, applying the entries of other stores, timers, and
+//! cleaning up.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! Remembers the MQTT subscriptions that are so new that other brokers may not know them.
 //!
-//! A broker without a store sends a retained message twice: to the home for the table, and as a live copy to the subscribers that
-//! it knows. A new subscription can read the table before the first arrives, and miss the second. So the store offers it the value.
+//! A broker without a store sends a retained message twice: to the home for the table, and as a live copy to the
+//! subscribers that it knows. A new subscription can read the table before the first arrives, and miss the second. So
+//! the store offers it the value.
 
 use std::collections::BTreeMap;
 

@@ -1,24 +1,26 @@
-//! Forwards MQTT messages reliably between a tenant's main store (the *home*) and its further stores on other brokers (*sites*). A
-//! site and the home each keep a durable queue for the other, called a *peer session*.
+//! Forwards MQTT messages reliably between a tenant's main store (the *home*) and its further stores on other brokers
+//! (*sites*). A site and the home each keep a durable queue for the other, called a *peer session*.
 //!
-//! Each end reads the other one's queue as a mirror reads the stream that it replicates. It sends its committed position, and the
-//! responses are batches, each of which names the position that it follows. A position commits together with all that its entry
-//! causes. So an entry has its effect once and in order, even if messages are lost or retransmitted, or a broker is killed.
+//! Each end reads the other one's queue as a mirror reads the stream that it replicates. It sends its committed
+//! position, and the responses are batches, each of which names the position that it follows. A position commits
+//! together with all that its entry causes. So an entry has its effect once and in order, even if messages are lost or
+//! retransmitted, or a broker is killed.
 //!
-//! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A digest at the
-//! beginning of each run of batches finds lists that differ, as after a restore. See [`unchecked`] for the time until then.
+//! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A
+//! digest at the beginning of each run of batches finds lists that differ, as after a restore. See [`unchecked`] for
+//! the time until then.
 //!
 //! # Retained messages
 //!
 //! The order of arrival at the home decides, so no clock is needed. The exception is in [`super::stale`].
 //!
-//! - A site's write is *pending* until an entry of the home shows that the home has taken it. Values before that entry are older.
-//!   Subscribers get them, but the table keeps its own value, and repeats it for them in the end.
+//! - A site's write is *pending* until an entry of the home shows that the home has taken it. Values before that entry
+//!   are older. Subscribers get them, but the table keeps its own value, and repeats it for them in the end.
 //! - If the home does not take a write, it sends its own value back.
 //! - For a new filter of a site, the home sends all its values. The site deletes the others.
 //! - After a [`restore`] of either end, their tables become equal again.
-//! - No limit drops a site's last write of a topic from its queue. The home drops a last value only if a queue has nothing else to
-//!   lose, and then sends the site all its values again.
+//! - No limit drops a site's last write of a topic from its queue. The home drops a last value only if a queue has
+//!   nothing else to lose, and then sends the site all its values again.
 
 use std::collections::BTreeSet;
 

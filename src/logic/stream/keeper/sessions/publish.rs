@@ -1,5 +1,5 @@
-//! Takes new messages into the store of MQTT sessions: publishes at this broker, and retained messages from other brokers or
-//! protocols.
+//! Takes new messages into the store of MQTT sessions: publishes at this broker, and retained messages from other
+//! brokers or protocols.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
@@ -62,13 +62,15 @@ impl Sessions {
 
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
         let answer = queued_answer(to, unretained);
-        // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other protocols.
+        // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other
+        // protocols.
         self.maintenance.slowing_peer.take_if(|_| publish.key.is_none());
         self.answer_publisher(keeper, answer, publish.message.len() as u64);
         Ok(Progress::Done(()))
     }
 
-    /// Returns false if a publish of QoS 2 finds no memory for its packet id, or would overtake the repeat of one that has found none.
+    /// Returns false if a publish of QoS 2 finds no memory for its packet id, or would overtake the repeat of one that
+    /// has found none.
     fn admit_packet_id(&mut self, keeper: &mut Keeper, publish: &Publish) -> bool {
         let Some((open, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
         let Some((&number, client)) = self.by_key.get(key).and_then(|number| self.clients.get_key_value(number)) else {
@@ -85,7 +87,8 @@ impl Sessions {
         false
     }
 
-    /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it asks for that.
+    /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it
+    /// asks for that.
     fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
@@ -119,8 +122,8 @@ impl Sessions {
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
     }
 
-    /// Returns true if the store has a message already. Its packet id alone proves nothing, because rows from a backup lack the releases
-    /// since.
+    /// Returns true if the store has a message already. Its packet id alone proves nothing, because rows from a backup
+    /// lack the releases since.
     fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
         let Some(known) = client.unreleased(open.id) else { return false };
@@ -174,8 +177,8 @@ impl Sessions {
     }
 }
 
-/// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers. `sessions` is `None` if
-/// this broker has no such store either.
+/// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers. `sessions`
+/// is `None` if this broker has no such store either.
 pub(super) fn retain_for_broker(
     mut sessions: Option<&mut Sessions>,
     keeper: &mut Keeper,

@@ -1,5 +1,5 @@
-//! Keeps the message queues of all MQTT sessions in a store, and charges their entries to the receivers. Each entry is a stored row,
-//! and only the counts are in memory.
+//! Keeps the message queues of all MQTT sessions in a store, and charges their entries to the receivers. Each entry is
+//! a stored row, and only the counts are in memory.
 //!
 //! ```text
 //!   first           cursor       sent                    next
@@ -63,7 +63,8 @@ pub(super) struct Queue {
     pub(super) received: u64,
     /// For a peer: time of the last entry that was taken from the opposite queue.
     pub(super) heard_ns: u64,
-    /// For a peer: `next` before a start has advanced it. Further starts keep it, and the peer's first request resets it to 0.
+    /// For a peer: `next` before a start has advanced it. Further starts keep it, and the peer's first request resets
+    /// it to 0.
     pub(super) next_at_start: u64,
     /// For a peer: highest position that it has confirmed.
     pub(super) confirmed: u64,

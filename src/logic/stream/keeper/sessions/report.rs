@@ -1,5 +1,5 @@
-//! Reports statistics of a tenant's MQTT sessions, such as backlogs and drops, to the operator and the tenant. A report reads no
-//! rows.
+//! Reports statistics of a tenant's MQTT sessions, such as backlogs and drops, to the operator and the tenant. A report
+//! reads no rows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -47,8 +47,8 @@ pub struct SessionsReport {
 /// Figures of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HolderReport {
-    /// `<region>/<agent>` for a client, and `@<store>` for another store. It is `#<hash>` for a client of which this store has seen
-    /// neither a session nor a write since its start.
+    /// `<region>/<agent>` for a client, and `@<store>` for another store. It is `#<hash>` for a client of which this
+    /// store has seen neither a session nor a write since its start.
     pub name: Arc<str>,
     /// Number of its sessions at this store.
     pub sessions: u64,
@@ -101,8 +101,8 @@ pub struct SessionReport {
 }
 
 impl Keeper {
-    /// Returns the figures of the session store, if there is one. It lists the `limit` clients with the largest backlogs, or with
-    /// the most drops.
+    /// Returns the figures of the session store, if there is one. It lists the `limit` clients with the largest
+    /// backlogs, or with the most drops.
     pub(crate) fn survey_sessions(&self, limit: usize, is_by_drops: bool, now: Now) -> Option<SessionsReport> {
         let sessions = self.sessions.as_deref().filter(|_| self.is_open())?;
         let Sessions { clients, peers, queues, .. } = sessions;

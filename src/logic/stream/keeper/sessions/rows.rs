@@ -1,5 +1,5 @@
-//! Encodes and loads the stored state of MQTT sessions: the rows of the kind [`Kind::Session`]. A store reads all of them when it
-//! opens. The field `stream` of a key names a table:
+//! Encodes and loads the stored state of MQTT sessions: the rows of the kind [`Kind::Session`]. A store reads all of
+//! them when it opens. The field `stream` of a key names a table:
 //!
 //! | table | `a` | `b` | contents |
 //! | --- | --- | --- | --- |

@@ -1,11 +1,11 @@
-//! Finds and queues the retained MQTT messages for a client's new subscription, or for a new filter of a *site*, a further store of
-//! the tenant.
+//! Finds and queues the retained MQTT messages for a client's new subscription, or for a new filter of a *site*, a
+//! further store of the tenant.
 //!
-//! A scan appends them to the session's queue a few at a time. It leaves out the values that have changed since it began, because
-//! the queue has those as news. So the last message of each topic is always the present one.
+//! A scan appends them to the session's queue a few at a time. It leaves out the values that have changed since it
+//! began, because the queue has those as news. So the last message of each topic is always the present one.
 //!
-//! The name for which a scan works pays for the values from the tenant's rate. Its scans pause while it is in debt. The row of a queue
-//! notes the unfinished scans, so that a start goes on with them.
+//! The name for which a scan works pays for the values from the tenant's rate. Its scans pause while it is in debt. The
+//! row of a queue notes the unfinished scans, so that a start goes on with them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -61,8 +61,8 @@ pub(super) struct OwedValues {
     has_more: bool,
 }
 
-/// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is sent, so they
-/// never crowd out a message.
+/// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is
+/// sent, so they never crowd out a message.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     entries: usize,

@@ -1,14 +1,18 @@
 //! Keeps the retained messages of one MQTT client in the order of its connections.
 //!
-//! A device retains `online` at a site in a cut, drops, and retains `online` at the home. After the cut, the home gets the first `online`
-//! and the will. Both are *stale*: a connection of the same client that began later has retained the present value. They change nothing.
+//! A device retains `online` at a site in a cut, drops, and retains `online` at the home. After the cut, the home gets
+//! the first `online` and the will. Both are *stale*: a connection of the same client that began later has retained the
+//! present value. They change nothing.
 //!
-//! The home dates each connection by its own clock, from the age that comes with a message. That lacks the latency of the link, so the
-//! home judges only messages that have come another [`Way`] than the value. On one way, they arrive in their order.
+//! The home dates each connection by its own clock, from the age that comes with a message. That lacks the latency of
+//! the link, so the home judges only messages that have come another [`Way`] than the value. On one way, they arrive in
+//! their order.
 //!
-//! Two connections of a client can outlive a cut. So a message is not stale if it was published just now, unless it is a will.
+//! Two connections of a client can outlive a cut. So a message is not stale if it was published just now, unless it is
+//! a will.
 //!
-//! Subscribers get a stale message, because its publisher has an acknowledgement, and then the value again. A stale will is dropped.
+//! Subscribers get a stale message, because its publisher has an acknowledgement, and then the value again. A stale
+//! will is dropped.
 
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::{Message, Writer};
@@ -22,7 +26,8 @@ use crate::keeper::Keeper;
 use crate::limits::MQTT_STALE_REPEAT_MS;
 use crate::rows::Stored;
 
-/// Age up to which a retained message shows that its connection still lives, in milliseconds. An older one has waited in a cut.
+/// Age up to which a retained message shows that its connection still lives, in milliseconds. An older one has waited
+/// in a cut.
 const MQTT_PROMPT_MS_MAX: u64 = 1_000;
 
 /// Number of the low bits that the table keeps of a connection's number. The high ones name its [`Way`].
@@ -60,7 +65,8 @@ pub(super) fn is_stale(keeper: &Keeper, write: Write<'_>, new: &Stored, value: &
     let differing = connection ^ new_connection;
     let is_of_other_way = differing >> CONNECTION_BITS != 0;
     let is_of_other_connection = differing.trailing_zeros() < CONNECTION_BITS;
-    // A beginning in the future is from a wrong clock: this store's before a jump, or a site's that has returned the value.
+    // A beginning in the future is from a wrong clock: this store's before a jump, or a site's that has returned the
+    // value.
     let is_later = new_began_ms < began_ms && began_ms <= keeper.clock.ns / 1_000_000;
     let age_ms = keeper.clock.ns.saturating_sub(write.ns) / 1_000_000;
     let is_news = !write.message.is_will && age_ms <= MQTT_PROMPT_MS_MAX && write.ns >= keeper.clock.past(value.ns);
@@ -77,7 +83,8 @@ impl Sessions {
         }
     }
 
-    /// Plans to repeat the value after the stale message of a broker without a store, whose live copy is still on its way to subscribers.
+    /// Plans to repeat the value after the stale message of a broker without a store, whose live copy is still on its
+    /// way to subscribers.
     pub(super) fn plan_correction(&mut self, keeper: &mut Keeper, name: &str, agent: &str) {
         let topic = Message { name, ..Message::default() };
         // The tables of the sites have not changed, so only news reaches their subscribers.

@@ -1,5 +1,5 @@
-//! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the tenant's other
-//! stores and to the broker's routing table.
+//! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the
+//! tenant's other stores and to the broker's routing table.
 
 use glocal_core::mqtt::stored::{Attachment, Event, NewSubscription, Notice, Subscription};
 use glocal_core::name::RawFilter;

@@ -1,6 +1,7 @@
 //! Stores the retained MQTT message of each topic in the stream [`RETAINED_STREAM`] (*the table*), and searches it.
 //!
-//! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. `writers` limits what each agent has.
+//! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. `writers` limits what
+//! each agent has.
 
 use std::sync::Arc;
 
@@ -65,7 +66,8 @@ pub(super) struct Value {
 pub(super) struct Search {
     /// The filters with [`RETAINED_PREFIX`].
     filters: Vec<RawFilter>,
-    /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with `$`.
+    /// The last filter, without the prefix. If it begins with a wildcard, the search hides the topics that begin with
+    /// `$`.
     shown: Option<RawFilter>,
     pub(super) cursor: u64,
     /// Last sequence of the search. Later values reach the subscriber as news.
@@ -162,7 +164,8 @@ impl Search {
     }
 }
 
-/// Stores a retained message, or deletes the value of its name. The table changes only in the step that returns the outcome.
+/// Stores a retained message, or deletes the value of its name. The table changes only in the step that returns the
+/// outcome.
 pub(super) fn write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>, MissingRows> {
     match try_write(keeper, write) {
         Ok(progress) => Ok(progress),
@@ -253,8 +256,8 @@ fn entry_of(keeper: &mut Keeper, stream: StreamId, subject: &str) -> Result<Prog
     Ok(Progress::Done(keeper.entry(stream, seq)?.cloned()))
 }
 
-/// Returns a message as the table stores it, and its life, or 0 if that is over. It keeps the time of its publish, which decides
-/// between the values of two stores after a restore.
+/// Returns a message as the table stores it, and its life, or 0 if that is over. It keeps the time of its publish,
+/// which decides between the values of two stores after a restore.
 fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Result<(Stored, Option<Ttl>), ApiError> {
     let subject = format!("{RETAINED_PREFIX}{}", message.name);
     let added_bytes = if agent.is_some() { message.reply.len() + ADDED_HEADER_BYTES } else { 0 };

@@ -1,8 +1,9 @@
 //! Estimates the time that a message of another broker has spent on its way.
 //!
-//! A message states its age when it leaves, but it can wait in a link for the whole of a short cut. So it also has the monotonic time of
-//! its sender. The difference from the time of its arrival means nothing by itself. But it is smallest for a message that has not waited,
-//! and each other message has waited for the excess. The usual latency of the link stays unknown.
+//! A message states its age when it leaves, but it can wait in a link for the whole of a short cut. So it also has the
+//! monotonic time of its sender. The difference from the time of its arrival means nothing by itself. But it is
+//! smallest for a message that has not waited, and each other message has waited for the excess. The usual latency of
+//! the link stays unknown.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use glocal_core::time::Time;
 
 /// Delay on a link up to which it counts as jitter or as drift of the clocks, in milliseconds.
 const MQTT_TRANSIT_JITTER_MS_MAX: u64 = 250;
-/// Time after which a longer delay that persists counts as the usual one, in milliseconds. The sender's clock may have paused.
+/// Time after which a longer delay that persists counts as the usual one, in milliseconds. The sender's clock may have
+/// paused.
 const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 
 /// Estimate for one sender.

@@ -1,7 +1,7 @@
 //! Keeps the queues of MQTT sessions within their limits, at the cost of those who use most.
 //!
-//! - **Between queues, the receiver pays.** If all queues together are too large, the largest accounts shrink to a common level. So do
-//!   the longest queues within each of these accounts.
+//! - **Between queues, the receiver pays.** If all queues together are too large, the largest accounts shrink to a
+//!   common level. So do the longest queues within each of these accounts.
 //! - **Within a queue, the largest authors lose** their oldest entries, see [`Authors::is_large`].
 //!
 //! Entries in flight stay. Those that an earlier connection has got count only for the limit of all queues.
@@ -21,8 +21,8 @@ use crate::keeper::writers::percent_of;
 use crate::keeper::{Keeper, MissingRows};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
-/// A queue keeps the count of its authors even without free memory, if its entries are so many times as large. Another count would
-/// cost more than the memory.
+/// A queue keeps the count of its authors even without free memory, if its entries are so many times as large. Another
+/// count would cost more than the memory.
 const KEPT_COUNT_RATIO: u64 = 256;
 
 /// Size to which one queue must shrink.
@@ -30,7 +30,8 @@ const KEPT_COUNT_RATIO: u64 = 256;
 struct Plan {
     /// Limit of its unsent entries.
     backlog: Amount,
-    /// Limit of all its entries in bytes. It applies only while all queues are too large, and its account is above the level.
+    /// Limit of all its entries in bytes. It applies only while all queues are too large, and its account is above the
+    /// level.
     bytes: u64,
     /// Number of times that the search has reached the end of the queue.
     passes: u8,
@@ -41,7 +42,8 @@ pub(super) struct Trimming {
     plans: BTreeMap<Number, Plan>,
     /// Size to which the largest accounts must shrink.
     level_bytes: u64,
-    /// Size of all queues up to which no more trimming is tried, because entries that must stay have exceeded the limit.
+    /// Size of all queues up to which no more trimming is tried, because entries that must stay have exceeded the
+    /// limit.
     tolerated_bytes: u64,
     /// Queues whose authors are counted in the background.
     pub(super) uncounted: BTreeSet<Number>,
@@ -63,7 +65,8 @@ impl Sessions {
         percent_of(keeper.quota.bytes, self.terms.queues_percent)
     }
 
-    /// Returns the size to which all queues shrink. Its distance from the limit lets many messages pass before the next plan.
+    /// Returns the size to which all queues shrink. Its distance from the limit lets many messages pass before the next
+    /// plan.
     fn trimmed_bytes(&self, keeper: &Keeper) -> u64 {
         let bytes_max = self.queues_bytes_max(keeper);
         bytes_max - bytes_max / 32
@@ -152,8 +155,8 @@ impl Sessions {
         let Some(authors) = &mut queue.authors else { return Ok(()) };
 
         let Some(found) = found else {
-            // An author that was spared may have grown since, so a second pass is complete. The home gives up last values only in a
-            // third one. A site never does, because the home would miss these writes.
+            // An author that was spared may have grown since, so a second pass is complete. The home gives up last
+            // values only in a third one. A site never does, because the home would miss these writes.
             let last_pass = if peer.is_some() && keeper.site().is_none() { 2 } else { 1 };
             authors.spared_until = 0;
             authors.drops_values = plan.passes == 1 && last_pass == 2;
@@ -172,7 +175,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Returns the first sequence that a queue may lose, and the limit that it exceeds. Returns `None` if it needs no more trimming.
+    /// Returns the first sequence that a queue may lose, and the limit that it exceeds. Returns `None` if it needs no
+    /// more trimming.
     fn excess(&self, keeper: &Keeper, number: Number, plan: Plan) -> Option<(u64, Amount)> {
         let queue = self.queues.get(number)?;
         let unsent = queue.unsent();

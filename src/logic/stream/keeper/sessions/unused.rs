@@ -1,5 +1,5 @@
-//! Indexes the filters that a store follows only for their retained messages, because their last subscriber has left. They stay
-//! charged to that subscriber, and end first when memory is short.
+//! Indexes the filters that a store follows only for their retained messages, because their last subscriber has left.
+//! They stay charged to that subscriber, and end first when memory is short.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,11 @@
-//! Retains and queues the wills of MQTT connections, also those that a killed broker has left in the rows of its sessions.
+//! Retains and queues the wills of MQTT connections, also those that a killed broker has left in the rows of its
+//! sessions.
 //!
-//! Nobody repeats a will, so the store refuses none. Each becomes a [`Debt`], which the store pays before any later message: at once, or
-//! when the disk has room again. The row of a session loses its will in the commit that queues it.
+//! Nobody repeats a will, so the store refuses none. Each becomes a [`Debt`], which the store pays before any later
+//! message: at once, or when the disk has room again. The row of a session loses its will in the commit that queues it.
 //!
-//! Meanwhile the client may return, and retain another message for the topic. The full store refuses that message, and the device would
-//! count as gone while it is connected. So that message takes the place of the will.
+//! Meanwhile the client may return, and retain another message for the topic. The full store refuses that message, and
+//! the device would count as gone while it is connected. So that message takes the place of the will.
 
 use std::sync::Arc;
 
@@ -109,8 +110,8 @@ impl Sessions {
         }
     }
 
-    /// Lets a retained message of an agent take the place of a will that its client is owed for the same topic. If the store takes the
-    /// message itself, the debt finds a value that is not older, and ends.
+    /// Lets a retained message of an agent take the place of a will that its client is owed for the same topic. If the
+    /// store takes the message itself, the debt finds a value that is not older, and ends.
     pub(super) fn supersede_will(&mut self, keeper: &mut Keeper, message: &Message<'_>, agent: &str, ns: u64) {
         let owed = Slot::of_value(keeper, message).and_then(|slot| self.debts.get(slot));
         let Some(owed) = owed.filter(|owed| owed.agent == AccountId::of(agent) && owed.ns <= ns).cloned() else {
@@ -145,7 +146,8 @@ impl Sessions {
         Ok(true)
     }
 
-    /// Returns true if the row of a session has the will of this connection, and the store has taken that connection for dead.
+    /// Returns true if the row of a session has the will of this connection, and the store has taken that connection
+    /// for dead.
     fn has_left_will(&self, key: &str, connection: u32) -> bool {
         let Some(client) = self.by_key.get(key).and_then(|number| self.clients.get(number)) else { return false };
         client.published_will == Some(connection)

@@ -1,7 +1,8 @@
-//! Implements read-ahead for the cache of stored rows: a cache miss also reads the rows that the next operations will need.
+//! Implements read-ahead for the cache of stored rows: a cache miss also reads the rows that the next operations will
+//! need.
 //!
-//! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it replaces. These rows
-//! lie anywhere. One read for each would limit a tenant to a few thousand keys per second.
+//! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it
+//! replaces. These rows lie anywhere. One read for each would limit a tenant to a few thousand keys per second.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ use crate::store::{KeyRange, Row, Rows};
 const BLOCK_SHARE_BYTES: u64 = 32 * 1024;
 
 impl Keeper {
-    /// Returns the ranges to read after [`crate::keeper::Step::Missing`]: the missing one, and then single rows for the steps that follow.
-    /// [`Self::give`] must get the result for all of them.
+    /// Returns the ranges to read after [`crate::keeper::Step::Missing`]: the missing one, and then single rows for the
+    /// steps that follow. [`Self::give`] must get the result for all of them.
     pub(crate) fn plan_read<'o>(
         &mut self,
         missing: KeyRange,
@@ -40,8 +41,8 @@ impl Keeper {
         std::iter::once(missing).chain(single_rows).collect()
     }
 
-    /// Returns the row of a message's subject. If it is missing, those of the next messages in its block are read with it,
-    /// because purges and expiry go through a stream in sequence.
+    /// Returns the row of a message's subject. If it is missing, those of the next messages in its block are read with
+    /// it, because purges and expiry go through a stream in sequence.
     pub(in crate::keeper) fn subject_in_sequence(
         &mut self,
         stream: StreamId,
@@ -90,7 +91,8 @@ impl Keeper {
     /// Passes the result of a read to the cache. `ahead` are the keys that were read besides the range `asked`.
     pub(in crate::keeper) fn cache_rows(&mut self, asked: KeyRange, ahead: &[Key], Rows { rows, rest }: Rows) {
         let (own, others): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| asked.contains(&row.key));
-        // The cache must not take the unread rest for empty. Ranges are read in order, so the rest consists of the last ones.
+        // The cache must not take the unread rest for empty. Ranges are read in order, so the rest consists of the last
+        // ones.
         let read_ahead = ahead.len().checked_sub(rest.len());
         let end = rest.first().filter(|_| read_ahead.is_none()).map_or(asked.end, |rest| rest.start);
         let mut damaged = self.cache.give(KeyRange::new(asked.start, end), own);

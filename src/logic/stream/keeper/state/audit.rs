@@ -1,8 +1,9 @@
-//! Audits a keeper: recounts its counters, indexes and queues from the tenant's rows, and compares them with the stored counts and
-//! with the keeper's memory.
+//! Audits a keeper: recounts its counters, indexes and queues from the tenant's rows, and compares them with the stored
+//! counts and with the keeper's memory.
 //!
-//! The keeper updates all these numbers step by step, so a wrong one would stay wrong, and would show only much later. An audit
-//! reads every row and changes nothing. Tests and the simulator make one with each commit. A broker of a release build never does.
+//! The keeper updates all these numbers step by step, so a wrong one would stay wrong, and would show only much later.
+//! An audit reads every row and changes nothing. Tests and the simulator make one with each commit. A broker of a
+//! release build never does.
 //!
 //! | file | recounts |
 //! | --- | --- |
@@ -48,7 +49,8 @@ pub(crate) struct Mismatch {
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Findings(Vec<Mismatch>);
 
-/// Spaces the audits of a large tenant, so that their cost grows with its commits, and not with its commits times its rows.
+/// Spaces the audits of a large tenant, so that their cost grows with its commits, and not with its commits times its
+/// rows.
 #[derive(Debug, Default)]
 pub(crate) struct AuditPace {
     skipped: u64,

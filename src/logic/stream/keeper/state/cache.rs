@@ -1,7 +1,7 @@
 //! Write-back cache for the rows that need not fit into memory: index, summaries, subjects, messages and schedules.
 //!
-//! A read of the store may overlap a commit, and then returns either version of a row. That is harmless: a changed row stays
-//! here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
+//! A read of the store may overlap a commit, and then returns either version of a row. That is harmless: a changed row
+//! stays here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -21,7 +21,8 @@ mod table;
 
 use table::{Table, Value};
 
-/// Cost of deferred confirmations from which they get a commit of their own, in bytes: about a hundred deletions, or 128 KiB of messages.
+/// Cost of deferred confirmations from which they get a commit of their own, in bytes: about a hundred deletions, or
+/// 128 KiB of messages.
 const DEFERRED_COST_BYTES_MAX: u64 = 16 * 1024;
 
 /// Memory of a cached row or index entry besides its contents, in bytes.
@@ -39,8 +40,8 @@ struct Garbage {
 /// Deadline for the commit of some changes, from the latest to the earliest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Deadline {
-    /// The changes are *deferred*: they ride on the next commit. They only repeat the position that a source or mirror has stored,
-    /// and that copy tells it again after a crash.
+    /// The changes are *deferred*: they ride on the next commit. They only repeat the position that a source or mirror
+    /// has stored, and that copy tells it again after a crash.
     #[default]
     NextCommit,
     /// No answer waits, because a consumer's setting allows a crash to forget the changes of a moment.
@@ -134,7 +135,8 @@ impl Cache {
         }
     }
 
-    /// Returns the first entry with a sequence of at least `from`, and the rest of its block. `last` is the end of the stream.
+    /// Returns the first entry with a sequence of at least `from`, and the rest of its block. `last` is the end of the
+    /// stream.
     pub(in crate::keeper) fn entries(&self, stream: StreamId, mut from: u64, last: u64) -> Result<&[Entry], StepError> {
         while from <= last {
             let Some(key) = self.first_before(block_key(stream, from), block_key(stream, last).next())? else { break };
@@ -148,7 +150,8 @@ impl Cache {
         Ok(&[])
     }
 
-    /// Writes the index entry of a sequence, or deletes it. The caller must have read its block, unless the block is new.
+    /// Writes the index entry of a sequence, or deletes it. The caller must have read its block, unless the block is
+    /// new.
     pub(in crate::keeper) fn put_entry(&mut self, stream: StreamId, seq: u64, entry: Option<Entry>) {
         let key = block_key(stream, seq);
         let bytes = entry.as_ref().map_or(0, |entry| entry.subject.len());
@@ -172,7 +175,8 @@ impl Cache {
         self.write(key, entries.len() * OVERHEAD_BYTES, |value| *value = Some(Value::Block(entries)));
     }
 
-    /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and is freed later.
+    /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and
+    /// is freed later.
     pub(in crate::keeper) fn clear(
         &mut self,
         range: KeyRange,
@@ -228,7 +232,8 @@ impl Cache {
         self.deadline = self.deadline.min(before.max(allowed));
     }
 
-    /// Defers the latest changes, which have this cost, unless too many are deferred. `before` is the deadline of those before them.
+    /// Defers the latest changes, which have this cost, unless too many are deferred. `before` is the deadline of those
+    /// before them.
     pub(in crate::keeper) fn defer(&mut self, before: Deadline, cost: u64) {
         self.deferred_cost += cost;
         if self.deferred_cost <= DEFERRED_COST_BYTES_MAX {
@@ -243,8 +248,8 @@ impl Cache {
 
     /// Returns a count without a part of it, or 0 if the count is too low.
     ///
-    /// That is a fault of the keeper, unless the rows contradict each other, as those of an import can. Only an audit knows that they
-    /// do not. So this is a debug assertion that fails in the next audit, see [`super::audit`].
+    /// That is a fault of the keeper, unless the rows contradict each other, as those of an import can. Only an audit
+    /// knows that they do not. So this is a debug assertion that fails in the next audit, see [`super::audit`].
     #[cfg_attr(debug_assertions, track_caller)]
     pub(in crate::keeper) const fn lowered(&mut self, count: u64, part: u64) -> u64 {
         if cfg!(debug_assertions) && part > count {
@@ -295,7 +300,8 @@ impl Cache {
         damaged
     }
 
-    /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has changed.
+    /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has
+    /// changed.
     pub(in crate::keeper) fn give_damaged(&mut self, key: Key) -> bool {
         if self.knows(key) {
             return false;
@@ -310,7 +316,8 @@ impl Cache {
         self.lost.push(range);
     }
 
-    /// Returns true if the cache has a row, or knows that it does not exist: it was deleted here, or a read has covered its key.
+    /// Returns true if the cache has a row, or knows that it does not exist: it was deleted here, or a read has covered
+    /// its key.
     pub(in crate::keeper) fn knows(&self, key: Key) -> bool {
         self.rows.knows(key) || self.known_until(key) > key
     }

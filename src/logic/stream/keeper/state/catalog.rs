@@ -1,4 +1,5 @@
-//! Holds a tenant's streams and consumers, and looks them up by number, name or subject. This *catalog* is always in memory.
+//! Holds a tenant's streams and consumers, and looks them up by number, name or subject. This *catalog* is always in
+//! memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -48,8 +49,8 @@ pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) last_refused: Option<Box<(Shape, u64)>>,
 }
 
-/// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they stay,
-/// and count only for the quota. This is not stored: after a restart, the limits pass them again.
+/// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they
+/// stay, and count only for the quota. This is not stored: after a restart, the limits pass them again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Spared {
     /// Sequence from which the limits apply.
@@ -88,8 +89,9 @@ impl Stream {
         self.row.config.subjects_in(&self.filters)
     }
 
-    /// Returns the filters that a client must be allowed to read for a consumer of the whole stream. The sites of a stream at every site
-    /// store its own subjects, although it collects from them without a filter. Each delivery is checked, too.
+    /// Returns the filters that a client must be allowed to read for a consumer of the whole stream. The sites of a
+    /// stream at every site store its own subjects, although it collects from them without a filter. Each delivery is
+    /// checked, too.
     pub(in crate::keeper) fn read_filters(&self) -> &[RawFilter] {
         if self.row.config.collects_only_sites() && !self.subjects().is_empty() {
             self.subjects()
@@ -118,8 +120,8 @@ impl Stream {
         self.state.bytes - self.spared.bytes
     }
 
-    /// Returns true if the stream must delete its oldest message when it has this much more. With `discard: new` it never
-    /// must, even if an update has lowered a limit.
+    /// Returns true if the stream must delete its oldest message when it has this much more. With `discard: new` it
+    /// never must, even if an update has lowered a limit.
     pub(in crate::keeper) fn is_over(&self, more_messages: u64, more_bytes: u64) -> bool {
         let config = &self.row.config;
         if config.discard == Discard::New {
@@ -237,7 +239,8 @@ impl Catalog {
         Ok(self.tenant.number)
     }
 
-    /// Returns a number for a consumer without rows. Clients make one for each read of an object, so these numbers go round.
+    /// Returns a number for a consumer without rows. Clients make one for each read of an object, so these numbers go
+    /// round.
     pub(in crate::keeper) fn next_transient_number(&mut self, stream: StreamId) -> u32 {
         loop {
             let next = self.transient_number.checked_add(1).filter(|number| TRANSIENT_NUMBERS.contains(number));
@@ -319,7 +322,8 @@ impl Catalog {
     pub(in crate::keeper) fn look_up(&self, name: RawName<'_>) -> Lookup {
         let text = name.as_str();
         let mut compared = 0;
-        // A filter can match only if its prefix consists of the first tokens of the subject. That of a leading wildcard is empty.
+        // A filter can match only if its prefix consists of the first tokens of the subject. That of a leading wildcard
+        // is empty.
         let dots = text.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
         let prefixes = dots.filter_map(|(end, _)| text.get(..end)).chain([text, ""]);
         for prefix in prefixes {

@@ -1,5 +1,5 @@
-//! Handling of corrupt data: rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Nothing is deleted because
-//! of them.
+//! Handling of corrupt data: rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Nothing
+//! is deleted because of them.
 //!
 //! - A damaged message becomes a dead message of each consumer that reaches it. The consumer continues.
 //! - A damaged row of the index is rebuilt from its messages, and a lost row of a subject from the index.
@@ -136,7 +136,8 @@ impl Keeper {
                 rebuild.ranges.retain(|_| first.is_none());
             }
             Work::Block(entries) => rows.iter().try_for_each(|row| add_to_block(entries, row))?,
-            // A change of these entries would have put the subject's row into the cache, so the stored index is not too old.
+            // A change of these entries would have put the subject's row into the cache, so the stored index is not too
+            // old.
             Work::Subject(subject, counted) => {
                 for Row { key, value } in &rows {
                     let entries = decode_block_at(*key, value)?;

@@ -1,8 +1,8 @@
 //! Corrects the stored times of a tenant's streams and consumers after the wall clock has jumped.
 //!
-//! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are stored
-//! again at once, and repeating schedules and times to live are set again by the work of their streams. [`crate::keeper::copies::aging`]
-//! has the rules for mirrors.
+//! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are
+//! stored again at once, and repeating schedules and times to live are set again by the work of their streams.
+//! [`crate::keeper::copies::aging`] has the rules for mirrors.
 
 use std::collections::BTreeMap;
 

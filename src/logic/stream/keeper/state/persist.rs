@@ -1,4 +1,5 @@
-//! Loads the state of a tenant's streams and consumers from stored rows, and turns its changes into rows for the next commit.
+//! Loads the state of a tenant's streams and consumers from stored rows, and turns its changes into rows for the next
+//! commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,7 +126,8 @@ impl Keeper {
             for row in &rows {
                 opening.note(row.key);
             }
-            // Without its state a stream would use its sequences again, and without its position a consumer would start over.
+            // Without its state a stream would use its sequences again, and without its position a consumer would start
+            // over.
             if let Some(missing) = opening.awaited.first().filter(|_| rest.is_empty()) {
                 return Err(ReadError::Damaged(*missing));
             }
@@ -267,7 +269,8 @@ impl Keeper {
         self.cache.deadline = self.cache.deadline.max(Deadline::Soon);
     }
 
-    /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next call.
+    /// Returns the ranges to delete and the rows to write. [`Self::committed`] or [`Self::reset`] must precede the next
+    /// call.
     pub(crate) fn changes(&mut self) -> (Vec<KeyRange>, Vec<Row>) {
         self.catalog.tenant.clock_ns = self.rescheduling.stored_ns(self.clock.ns);
         self.cache.touch(TENANT_KEY);
@@ -325,8 +328,9 @@ impl Keeper {
 
     /// Forgets everything except waiting pulls and listeners, so that the next steps begin with the stored rows.
     ///
-    /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It ends with a
-    /// status after which clients pull again. Returns these statuses, and the batches that make copies ask again.
+    /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It
+    /// ends with a status after which clients pull again. Returns these statuses, and the batches that make copies ask
+    /// again.
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
         let revisions = match &mut self.opening {
             Some(opening) => std::mem::take(&mut opening.revisions),

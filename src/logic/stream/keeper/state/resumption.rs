@@ -1,11 +1,11 @@
 //! Detects that a stream was rolled back, by an import or by the restore of a disk or a database.
 //!
-//! Such a stream uses sequences a second time. The home cannot always know that, so each stream notes the sequence and the time of its
-//! first message after the rows were read: a *resumption*. A reader that had seen this sequence at an earlier time knows that the
-//! stream was replaced.
+//! Such a stream uses sequences a second time. The home cannot always know that, so each stream notes the sequence and
+//! the time of its first message after the rows were read: a *resumption*. A reader that had seen this sequence at an
+//! earlier time knows that the stream was replaced.
 //!
-//! A writer to a key-value bucket knows only a revision (a sequence), and not its time. So if the keeper itself sees its rows go
-//! back, buckets skip the revisions that they have given out.
+//! A writer to a key-value bucket knows only a revision (a sequence), and not its time. So if the keeper itself sees
+//! its rows go back, buckets skip the revisions that they have given out.
 
 use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
@@ -66,7 +66,8 @@ impl Keeper {
         }
     }
 
-    /// Continues a stream as if its messages up to the sequence `last` had been stored until the time `ns`, and deleted.
+    /// Continues a stream as if its messages up to the sequence `last` had been stored until the time `ns`, and
+    /// deleted.
     pub(in crate::keeper) fn skip_to(&mut self, id: StreamId, last: u64, ns: u64) -> Result<(), ApiError> {
         if self.state(id)?.last >= last {
             return Ok(());

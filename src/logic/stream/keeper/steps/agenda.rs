@@ -1,4 +1,5 @@
-//! Run queue and timers for the background work of one tenant's streams and consumers. Those without work have no entry, and cost nothing.
+//! Run queue and timers for the background work of one tenant's streams and consumers. Those without work have no
+//! entry, and cost nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,8 @@ use glocal_core::time::{Time, Timers};
 use crate::keeper::{ConsumerId, Owner, SourceId, StreamId};
 use crate::limits::COMMIT_QUANTUM_BYTES;
 
-/// Number of steps for which deletions by a stream's own rules precede the tenant's operations. The rest runs beside them.
+/// Number of steps for which deletions by a stream's own rules precede the tenant's operations. The rest runs beside
+/// them.
 const SETTLING_STEPS_MAX: u64 = 1024;
 /// Number of such steps for each publish to a stream that is behind, so that it catches up.
 const SETTLING_STEPS_MIN: u64 = 8;
@@ -16,10 +18,11 @@ const SETTLING_STEPS_MIN: u64 = 8;
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Agenda {
     timers: Timers<Rank>,
-    /// Streams that may break their retention rules, each with a number of steps. These steps come first, so that no client
-    /// sees that state.
+    /// Streams that may break their retention rules, each with a number of steps. These steps come first, so that no
+    /// client sees that state.
     unsettled: BTreeMap<StreamId, u64>,
-    /// Streams for which these steps were not enough. They continue as timed work, so that the tenant's other streams go on.
+    /// Streams for which these steps were not enough. They continue as timed work, so that the tenant's other streams
+    /// go on.
     behind: BTreeSet<StreamId>,
     /// Consumers that wait for a congested broker, or for credit.
     pub(in crate::keeper) blocked: BTreeSet<ConsumerId>,
@@ -27,8 +30,8 @@ pub(in crate::keeper) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, its definitions, each stream before its
-/// consumers and then its sources, the long requests.
+/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, its definitions, each
+/// stream before its consumers and then its sources, the long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     stream: u32,
@@ -72,7 +75,8 @@ impl Rank {
 }
 
 impl Agenda {
-    /// Returns the owner of the next step. Returns `None` if no work is due, or if it is the turn of the waiting operation.
+    /// Returns the owner of the next step. Returns `None` if no work is due, or if it is the turn of the waiting
+    /// operation.
     pub(in crate::keeper) fn next(&mut self, now: Time, has_operation: bool) -> Option<Owner> {
         let due = self.timers.due(now).next();
         // Work that has delayed nothing else owes nothing.
@@ -85,7 +89,8 @@ impl Agenda {
         if self.lead < COMMIT_QUANTUM_BYTES { due.map(Rank::owner) } else { None }
     }
 
-    /// Notes that a stream may break its retention rules. `more_steps` are those that a large message needs to make its room.
+    /// Notes that a stream may break its retention rules. `more_steps` are those that a large message needs to make its
+    /// room.
     pub(in crate::keeper) fn unsettle(&mut self, stream: StreamId, more_steps: u64) {
         let steps = if self.behind.contains(&stream) { SETTLING_STEPS_MIN } else { SETTLING_STEPS_MAX };
         let left = self.unsettled.entry(stream).or_default();

@@ -1,12 +1,14 @@
 //! Runs long JetStream requests in the background, so that they do not block the tenant's queue of operations.
 //!
-//! A tenant's streams share one queue, so a long request at its front would stop them all. A request that can bear changes
-//! between its steps therefore leaves the queue after one quantum, and continues as timed work. Later operations overtake it.
+//! A tenant's streams share one queue, so a long request at its front would stop them all. A request that can bear
+//! changes between its steps therefore leaves the queue after one quantum, and continues as timed work. Later
+//! operations overtake it.
 //!
-//! A publish steps aside while it waits for the rows of its stream's subjects. Later publishes to that stream must not overtake
-//! it, so they are *held* behind it.
+//! A publish steps aside while it waits for the rows of its stream's subjects. Later publishes to that stream must not
+//! overtake it, so they are *held* behind it.
 //!
-//! A request that waits for the tenant's rate or for another store *pauses*. It leaves the queue at once, and makes no steps.
+//! A request that waits for the tenant's rate or for another store *pauses*. It leaves the queue at once, and makes no
+//! steps.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -126,7 +126,8 @@ impl Job {
         self.used = 0;
     }
 
-    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches then start anew.
+    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches
+    /// then start anew.
     pub(in crate::keeper) fn turn_to(&mut self, owner: Owner) -> bool {
         if self.searched == Some(owner) {
             return false;

@@ -2,7 +2,8 @@
 
 use crate::key::{Key, Kind};
 
-/// Number of a stream. Streams and consumers of a tenant share one counter, which begins at 1 and never repeats a number.
+/// Number of a stream. Streams and consumers of a tenant share one counter, which begins at 1 and never repeats a
+/// number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::keeper) struct StreamId(pub(in crate::keeper) u32);
 

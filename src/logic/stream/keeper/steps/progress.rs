@@ -1,7 +1,7 @@
 //! Defines the results and errors of one *step*, a short piece of the work on a tenant's streams.
 //!
-//! Work that is not complete after a step returns [`Progress::More`]. The next step calls the same functions again from the
-//! top, and they continue from the state in the rows or in the [`super::job::Job`].
+//! Work that is not complete after a step returns [`Progress::More`]. The next step calls the same functions again from
+//! the top, and they continue from the state in the rows or in the [`super::job::Job`].
 
 use glocal_core::jetstream::ApiError;
 
@@ -27,7 +27,8 @@ impl<T> Progress<T> {
     }
 }
 
-/// Returns the result of complete work, or ends the calling function with `Ok(Progress::More)`. Compare [`std::task::ready`].
+/// Returns the result of complete work, or ends the calling function with `Ok(Progress::More)`. Compare
+/// [`std::task::ready`].
 macro_rules! done {
     ($progress:expr) => {
         match $progress {

@@ -45,7 +45,8 @@ fn send(home: &mut Home, purpose: &str, lines: &[Line]) -> Value {
     serde_json::from_slice(&answers.iter().find(|answer| !answer.is_delivery).unwrap().payload).unwrap()
 }
 
-/// Checks a set, and then makes it. Returns the positions and numbers of its refusals, which must be the same both times.
+/// Checks a set, and then makes it. Returns the positions and numbers of its refusals, which must be the same both
+/// times.
 #[track_caller]
 fn apply(home: &mut Home, lines: &[Line]) -> Vec<(u64, u64)> {
     let before = home.rows.clone();

@@ -1,4 +1,5 @@
-//! A home whose sites are confined, and do not know it. Most tests also run without the key, where the site gets what it wants.
+//! A home whose sites are confined, and do not know it. Most tests also run without the key, where the site gets what
+//! it wants.
 
 use glocal_core::access::bundle::{AgentRule, Fleet, MqttTerms, Section, Site, StreamTerms};
 use glocal_core::count::Drop as DropReason;

@@ -1,7 +1,7 @@
 //! Rows and work that searches and publishes take in large streams, and in streams with many consumers.
 //!
-//! The logs have 20,000 messages, or `GLOCAL_LOG_MESSAGES`. Each bound is a fixed part and a part for each message, so that it
-//! holds for any size.
+//! The logs have 20,000 messages, or `GLOCAL_LOG_MESSAGES`. Each bound is a fixed part and a part for each message, so
+//! that it holds for any size.
 
 use super::*;
 use crate::rows::INDEX_BLOCK;
@@ -62,7 +62,8 @@ fn measure_cold<T>(home: &mut Home, work: impl FnOnce(&mut Home) -> T) -> (T, Me
     measure(home, work)
 }
 
-/// Asserts that a search has scanned at most 4 spans and 3 % of the log. For 1,000,000 messages, its cost is that of 15 ms.
+/// Asserts that a search has scanned at most 4 spans and 3 % of the log. For 1,000,000 messages, its cost is that of 15
+/// ms.
 #[track_caller]
 fn assert_short(what: &str, meter: &Meter) {
     let messages = log_messages();
@@ -71,7 +72,8 @@ fn assert_short(what: &str, meter: &Meter) {
     assert!(meter.cost <= 100_000 + messages * 14 / 10, "{what}: {meter:?}");
 }
 
-/// Checks a new consumer and the last message for each filter, in a log with gaps. It begins with one message on `s.first`.
+/// Checks a new consumer and the last message for each filter, in a log with gaps. It begins with one message on
+/// `s.first`.
 fn search_log(subject: fn(u64) -> String, filters: &[&str]) {
     let mut home = stream(json!({ "allow_direct": true }));
     let mut subjects: Vec<_> = (0..log_messages()).map(|number| Some(subject(number))).collect();

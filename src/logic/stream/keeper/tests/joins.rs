@@ -47,7 +47,8 @@ fn mapped(subjects: &[&str], src: &str, dest: &str) -> Home {
 
 #[test]
 fn a_roll_up_needs_the_right_to_write_all_names_of_its_subject() {
-    // Subjects, rule, name of another client's message, name of the roll-up, its sender's rights, and true if these are enough.
+    // Subjects, rule, name of another client's message, name of the roll-up, its sender's rights, and true if these are
+    // enough.
     type Case = (&'static [&'static str], [&'static str; 4], &'static [&'static str], bool);
     let cases: [Case; 14] = [
         (&["in.*"], ["in.*", "joined", "in.other", "in.mine"], &["in.mine"], false),

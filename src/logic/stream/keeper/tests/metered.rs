@@ -113,7 +113,8 @@ fn a_full_source_fetches_its_refused_message_once_an_hour_and_at_once_when_there
     assert!(stores.words(HOME, "R") == large);
 }
 
-/// Returns stores that have been idle for a minute, with a subscriber of `up.>` at the home and one of `down.>` at the plant.
+/// Returns stores that have been idle for a minute, with a subscriber of `up.>` at the home and one of `down.>` at the
+/// plant.
 fn devices() -> (Devices, usize, usize) {
     let mut devices = Devices::new(false, MqttTerms::default());
     meter(&mut devices.stores);

@@ -1,7 +1,8 @@
 //! Random accidents of streams and their copies.
 //!
-//! A mirror that says `current` must equal its origin, and each one heals. `missed` of a source counts each lost message that the
-//! source knew of, and no other. With a filter, `maybe_missed` covers the lost messages that it could not know of.
+//! A mirror that says `current` must equal its origin, and each one heals. `missed` of a source counts each lost
+//! message that the source knew of, and no other. With a filter, `maybe_missed` covers the lost messages that it could
+//! not know of.
 
 use std::collections::BTreeSet;
 
@@ -173,7 +174,8 @@ struct Knowledge {
 }
 
 impl Knowledge {
-    /// Lets both ends have contact, and checks the source. `history` has all messages that the origin has stored, as far as it knows.
+    /// Lets both ends have contact, and checks the source. `history` has all messages that the origin has stored, as
+    /// far as it knows.
     fn check(&mut self, world: &mut World, history: &[usize], is_filtered: bool) {
         // A full source asks again only after a pause.
         let is_current = world.is_current_after(16) || world.is_current_after(COPY_FULL_MS / 1000);

@@ -5,7 +5,8 @@ use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Returns a home that starts an hour after it has stored messages for a minute. It has read its catalog, and done nothing else.
+/// Returns a home that starts an hour after it has stored messages for a minute. It has read its catalog, and done
+/// nothing else.
 fn restarted(has_ttls: bool) -> Home {
     let mut home = Home::new();
     let max_age = if has_ttls { 0 } else { 60_000_000_000_u64 };

@@ -54,7 +54,8 @@ fn a_queue_of_mqtt_is_packed_only_while_both_stores_allow_it() {
     }
 }
 
-/// Gives the home's copy the same packed batch of 200 kB many times. Returns the memory that they reserve, and their cost so far.
+/// Gives the home's copy the same packed batch of 200 kB many times. Returns the memory that they reserve, and their
+/// cost so far.
 fn flood(stores: &mut Stores, count: usize, change: impl Fn(&mut Vec<u8>)) -> (u64, u64) {
     let asked = stores.request.clone().unwrap();
     let Request { number, position, .. } = Request::decode(&asked.payload).unwrap();

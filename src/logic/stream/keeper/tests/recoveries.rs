@@ -14,8 +14,8 @@ fn devices() -> Devices {
     Devices::new(false, MqttTerms::default())
 }
 
-/// Returns stores whose home is down and has a backup, a session at the plant that has subscribed since, and a publisher at the mill.
-/// `before` prepares the backup, and may replace it.
+/// Returns stores whose home is down and has a backup, a session at the plant that has subscribed since, and a
+/// publisher at the mill. `before` prepares the backup, and may replace it.
 fn outage(before: impl Fn(&mut Devices) -> Option<Backup>) -> (Devices, Backup, [usize; 2]) {
     let mut devices = devices();
     let backup = before(&mut devices);
@@ -29,7 +29,8 @@ fn outage(before: impl Fn(&mut Devices) -> Option<Backup>) -> (Devices, Backup, 
     (devices, backup, [machine, office])
 }
 
-/// Ways to make the backup: a plain one, one without any site, and those with a demand for the same filter that stays or ends.
+/// Ways to make the backup: a plain one, one without any site, and those with a demand for the same filter that stays
+/// or ends.
 const BACKUPS: [fn(&mut Devices) -> Option<Backup>; 4] = [
     |_| None,
     |_| Some(BTreeMap::new()),

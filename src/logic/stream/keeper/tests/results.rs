@@ -140,7 +140,8 @@ fn workers_can_empty_a_queue_that_is_full() {
 fn jobs_in_any_blocks_of_the_index_are_finished_in_one_step() {
     for last in [6 * INDEX_BLOCK - 2, 6 * INDEX_BLOCK - 1, 6 * INDEX_BLOCK] {
         let (mut home, jobs) = with_jobs(last);
-        // Each open job is alone in its block, and a deleted block follows. So each removal must search for the next job.
+        // Each open job is alone in its block, and a deleted block follows. So each removal must search for the next
+        // job.
         let is_open = |index: usize| index as u64 % (2 * INDEX_BLOCK) == 5;
         for (_, job) in jobs.iter().enumerate().filter(|(index, _)| !is_open(*index)) {
             assert!(home.ack(job, ""));

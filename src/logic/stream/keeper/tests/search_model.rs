@@ -1,5 +1,5 @@
-//! Random changes and searches in one stream with many consumers. Every answer must be the same with and without summaries, and
-//! the stored counts must be those of the messages.
+//! Random changes and searches in one stream with many consumers. Every answer must be the same with and without
+//! summaries, and the stored counts must be those of the messages.
 
 use std::sync::LazyLock;
 
@@ -181,7 +181,8 @@ fn recount(changes: &[Change], retention: &str) {
     }
 }
 
-/// Returns a runner for a part of the usual number of cases. With `proptest!`, `PROPTEST_CASES` would replace the number.
+/// Returns a runner for a part of the usual number of cases. With `proptest!`, `PROPTEST_CASES` would replace the
+/// number.
 fn runner(divisor: u32) -> TestRunner {
     let usual = ProptestConfig::default();
     TestRunner::new(ProptestConfig { cases: usual.cases.div_ceil(divisor), source_file: Some(file!()), ..usual })

@@ -1,10 +1,10 @@
 //! Random accidents of MQTT devices and their stores.
 //!
-//! Each acknowledged order reaches each persistent session in its publisher's order, and with QoS 2 once. In the end, each viewer
-//! and each store has the retained messages of the home.
+//! Each acknowledged order reaches each persistent session in its publisher's order, and with QoS 2 once. In the end,
+//! each viewer and each store has the retained messages of the home.
 //!
-//! A restore may lose and repeat orders, so a second test has restores and no orders. There the value that was written last must also
-//! win, once all stores have had it, as long as its store or a site that can return it was not restored.
+//! A restore may lose and repeat orders, so a second test has restores and no orders. There the value that was written
+//! last must also win, once all stores have had it, as long as its store or a site that can return it was not restored.
 //!
 //! tier: complete
 
@@ -304,7 +304,8 @@ impl Restores {
     }
 }
 
-/// Returns true if some rows have an entry for another store. The sequences of such a queue begin at the time in microseconds.
+/// Returns true if some rows have an entry for another store. The sequences of such a queue begin at the time in
+/// microseconds.
 fn has_peer_entries(rows: &BTreeMap<Key, Bytes>) -> bool {
     rows.keys().any(|key| key.kind == Kind::Queued && key.a >= START_NS / 1000)
 }

@@ -1,9 +1,9 @@
-//! Describes the JetStream operations in a measurement of a broker's work on streams. Such an *input* can be parsed, printed,
-//! generated at random and mutated.
+//! Describes the JetStream operations in a measurement of a broker's work on streams. Such an *input* can be parsed,
+//! printed, generated at random and mutated.
 //!
 //! An input is the word `store` and a list of steps, `TIMES VERB [OPTION=NUMBER…]`, separated by `;`:
-//! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step concerns the first stream or consumer, or with `each=1` the one
-//! with the number of the repetition. [`Verb`] says what `kind` and `count` mean.
+//! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step concerns the first stream or consumer, or with
+//! `each=1` the one with the number of the repetition. [`Verb`] says what `kind` and `count` mean.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +22,8 @@ pub(super) enum Verb {
     Copy,
     /// Creates a stream that stores advisories.
     Archive,
-    /// Creates a consumer with `count` filters. Kinds: of all, of one subject, of last values, short-lived, with one delivery.
+    /// Creates a consumer with `count` filters. Kinds: of all, of one subject, of last values, short-lived, with one
+    /// delivery.
     Consumer,
     /// Subscribes. Kinds: to republished messages, to advisories, to wildcards that nearly match the inbox.
     Sub,
@@ -78,7 +79,8 @@ const VERBS: [(&str, Verb); 19] = [
     ("restart", Verb::Restart),
 ];
 
-/// Options with the values that a search tries. `size` is that of a payload or of metadata, and `headers` a number of lines.
+/// Options with the values that a search tries. `size` is that of a payload or of metadata, and `headers` a number of
+/// lines.
 const OPTIONS: [(&str, &[usize]); 6] = [
     ("kind", &[0, 1, 2, 3, 4]),
     ("count", &[0, 1, 7, 127, 1000, 100_000]),

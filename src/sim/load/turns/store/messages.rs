@@ -1,5 +1,5 @@
-//! Builds the JetStream requests, publishes and acknowledgements that a simulated client sends for each step of a measurement's
-//! input.
+//! Builds the JetStream requests, publishes and acknowledgements that a simulated client sends for each step of a
+//! measurement's input.
 
 use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
 use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, Unread};

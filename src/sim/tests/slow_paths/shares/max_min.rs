@@ -1,7 +1,7 @@
 //! Checks weighted max-min fairness by the bytes on the wire, and never by the engine's state.
 //!
-//! An allocation is max-min fair if each load that wants more has a *bottleneck*: a full edge or line on its path, on which no
-//! tenant gets more for its weight (Bertsekas and Gallager, Data Networks, section 6.5.2).
+//! An allocation is max-min fair if each load that wants more has a *bottleneck*: a full edge or line on its path, on
+//! which no tenant gets more for its weight (Bertsekas and Gallager, Data Networks, section 6.5.2).
 
 use std::collections::BTreeMap;
 
@@ -75,8 +75,9 @@ impl Usage {
 
 /// Measures for `micros`, and checks the loads that have a path in `paths`.
 ///
-/// Shares hold in the steady state. Before that, a lane behind another bottleneck fills its window with credit that it cannot use,
-/// and the line stays partly idle. That takes long only in a few cases, so only a failed measurement is repeated after a pause.
+/// Shares hold in the steady state. Before that, a lane behind another bottleneck fills its window with credit that it
+/// cannot use, and the line stays partly idle. That takes long only in a few cases, so only a failed measurement is
+/// repeated after a pause.
 pub(super) fn check(
     scenario: &mut Scenario,
     resources: &[Resource],

@@ -1,7 +1,7 @@
 //! Opens a benchmark's connection to a NATS server: INFO, mutual TLS and CONNECT.
 //!
-//! The client starts TLS at once, which every server accepts. Some servers first send INFO in clear text; it is skipped. No other
-//! clear text is read.
+//! The client starts TLS at once, which every server accepts. Some servers first send INFO in clear text; it is
+//! skipped. No other clear text is read.
 
 use std::io;
 use std::pin::Pin;
@@ -141,8 +141,8 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
     dialled.map_err(|source| LoadError::Nats { host: host.to_owned(), port: address.port(), source })
 }
 
-/// Sends CONNECT and waits for the PONG after it. `buffer` holds the bytes that came in clear text, and afterwards those
-/// behind the PONG.
+/// Sends CONNECT and waits for the PONG after it. `buffer` holds the bytes that came in clear text, and afterwards
+/// those behind the PONG.
 async fn exchange_connect(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     buffer: &mut BytesMut,

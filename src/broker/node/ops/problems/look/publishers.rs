@@ -18,7 +18,8 @@ fn of_tenant(view: &View<'_>, tenant: &Tenant) -> Option<Publishers> {
     has_any.then(|| Publishers { tenant: tenant.id().to_string(), unreceived, refused })
 }
 
-/// Returns true if a subject certainly has a receiver now. A table that is not in sync assumes remote receivers for all subjects.
+/// Returns true if a subject certainly has a receiver now. A table that is not in sync assumes remote receivers for all
+/// subjects.
 fn is_repaired(tenant: &Tenant, subject: &[u8]) -> bool {
     let Ok(name) = RawName::parse(subject) else { return false };
     let found = tenant.table().find(Class::Ctrl, name, &tenant.section());

@@ -1,4 +1,5 @@
-//! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a field.
+//! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a
+//! field.
 
 use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{SiteName, TenantId};

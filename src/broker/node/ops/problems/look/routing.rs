@@ -1,4 +1,5 @@
-//! Gathers what is wrong with the routes: penalised edges, tenants without a path, traffic on metered edges, and a drain.
+//! Gathers what is wrong with the routes: penalised edges, tenants without a path, traffic on metered edges, and a
+//! drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,7 +97,8 @@ fn has_other_edge(edge: &Edge, edges: &[KnownEdge]) -> bool {
     edges.iter().any(|other| other.cost.is_some() && other.name != edge.name().as_str() && other.ends.contains(&peer))
 }
 
-/// Returns a route that takes a metered edge, although an unmetered path is up. It prefers one that a change of costs has moved.
+/// Returns a route that takes a metered edge, although an unmetered path is up. It prefers one that a change of costs
+/// has moved.
 fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<MeteredRoute> {
     let peer = view.context.shared.brokers().index(edge.peer())?;
     // Every route over an edge begins with the route to its peer.

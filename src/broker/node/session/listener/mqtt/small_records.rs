@@ -1,7 +1,8 @@
 //! Keeps the TLS records for an MQTT device as small as its ClientHello has asked.
 //!
-//! rustls does not negotiate their size, and cannot change it after the handshake. But no record spans two writes, so small writes
-//! give small records. The handshake itself stays in whole messages, because many versions of mbedTLS cannot join their parts.
+//! rustls does not negotiate their size, and cannot change it after the handshake. But no record spans two writes, so
+//! small writes give small records. The handshake itself stays in whole messages, because many versions of mbedTLS
+//! cannot join their parts.
 
 use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
@@ -13,7 +14,8 @@ use crate::net::read_ahead::Transport;
 use crate::session::listener::TlsStream;
 use crate::trust::tls::RECORD_CIPHER_BYTES;
 
-/// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for each byte.
+/// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for
+/// each byte.
 const MQTT_RECORD_BYTES_MIN: usize = 512;
 
 /// Size of a record's header, in bytes.

@@ -48,7 +48,8 @@ fn heads_are_ordered_and_two_of_one_version_are_distinguished() {
     assert_eq!(of(u64::MAX, 1, 0, &fabric), Standing::Older, "a high version of an old epoch is old");
 }
 
-/// Returns the holding after a newer head has arrived without sections. Neighbours that do not carry the tenants send it so.
+/// Returns the holding after a newer head has arrived without sections. Neighbours that do not carry the tenants send
+/// it so.
 fn with_head(held: &Holding, version: u64, pieces: &[Piece], now: UnixTime) -> Holding {
     held.renewed(signed(version, pieces), Vec::new(), false, now).unwrap()
 }

@@ -1,19 +1,21 @@
 //! Limits the bytes in flight to one target by the measured delivery rate.
 //!
-//! The lanes of a relay are shared by all origins of a tenant. One full window of 256 KiB would occupy a lane of 64 kbit/s for 32 s.
-//! So an origin sends only as much as its path delivers in one round trip and [`QUEUE_MICROS`], and keeps the rest of its window.
+//! The lanes of a relay are shared by all origins of a tenant. One full window of 256 KiB would occupy a lane of 64
+//! kbit/s for 32 s. So an origin sends only as much as its path delivers in one round trip and [`QUEUE_MICROS`], and
+//! keeps the rest of its window.
 //!
-//! The round-trip time is that of the route. An origin that starts behind a standing queue would measure a longer one than the others,
-//! and would take their shares.
+//! The round-trip time is that of the route. An origin that starts behind a standing queue would measure a longer one
+//! than the others, and would take their shares.
 
-/// Queueing delay at which the limit settles, in microseconds. It covers two repairs of a lost packet on a satellite link, and the wait of
-/// an acknowledgement on a slow return path.
+/// Queueing delay at which the limit settles, in microseconds. It covers two repairs of a lost packet on a satellite
+/// link, and the wait of an acknowledgement on a slow return path.
 const QUEUE_MICROS: u64 = 1_500_000;
 /// Limit before the first acknowledgement, in bytes: 4 s at 64 kbit/s.
 const FIRST_BYTES: usize = 32 * 1024;
 /// Bytes that each origin adds to its measured share. This additive increase makes the shares of all origins converge.
 const INCREASE_BYTES: usize = 2 * 1024;
-/// Largest factor of growth in one round trip. A shaped edge passes a short burst at once, which says little about its rate.
+/// Largest factor of growth in one round trip. A shaped edge passes a short burst at once, which says little about its
+/// rate.
 const GROWTH_MAX: usize = 4;
 
 /// Number of bytes that may be in flight behind the oldest copy.
@@ -31,8 +33,8 @@ impl FlightLimit {
         self.0
     }
 
-    /// Notes that `delivered` bytes were acknowledged during a round trip of `micros`, on a route that needs `route_micros` when it is
-    /// idle. Returns true if the queue on the path is too long.
+    /// Notes that `delivered` bytes were acknowledged during a round trip of `micros`, on a route that needs
+    /// `route_micros` when it is idle. Returns true if the queue on the path is too long.
     pub(super) fn measured(&mut self, delivered: usize, micros: u64, route_micros: u64) -> bool {
         let wanted_micros = route_micros.saturating_add(QUEUE_MICROS);
         let share = (delivered as u64).saturating_mul(wanted_micros) / micros.max(1);

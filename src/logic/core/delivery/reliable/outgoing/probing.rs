@@ -1,17 +1,18 @@
 //! Loss detection for one target: tells a lost message from a late one.
 //!
-//! Bridges are reliable streams, and a tenant's share of one can be a few kbit/s. So a timeout proves nothing, and only sends a
-//! *probe*. A probe travels behind the messages in their lanes, and the target echoes it behind its acknowledgements. An echo without
-//! the acknowledgement of an earlier message means that one of the two was lost.
+//! Bridges are reliable streams, and a tenant's share of one can be a few kbit/s. So a timeout proves nothing, and only
+//! sends a *probe*. A probe travels behind the messages in their lanes, and the target echoes it behind its
+//! acknowledgements. An echo without the acknowledgement of an earlier message means that one of the two was lost.
 //!
-//! A probe can overtake messages that a broker has collected but not queued yet. So the first such echo only raises a suspicion.
-//! The proof is the echo of a probe that was sent after that. A probe is identified by the time at which it was sent.
+//! A probe can overtake messages that a broker has collected but not queued yet. So the first such echo only raises a
+//! suspicion. The proof is the echo of a probe that was sent after that. A probe is identified by the time at which it
+//! was sent.
 
 use crate::limits::{RELIABLE_BACKOFF_MS_MAX, RELIABLE_GIVE_UP_MS};
 use crate::time::Time;
 
-/// The pause between probes is at least the time without progress divided by this. Probes pile up behind a slow message, and their
-/// number then grows only logarithmically.
+/// The pause between probes is at least the time without progress divided by this. Probes pile up behind a slow
+/// message, and their number then grows only logarithmically.
 const BACKOFF_DIVISOR: u64 = 4;
 
 /// State of the loss detection for the oldest unacknowledged copy.

@@ -1,5 +1,5 @@
-//! Takes undeliverable copies of messages out of retransmission, and returns them to the caller. Their target broker has restarted,
-//! is unreachable, has no member of a queue group, or can never receive them.
+//! Takes undeliverable copies of messages out of retransmission, and returns them to the caller. Their target broker
+//! has restarted, is unreachable, has no member of a queue group, or can never receive them.
 
 use smallvec::SmallVec;
 

@@ -11,7 +11,8 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 const COPY_COST_BYTES_MIN: usize = 512;
 
 impl<M: Clone, R> Outgoing<M, R> {
-    /// Returns the copies and probes to send now, and the copies that are given up. `route` returns the route to a broker.
+    /// Returns the copies and probes to send now, and the copies that are given up. `route` returns the route to a
+    /// broker.
     pub fn due(&mut self, now: Time, budget: &Budget, route: impl Fn(BrokerIndex) -> Option<Route>) -> Due<M> {
         let busy = self.targets.iter().filter(|(_, target)| !target.copies.is_empty());
         let busy: Vec<_> = busy.map(|(broker, _)| *broker).collect();
@@ -86,8 +87,9 @@ impl<M: Clone, R> Outgoing<M, R> {
         }
     }
 
-    /// Adds the copies of the same messages for other targets behind the same first hop, and sorts all by sequence number. A message
-    /// for many targets then crosses each edge once. The fastest of these targets sets the pace, so a slow one delays no other.
+    /// Adds the copies of the same messages for other targets behind the same first hop, and sorts all by sequence
+    /// number. A message for many targets then crosses each edge once. The fastest of these targets sets the pace, so a
+    /// slow one delays no other.
     fn add_companions(&mut self, sendings: &mut Vec<Sending<M>>, now: Time) {
         let mut at = 0;
         while let Some(&Sending { seq, target, .. }) = sendings.get(at) {

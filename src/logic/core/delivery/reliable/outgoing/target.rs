@@ -1,5 +1,5 @@
-//! The sender's state of reliable delivery for one target broker: the unacknowledged copies of messages in sequence, the congestion
-//! window and the repair of losses.
+//! The sender's state of reliable delivery for one target broker: the unacknowledged copies of messages in sequence,
+//! the congestion window and the repair of losses.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,8 @@ use crate::delivery::reliable::window::Window;
 use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_SILENT_MS_MAX};
 use crate::time::Time;
 
-/// Time for which a copy may only have been overtaken, in milliseconds. Tasks number their messages before they queue them.
+/// Time for which a copy may only have been overtaken, in milliseconds. Tasks number their messages before they queue
+/// them.
 const REORDER_MS: u64 = 100;
 
 /// Copy of a message that its target has not acknowledged.
@@ -87,8 +88,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Returns true if the window takes a message of `bytes` after the `ahead` bytes of other publishers. An empty window takes any
-    /// one message.
+    /// Returns true if the window takes a message of `bytes` after the `ahead` bytes of other publishers. An empty
+    /// window takes any one message.
     pub(super) const fn fits(&self, bytes: usize, ahead: usize) -> bool {
         let taken = self.bytes + ahead;
         taken == 0 || taken + bytes <= self.window.bytes() + self.overdraft
@@ -168,7 +169,8 @@ impl Target {
         freed_bytes
     }
 
-    /// Ends the repair of a first copy that is now acknowledged. If the next one has also left before the probe, it is lost, too.
+    /// Ends the repair of a first copy that is now acknowledged. If the next one has also left before the probe, it is
+    /// lost, too.
     fn end_repair(&mut self, now: Time) {
         let next_sent = self.first_in_flight().and_then(|copy| copy.sent);
         if next_sent.zip(self.proof).is_some_and(|(sent, probe)| sent < probe) {
@@ -226,8 +228,8 @@ impl Target {
         self.not_before = resumes_at;
     }
 
-    /// Returns the round trip without queues. The route's cost and the least measurement are both upper bounds for it: the first
-    /// includes metrics, and the second may include the queues of other senders.
+    /// Returns the round trip without queues. The route's cost and the least measurement are both upper bounds for it:
+    /// the first includes metrics, and the second may include the queues of other senders.
     pub(super) fn idle_round_trip_micros(&self) -> u64 {
         self.route_micros.min(self.window.least_micros())
     }

@@ -1,7 +1,7 @@
 //! The queue of publishers that wait for the window of one target. It serves them in the order of their arrival.
 //!
-//! A publisher may use only the capacity that those ahead of it do not need. So all proceed at once when much capacity is freed.
-//! A waiting publisher asks again at each tick. One that stops asking loses its place.
+//! A publisher may use only the capacity that those ahead of it do not need. So all proceed at once when much capacity
+//! is freed. A waiting publisher asks again at each tick. One that stops asking loses its place.
 
 use std::collections::BTreeMap;
 

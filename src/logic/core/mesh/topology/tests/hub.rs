@@ -8,7 +8,8 @@ fn star() -> Mesh {
     all_up(SITES + 1, &(1..=SITES).map(|site| [0, site]).collect::<Vec<_>>())
 }
 
-/// Delivers all messages, but the hub reads those of the first site only when nothing else is left. Returns the records on that edge.
+/// Delivers all messages, but the hub reads those of the first site only when nothing else is left. Returns the records
+/// on that edge.
 fn records_of_a_late_site(mesh: &mut Mesh) -> Vec<LinkRecord> {
     let mut seen = Vec::new();
     let mut step = |mesh: &mut Mesh, end: usize| {

@@ -7,11 +7,11 @@
 //! - The tenant is below its part.
 //! - The lane is nearly empty.
 //!
-//! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame displaces
-//! as many bytes of its own lane, and the other classes refuse the frame.
+//! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame
+//! displaces as many bytes of its own lane, and the other classes refuse the frame.
 //!
-//! The tenant's memory account bounds the frames beyond the threshold. The peer's memory for unfinished frames bounds the
-//! large ones too, because the peer would close the bridge.
+//! The tenant's memory account bounds the frames beyond the threshold. The peer's memory for unfinished frames bounds
+//! the large ones too, because the peer would close the bridge.
 
 use super::super::classes::Pressure;
 use super::super::{Drops, Pushed, QueuedFrame};
@@ -25,7 +25,8 @@ use crate::time::Time;
 const SMALL_BYTES: usize = MEMORY_STEP_BYTES;
 
 impl Hdwrr {
-    /// Queues a frame. The result contains drops in its own lane. Drops in the tenant's other lanes are added to `drops`.
+    /// Queues a frame. The result contains drops in its own lane. Drops in the tenant's other lanes are added to
+    /// `drops`.
     pub fn push(
         &mut self,
         tenant: TenantKey,
@@ -99,7 +100,8 @@ impl Hdwrr {
 }
 
 impl Flow {
-    /// Frees memory for a reliable frame by dropping the tenant's own lossy frames. Returns true if the frame may enter.
+    /// Frees memory for a reliable frame by dropping the tenant's own lossy frames. Returns true if the frame may
+    /// enter.
     ///
     /// The tenant's own flood would otherwise take each byte as soon as it is free.
     fn displace_lossy(

@@ -1,4 +1,5 @@
-//! Charges the frames that are queued for another broker to their tenants' memory accounts, and drops frames of tenants above their limits.
+//! Charges the frames that are queued for another broker to their tenants' memory accounts, and drops frames of tenants
+//! above their limits.
 //!
 //! A queue checks its tenant's memory limit once per step of new bytes, and charges whole steps. So a message costs one
 //! comparison, shared counters are rarely touched, and light traffic never touches them.

@@ -18,7 +18,8 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    /// Applies the changes of a tenant's lanes since the last call, and charges its memory. The caller updates `active`.
+    /// Applies the changes of a tenant's lanes since the last call, and charges its memory. The caller updates
+    /// `active`.
     pub(super) fn update(&mut self, tenant: TenantKey, flow: &mut Flow, pool: Option<&Arc<Pool>>) {
         let bytes = flow.lanes.bytes();
         let held = flow.lanes.held();

@@ -38,8 +38,8 @@ fn longest_run(order: &[u32]) -> usize {
 }
 
 proptest! {
-    /// Over every interval, the bytes per weight of two backlogged tenants differ by at most two slices of each. The other
-    /// tenants come and go.
+    /// Over every interval, the bytes per weight of two backlogged tenants differ by at most two slices of each. The
+    /// other tenants come and go.
     #[test]
     fn backlogged_tenants_are_never_far_apart(weights in prop::collection::vec(weight(), 2..=6), rate in 1u64..40_000_000, seed: u64) {
         let mut random = Random(seed);

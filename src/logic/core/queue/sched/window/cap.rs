@@ -1,8 +1,9 @@
 //! Lowers the send window below its floor when many bridges overflow the buffer of one link.
 //!
-//! Each bridge keeps a few packets in flight, however slow its path is. A dozen bridges together can exceed what a thin link
-//! and its buffer hold, and then lose most of their packets. The cap ends that by additive increase and multiplicative
-//! decrease, as TCP Reno does, but continues below one packet. The writer then pauses between its packets.
+//! Each bridge keeps a few packets in flight, however slow its path is. A dozen bridges together can exceed what a thin
+//! link and its buffer hold, and then lose most of their packets. The cap ends that by additive increase and
+//! multiplicative decrease, as TCP Reno does, but continues below one packet. The writer then pauses between its
+//! packets.
 //!
 //! Random loss on a radio link must not lower the window, so losses count only while the path has a queue.
 

@@ -1,9 +1,9 @@
-//! Computes the *headroom* of the congestion window: the bytes allowed in flight beyond `rate × least round trip`. It is counted in
-//! microseconds at that rate.
+//! Computes the *headroom* of the congestion window: the bytes allowed in flight beyond `rate × least round trip`. It
+//! is counted in microseconds at that rate.
 //!
-//! Headroom finds a rate that has grown, and makes up for lost packets and for a delay that varies. It grows ever faster
-//! while the fastest packet of each round did not wait. A queue takes it away again. `path_micros` is the round trip
-//! without a queue of the sender's own.
+//! Headroom finds a rate that has grown, and makes up for lost packets and for a delay that varies. It grows ever
+//! faster while the fastest packet of each round did not wait. A queue takes it away again. `path_micros` is the round
+//! trip without a queue of the sender's own.
 
 use super::round::Round;
 

@@ -32,8 +32,8 @@ impl LeastRtt {
         Self { micros, full_micros: None, measured: now, measuring: None }
     }
 
-    /// Returns the least round trip of full packets. They are acknowledged in pairs, which take `pair_micros` to pass the
-    /// link. So it may exceed that of a small packet by this much, without any queue.
+    /// Returns the least round trip of full packets. They are acknowledged in pairs, which take `pair_micros` to pass
+    /// the link. So it may exceed that of a small packet by this much, without any queue.
     pub(super) fn micros(&self, pair_micros: u64) -> u64 {
         self.full_micros.map_or(self.micros, |full_micros| full_micros.min(self.micros.saturating_add(pair_micros)))
     }

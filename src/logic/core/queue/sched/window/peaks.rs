@@ -1,4 +1,5 @@
-//! Tracks the recent maxima of the delivery rate and of bursts of acknowledgements, from which congestion control sizes its window.
+//! Tracks the recent maxima of the delivery rate and of bursts of acknowledgements, from which congestion control sizes
+//! its window.
 
 use crate::limits::{SEND_BURST_MICROS_MAX, SEND_BURST_MICROS_MIN};
 use crate::time::Time;

@@ -1,4 +1,5 @@
-//! Collects the acknowledgements, losses and round-trip times of one *round* of congestion control, which lasts at least one round trip.
+//! Collects the acknowledgements, losses and round-trip times of one *round* of congestion control, which lasts at
+//! least one round trip.
 
 use super::Delivered;
 use crate::time::Time;

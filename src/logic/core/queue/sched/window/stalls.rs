@@ -1,7 +1,8 @@
-//! Infers packet loss from head-of-line blocking when QUIC is tunnelled over TCP. TCP hides each loss, but it delays the packets
-//! behind it for about a round trip.
+//! Infers packet loss from head-of-line blocking when QUIC is tunnelled over TCP. TCP hides each loss, but it delays
+//! the packets behind it for about a round trip.
 
-/// Shortest delay that counts as a stall, in microseconds. Shorter ones come from busy machines and delayed acknowledgements.
+/// Shortest delay that counts as a stall, in microseconds. Shorter ones come from busy machines and delayed
+/// acknowledgements.
 const HOLD_UP_MICROS_MIN: u64 = 30_000;
 /// Rounds without a stall that make up for one with it.
 const ROUNDS_PER_HOLD_UP: u16 = 24;

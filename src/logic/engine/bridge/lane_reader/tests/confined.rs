@@ -1,5 +1,5 @@
-//! A stolen site in region-b, whose neighbour is the tenant's home. Each forbidden frame also meets a tenant without `confine_sites`, where
-//! it must pass.
+//! A stolen site in region-b, whose neighbour is the tenant's home. Each forbidden frame also meets a tenant without
+//! `confine_sites`, where it must pass.
 
 use glocal_core::access::bundle::{AgentRule, Fleet, Site, StreamTerms};
 use glocal_core::delivery::replies::ReplyRoute;

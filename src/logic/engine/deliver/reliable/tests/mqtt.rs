@@ -267,7 +267,8 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     assert_eq!(line.got(&mut new), ["CONNACK 00 00"]);
     assert_eq!((other.read(&mut line.nodes[B]), spy.read()), (vec![], vec![]));
 
-    // Another agent cannot end the session, and an older session that does not answer delays the client only for a moment.
+    // Another agent cannot end the session, and an older session that does not answer delays the client only for a
+    // moment.
     let name =
         glocal_core::mqtt::session_name(&crate::fixtures::label("region-a"), &crate::fixtures::label("alice"), "v5");
     line.client(B, "mallory").publish(&mut line.nodes[B], &name, b"cv5");

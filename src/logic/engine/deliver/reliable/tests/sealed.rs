@@ -358,7 +358,8 @@ fn a_replay_is_not_delivered_before_or_after_a_restart() {
         line.refuses(&caught, DropReason::Replayed);
         assert_eq!(messages(&far.read()).len(), 1);
 
-        // A broker that could start in its old incarnation would take the frame. This shows that nothing else refuses it.
+        // A broker that could start in its old incarnation would take the frame. This shows that nothing else refuses
+        // it.
         for (incarnation, copies) in [(7, 1), (8, 0)] {
             line.restart(&keys, incarnation);
             let mut far = line.client(B, "far");

@@ -17,7 +17,8 @@ const SITE_PULL: &str = "$JS.plant.API.CONSUMER.MSG.NEXT.S.C";
 const NONE: [&str; 0] = [];
 
 impl Line {
-    /// Returns a line in which the home stores `x.>`, and the site `names`. Also returns the ports of the home and the site.
+    /// Returns a line in which the home stores `x.>`, and the site `names`. Also returns the ports of the home and the
+    /// site.
     pub(super) fn with_site(names: Option<&str>) -> (Self, Port, Port) {
         let (mut line, home) = Self::homed();
         line.edit(|section| section.set_sites(vec![Site::new(SiteName::parse("plant").unwrap(), node(NODES[A]))]));

@@ -10,7 +10,8 @@ use crate::limits::MQTT_PATIENCE_MS_MAX;
 use crate::message::queued::Copies;
 use crate::shared::repeats::Done;
 
-/// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish keeps that much.
+/// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish
+/// keeps that much.
 const MQTT_LOGGED_TOPIC_BYTES_MAX: usize = 64;
 
 #[derive(Debug)]

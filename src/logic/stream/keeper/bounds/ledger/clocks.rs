@@ -1,7 +1,7 @@
 //! Divides a rate among the names that use it, so that the debt of one name does not stop another.
 //!
-//! Each name has a virtual clock. Work advances it by the time that the work takes at the whole rate, multiplied by the number of names
-//! with a debt. A name pauses while its clock is more than one burst ahead.
+//! Each name has a virtual clock. Work advances it by the time that the work takes at the whole rate, multiplied by the
+//! number of names with a debt. A name pauses while its clock is more than one burst ahead.
 
 use std::collections::{BTreeMap, BTreeSet};
 

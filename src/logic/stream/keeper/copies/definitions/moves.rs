@@ -1,11 +1,13 @@
 //! Moves subjects between the streams of a site, although each stream has a definition of its own.
 //!
-//! A stream is *moving* from a change of its subjects until all sites have confirmed it. Its definition carries those of the other moving
-//! streams that the site lacks, its *companions*. The site takes them as one set of changes, so a subject is never without a stream there.
+//! A stream is *moving* from a change of its subjects until all sites have confirmed it. Its definition carries those
+//! of the other moving streams that the site lacks, its *companions*. The site takes them as one set of changes, so a
+//! subject is never without a stream there.
 //!
-//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. So each moving stream first
-//! *yields*: it gets a definition with only the subjects that it has had all the time. After that, the whole definitions fit in any order.
-//! All of them leave together, so that they are neighbours in the site's queue. Later releases ignore a definition that yields.
+//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. So each
+//! moving stream first *yields*: it gets a definition with only the subjects that it has had all the time. After that,
+//! the whole definitions fit in any order. All of them leave together, so that they are neighbours in the site's queue.
+//! Later releases ignore a definition that yields.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, SiteName};
@@ -62,7 +64,8 @@ impl Copies<'_> {
         [id].into_iter().chain(others).take(MOVING_STREAMS_MAX).collect()
     }
 
-    /// Sends the definition with which a stream yields. It is older than the whole one, so its repetition changes nothing.
+    /// Sends the definition with which a stream yields. It is older than the whole one, so its repetition changes
+    /// nothing.
     pub(super) fn send_yielding(&mut self, id: StreamId, site: &SiteName) {
         let steady = self.defined(id).and_then(|defined| defined.steady_subjects.clone());
         let Some((mut subjects, (stream, mut definition))) = steady.zip(self.definition_for(id, site)) else { return };
@@ -80,8 +83,8 @@ impl Copies<'_> {
         self.send(Answer { reply, ..Answer::new(target, payload) });
     }
 
-    /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each of them has a
-    /// request of its own, whose answer tells the reason.
+    /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each
+    /// of them has a request of its own, whose answer tells the reason.
     pub(super) fn take_together(
         &mut self,
         name: &str,
@@ -113,8 +116,8 @@ impl Copies<'_> {
         Some(Change { stream: name.to_owned(), kind, operation: wanted.request(rights, operation) })
     }
 
-    /// At a site: refuses a publish whose subject has left for a stream of the home while the message was on its way here. Otherwise
-    /// an MQTT client would get an acknowledgement for a message that no store has.
+    /// At a site: refuses a publish whose subject has left for a stream of the home while the message was on its way
+    /// here. Otherwise an MQTT client would get an acknowledgement for a message that no store has.
     pub(in crate::keeper) fn check_not_moved(&mut self, subject: &str) -> Result<(), ApiError> {
         let Some(name) = literal(subject).filter(|_| self.site().is_some() && !is_of_bucket(subject)) else {
             return Ok(());

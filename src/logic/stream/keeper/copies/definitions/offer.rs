@@ -1,5 +1,5 @@
-//! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has lost its stream.
-//! A definition that a site has taken causes no further message.
+//! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has
+//! lost its stream. A definition that a site has taken causes no further message.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,8 @@ impl Copies<'_> {
         let is_news = !is_same || row.defined.is_none();
         let former = row.defined.as_ref().and_then(|defined| author.of_agent(&defined.author));
         let has_lapsed = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
-        // Clients repeat their streams at every start. A short-lived one must not become the author of a definition that works.
+        // Clients repeat their streams at every start. A short-lived one must not become the author of a definition
+        // that works.
         if is_repeated && !is_news && !has_faults && !has_lapsed {
             definitions.stated.insert(id);
             return Ok(());

@@ -1,4 +1,5 @@
-//! Makes or changes a site's stream by a definition of the home. The request passes the same checks as one of its author would.
+//! Makes or changes a site's stream by a definition of the home. The request passes the same checks as one of its
+//! author would.
 
 use std::sync::Arc;
 

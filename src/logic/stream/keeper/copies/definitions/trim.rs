@@ -1,5 +1,6 @@
-//! Keeps a site from filling up. When it is half full, it deletes the oldest messages of its marked logs that the home has confirmed.
-//! The other half is for a cut. That holds for its quota, for its disk, and for each log with a limit of its own.
+//! Keeps a site from filling up. When it is half full, it deletes the oldest messages of its marked logs that the home
+//! has confirmed. The other half is for a cut. That holds for its quota, for its disk, and for each log with a limit of
+//! its own.
 
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;

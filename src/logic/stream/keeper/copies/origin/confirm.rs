@@ -1,11 +1,13 @@
-//! Advances the consumer that feeds a source or mirror (the *copy*) over acknowledged messages. It also counts the messages that the
-//! copy has *missed*, because they were deleted before they were sent.
+//! Advances the consumer that feeds a source or mirror (the *copy*) over acknowledged messages. It also counts the
+//! messages that the copy has *missed*, because they were deleted before they were sent.
 //!
-//! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the pending ones,
-//! that gives the number of all matching messages so far. A position says how many of them the copy has got or missed. Those that
-//! are neither in this number nor still to be sent were missed since. So the origin needs no list of what it has sent.
+//! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the
+//! pending ones, that gives the number of all matching messages so far. A position says how many of them the copy has
+//! got or missed. Those that are neither in this number nor still to be sent were missed since. So the origin needs no
+//! list of what it has sent.
 //!
-//! A source gets no schedules. They are pending like other messages, but leave the count when they are passed or deleted.
+//! A source gets no schedules. They are pending like other messages, but leave the count when they are passed or
+//! deleted.
 
 use std::sync::Arc;
 
@@ -152,9 +154,11 @@ impl Copies<'_> {
             && self.catalog().consumer(id)?.is_of_source())
     }
 
-    /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a step for each.
+    /// Moves the consumer of a copy forwards to the confirmed sequence. A stream that deletes such messages takes a
+    /// step for each.
     ///
-    /// The position and these deletions are [deferred](Deadline) together, so a lone message costs its origin one commit.
+    /// The position and these deletions are [deferred](Deadline) together, so a lone message costs its origin one
+    /// commit.
     pub(super) fn follow_confirmation(&mut self, id: ConsumerId, confirmed: u64) -> Result<Progress, StepError> {
         if self.catalog().consumer(id)?.position.looked >= confirmed {
             return Ok(Progress::Done(()));
@@ -170,7 +174,8 @@ impl Copies<'_> {
         Ok(progress)
     }
 
-    /// Returns true if a stream reports the deletion of finished messages to a bucket's mirror. A crash must not undo a reported deletion.
+    /// Returns true if a stream reports the deletion of finished messages to a bucket's mirror. A crash must not undo a
+    /// reported deletion.
     fn reports_finished(&self, stream: StreamId) -> Result<bool, ApiError> {
         let deletes = self.catalog().stream(stream)?.row.config.retention != Retention::Limits;
         Ok(deletes && self.catalog().consumers_of(stream).any(Consumer::is_of_bucket_mirror))

@@ -1,12 +1,12 @@
 //! Records the deletions in a key-value bucket or object store, and reports them to its mirror, which repeats them.
 //!
-//! The consumer stores a few ranges that contain all deleted sequences, and may contain messages, too. A *report* takes these
-//! ranges, and names each gap that the index has in them. It can be sent any number of times. The next report begins when the
-//! mirror has confirmed this one.
+//! The consumer stores a few ranges that contain all deleted sequences, and may contain messages, too. A *report* takes
+//! these ranges, and names each gap that the index has in them. It can be sent any number of times. The next report
+//! begins when the mirror has confirmed this one.
 //!
-//! A mirror never gets a message that was deleted before its batch. A restore can bring that message back without the loss of any
-//! other one, so the lives of the stream do not show it. The consumer therefore counts its deletions, anew after each start, and
-//! a position names the count.
+//! A mirror never gets a message that was deleted before its batch. A restore can bring that message back without the
+//! loss of any other one, so the lives of the stream do not show it. The consumer therefore counts its deletions, anew
+//! after each start, and a position names the count.
 
 use std::ops::RangeInclusive;
 
@@ -22,14 +22,16 @@ use crate::limits::{COPY_BATCH_ITEMS_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{Erased, Mode, Position, Report};
 use crate::rows::{Deletions, Entry};
 
-/// Number of ranges in which an origin notes the deletions that the mirror of a bucket lacks. Further ones widen a range.
+/// Number of ranges in which an origin notes the deletions that the mirror of a bucket lacks. Further ones widen a
+/// range.
 const COPY_DELETION_RANGES_MAX: usize = 32;
-/// Pause between two reports of deletions to one mirror, in microseconds for each message that the first one has passed.
+/// Pause between two reports of deletions to one mirror, in microseconds for each message that the first one has
+/// passed.
 const COPY_DELETION_PAUSE_US: u64 = 10;
 
 impl Deletions {
-    /// Returns true if the deletions that a mirror at this position lacks are all among the stored ranges, and if none that it
-    /// has seen was undone.
+    /// Returns true if the deletions that a mirror at this position lacks are all among the stored ranges, and if none
+    /// that it has seen was undone.
     pub(super) fn knows(&self, position: &Position) -> bool {
         let Position { report, erased, .. } = position;
         let covers = |own: &Erased| own.since_ns == erased.since_ns && own.count >= erased.count;
@@ -85,7 +87,8 @@ impl Consumer {
         true
     }
 
-    /// Returns the latest count of deletions for a position, and marks it as sent. That mark is committed before the batch leaves.
+    /// Returns the latest count of deletions for a position, and marks it as sent. That mark is committed before the
+    /// batch leaves.
     pub(super) fn serve_erased(&mut self, cache: &mut Cache) -> Erased {
         let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return Erased::default() };
         let Some(&erased) = deletions.erased.last() else { return Erased::default() };
@@ -107,7 +110,8 @@ impl Consumer {
 }
 
 impl Copies<'_> {
-    /// Adds the gaps of one block of the index to the draft. If there is nothing to add, returns the time of the next report.
+    /// Adds the gaps of one block of the index to the draft. If there is nothing to add, returns the time of the next
+    /// report.
     pub(super) fn add_deletions(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let (Some(row), Some(run)) = (&consumer.row.copy, &consumer.run) else { return Ok(Progress::Done(None)) };
@@ -160,7 +164,8 @@ impl Copies<'_> {
     }
 }
 
-/// Collects the gaps that a range has before and between `entries`, which are its next ones. Returns the first sequence that is left.
+/// Collects the gaps that a range has before and between `entries`, which are its next ones. Returns the first sequence
+/// that is left.
 fn find_gaps(entries: &[Entry], range: RangeInclusive<u64>, gaps: &mut Vec<RangeInclusive<u64>>) -> u64 {
     let (mut next, to) = range.into_inner();
     let end = to.saturating_add(1);

@@ -2,12 +2,14 @@
 //!
 //! A *life* is an epoch of a stream: a new one begins with the first message after its rows were read from the store.
 //!
-//! A life is never continued after a restart or a restore. So two histories with a common life are equal up to the lower of their two
-//! ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The restored stream stores 31 to 90
-//! in the life B. The copy continues after 30, although the stream has a message 50 again.
+//! A life is never continued after a restart or a restore. So two histories with a common life are equal up to the
+//! lower of their two ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The
+//! restored stream stores 31 to 90 in the life B. The copy continues after 30, although the stream has a message 50
+//! again.
 //!
-//! A stream remembers [`LIVES_MAX`] lives besides those of a position, so a copy continues from a backup of that age. The consumer of
-//! a copy also keeps the last ones in which it has served, so no number of starts during a partition makes the copy repeat a message.
+//! A stream remembers [`LIVES_MAX`] lives besides those of a position, so a copy continues from a backup of that age.
+//! The consumer of a copy also keeps the last ones in which it has served, so no number of starts during a partition
+//! makes the copy repeat a message.
 
 use glocal_core::jetstream::ApiError;
 
@@ -101,8 +103,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Makes the consumer remember the life of the copy's position longer than any other. The copy needs it again if the next batches
-    /// never arrive.
+    /// Makes the consumer remember the life of the copy's position longer than any other. The copy needs it again if
+    /// the next batches never arrive.
     pub(super) fn keep_life(&mut self, id: ConsumerId, from: Continuation) -> Result<(), ApiError> {
         let present = self.lives(id.stream)?.last().map(|life| life.id);
         let Some(life) = from.life.filter(|life| Some(life.id) != present) else { return Ok(()) };
@@ -114,8 +116,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Prepares the end of a stream's present life. The consumers that have sent batches in it remember its last sequence. If the
-    /// list of lives for positions is full, its oldest one moves to the stream's earlier lives.
+    /// Prepares the end of a stream's present life. The consumers that have sent batches in it remember its last
+    /// sequence. If the list of lives for positions is full, its oldest one moves to the stream's earlier lives.
     pub(in crate::keeper) fn end_life(&mut self, stream: StreamId) -> Result<(), ApiError> {
         let lives = self.lives(stream)?;
         let (Some(&oldest), Some(&life)) = (lives.first(), lives.last()) else { return Ok(()) };
@@ -144,7 +146,8 @@ impl CopyRow {
     }
 }
 
-/// Returns the last sequence up to which the histories of a copy and of its origin are equal, with the origin's life that shows it.
+/// Returns the last sequence up to which the histories of a copy and of its origin are equal, with the origin's life
+/// that shows it.
 fn common_life(position: &Position, own: &[Life]) -> Option<(u64, Life)> {
     let common = position.lives.iter().filter_map(|life| {
         let known = own.iter().find(|known| known.id == life.id)?;

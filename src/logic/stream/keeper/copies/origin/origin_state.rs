@@ -1,8 +1,9 @@
-//! Adds the *origin's state* to a replication batch at the sending end. It has facts about the replicated stream (the *origin*): its clock,
-//! its epochs (*lives*), and the number of messages that a restore has left.
+//! Adds the *origin's state* to a replication batch at the sending end. It has facts about the replicated stream (the
+//! *origin*): its clock, its epochs (*lives*), and the number of messages that a restore has left.
 //!
-//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position names. The
-//! origin counts its messages of these lives after the position. If there are fewer, a restore has lost the others.
+//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position
+//! names. The origin counts its messages of these lives after the position. If there are fewer, a restore has lost the
+//! others.
 
 use glocal_core::jetstream::ApiError;
 
@@ -59,7 +60,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the copy has no use for it.
+    /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the
+    /// copy has no use for it.
     pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());

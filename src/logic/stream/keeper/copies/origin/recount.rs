@@ -1,10 +1,10 @@
-//! Estimates how many messages a source or mirror (the *copy*) has missed, when the replicated stream (the *origin*) has lost its own
-//! count. That happens after a restore, or after the deletion of the copy's consumer.
+//! Estimates how many messages a source or mirror (the *copy*) has missed, when the replicated stream (the *origin*)
+//! has lost its own count. That happens after a restore, or after the deletion of the copy's consumer.
 //!
-//! Deleted messages have left no subject, so the origin sees only *gaps*: sequences after the copy's position without a message.
-//! Without filters, each gap is a missed message. With filters, the position's [`Horizon`] says how many messages matched up to the
-//! last sequence of which the copy has heard. Those that the origin no longer has are missed. A later gap may be a missed message or
-//! not, so it has a figure of its own.
+//! Deleted messages have left no subject, so the origin sees only *gaps*: sequences after the copy's position without a
+//! message. Without filters, each gap is a missed message. With filters, the position's [`Horizon`] says how many
+//! messages matched up to the last sequence of which the copy has heard. Those that the origin no longer has are
+//! missed. A later gap may be a missed message or not, so it has a figure of its own.
 
 use glocal_core::jetstream::ApiError;
 
@@ -42,7 +42,8 @@ impl Consumer {
         }
     }
 
-    /// Returns the number of messages that the copy awaits by its horizon, and the last sequence that one of them can have here.
+    /// Returns the number of messages that the copy awaits by its horizon, and the last sequence that one of them can
+    /// have here.
     pub(super) fn awaited(&self, from: Continuation) -> Option<(u64, u64)> {
         let position = self.run.as_ref()?.position.as_ref().filter(|_| from.restart.is_none())?;
         let horizon = position.horizon().filter(|_| self.needs_horizon())?;
@@ -50,8 +51,8 @@ impl Consumer {
         Some((horizon.matched.saturating_sub(position.match_count.messages), last))
     }
 
-    /// Returns the horizon for the next position, if the copy needs one. It stays the same until another message matches, so an
-    /// idle copy writes no row.
+    /// Returns the horizon for the next position, if the copy needs one. It stays the same until another message
+    /// matches, so an idle copy writes no row.
     pub(super) fn next_horizon(&self, last: u64) -> Option<Horizon> {
         let run = self.run.as_ref().filter(|_| self.needs_horizon())?;
         let matched = self.matched().saturating_sub(run.cursor?.schedules);
@@ -90,7 +91,8 @@ impl Copies<'_> {
         Ok(Cursor { recount: Some(recount), ..cursor })
     }
 
-    /// Makes one step of the search. Limits delete the oldest messages, so it looks at the later ones, which stay meanwhile.
+    /// Makes one step of the search. Limits delete the oldest messages, so it looks at the later ones, which stay
+    /// meanwhile.
     pub(super) fn search_gaps(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let spans = self.spans(id.stream)?;
         let Parts { catalog, cache, .. } = self.parts();

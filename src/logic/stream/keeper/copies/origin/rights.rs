@@ -1,5 +1,5 @@
-//! Checks the rights of the client on whose behalf a source or mirror replicates a stream. Rules are the same in all stores, so the
-//! sending end can check the rights for both ends.
+//! Checks the rights of the client on whose behalf a source or mirror replicates a stream. Rules are the same in all
+//! stores, so the sending end can check the rights for both ends.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ impl Creator {
 }
 
 impl Copies<'_> {
-    /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store them.
+    /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store
+    /// them.
     pub(super) fn creator_rights(
         &mut self,
         stream: StreamId,

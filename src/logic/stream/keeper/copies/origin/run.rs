@@ -1,8 +1,8 @@
-//! Holds the sending end's state of one *run*: the series of replication batches that a stream (the *origin*) sends in response to a
-//! request of a source or mirror (the *copy*).
+//! Holds the sending end's state of one *run*: the series of replication batches that a stream (the *origin*) sends in
+//! response to a request of a source or mirror (the *copy*).
 //!
-//! The state has the next batch (the *draft*) and the flow control window of unacknowledged batches. It is not stored. The *mark* of
-//! a position is its digest.
+//! The state has the next batch (the *draft*) and the flow control window of unacknowledged batches. It is not stored.
+//! The *mark* of a position is its digest.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -24,9 +24,11 @@ use crate::keeper::{Address, Answer, Quota, Rights};
 use crate::limits::{COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MIN};
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
-/// Time for which a timely confirmation shows that a link is fast, in milliseconds. A mobile link can become thin at any moment.
+/// Time for which a timely confirmation shows that a link is fast, in milliseconds. A mobile link can become thin at
+/// any moment.
 const COPY_FAST_LINK_MS: u64 = 5_000;
-/// Time for the confirmation of a batch above which the window shrinks, in milliseconds. It keeps the queues of a slow link short.
+/// Time for the confirmation of a batch above which the window shrinks, in milliseconds. It keeps the queues of a slow
+/// link short.
 const COPY_CONFIRMATION_MS: u64 = 1000;
 
 /// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
@@ -46,8 +48,8 @@ pub(in crate::keeper) struct Run {
     pub(super) confirmed: u64,
     /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
     pub(super) cursor: Option<Cursor>,
-    /// Count of the messages that the origin still has of those that the copy awaits. From it, the first batch shows the copy how
-    /// many a restore has lost.
+    /// Count of the messages that the origin still has of those that the copy awaits. From it, the first batch shows
+    /// the copy how many a restore has lost.
     pub(super) kept: Option<Kept>,
     pub(super) draft: Draft,
     pub(super) window: Window,
@@ -118,7 +120,8 @@ pub(super) struct Window {
     asked_bytes: usize,
     /// Shortest time in which a batch was confirmed, in microseconds.
     least_rtt_micros: u64,
-    /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this estimate expires.
+    /// Encoded size of the largest batch that was recently confirmed in time, in bytes, and the time at which this
+    /// estimate expires.
     carried_bytes: usize,
     carried_until: Time,
 }
@@ -250,12 +253,14 @@ impl Window {
         }
     }
 
-    /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than any window.
+    /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than
+    /// any window.
     pub(super) fn has_room(&self) -> bool {
         self.used_bytes < self.size_bytes.min(self.asked_bytes)
     }
 
-    /// Returns the size of a part that arrives within a few seconds. On a fast link, batches need no parts, which would cost time.
+    /// Returns the size of a part that arrives within a few seconds. On a fast link, batches need no parts, which would
+    /// cost time.
     fn part_bytes(&self, now: Time) -> usize {
         let carried_bytes = if now < self.carried_until { self.carried_bytes } else { 0 };
         (2 * carried_bytes).max(COPY_PART_BYTES)

@@ -26,7 +26,8 @@ use crate::rows::{Entry, Stored};
 const BATCH_COST: u64 = 256;
 
 impl Copies<'_> {
-    /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the run.
+    /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the
+    /// run.
     pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let result = match self.serve_run(id) {
             Err(StepError::Refused(error)) => {
@@ -168,7 +169,8 @@ impl Copies<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Removes the origin from a message for a copy of release 0.8.0, if that is a source or could find the message too large.
+    /// Removes the origin from a message for a copy of release 0.8.0, if that is a source or could find the message too
+    /// large.
     fn fitted_to_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {

@@ -38,7 +38,8 @@ impl Copies<'_> {
 }
 
 impl CopiesView<'_> {
-    /// Returns the stream and the subject that a message of the quarantine `from` would get, or the reason why it stays.
+    /// Returns the stream and the subject that a message of the quarantine `from` would get, or the reason why it
+    /// stays.
     pub(super) fn destination(&self, from: StreamId, message: &Locked) -> Result<(StreamId, Arc<str>), ApiError> {
         let held = self.catalog.stream(from)?.row.quarantine.as_deref().ok_or_else(ApiError::stream_not_found)?;
         if !self.sites.has(&held.site) {

@@ -1,7 +1,7 @@
 //! Buffers and decompresses the replication batches that have arrived for a source or mirror.
 //!
-//! Answers arrive between steps, outside the tenant's turn. So a packed batch only reserves its memory then, and a step of its own
-//! unpacks it. All later batches wait behind it.
+//! Answers arrive between steps, outside the tenant's turn. So a packed batch only reserves its memory then, and a step
+//! of its own unpacks it. All later batches wait behind it.
 
 use super::{Run, batch_bytes};
 use crate::keeper::SourceId;

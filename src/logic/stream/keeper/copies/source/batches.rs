@@ -1,8 +1,8 @@
-//! Stores the replication batches that a source or mirror has received: one message in each step, together with the position after
-//! it.
+//! Stores the replication batches that a source or mirror has received: one message in each step, together with the
+//! position after it.
 //!
-//! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and here they
-//! would let one site stop the copy or delete the messages of another.
+//! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and
+//! here they would let one site stop the copy or delete the messages of another.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -62,7 +62,8 @@ impl Source {
         Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
     }
 
-    /// Removes `kept` from the first batch. A second check of this batch would compare it with the lag that the batch itself has set.
+    /// Removes `kept` from the first batch. A second check of this batch would compare it with the lag that the batch
+    /// itself has set.
     fn forget_kept(&mut self) {
         if let Some(origin_state) = self.run_mut().and_then(|run| run.batches.front_mut()?.origin_state.as_mut()) {
             origin_state.kept = None;
@@ -76,7 +77,8 @@ impl Copies<'_> {
         let result = self.try_next(id);
         self.sources_mut().recount(id);
         if let Err(StepError::Refused(error)) = result {
-            // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes on after a repair.
+            // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes
+            // on after a repair.
             let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
             self.fail_source(id, Fault { state, error });
             return Ok(Progress::More);
@@ -161,7 +163,8 @@ impl Copies<'_> {
         Ok(false)
     }
 
-    /// Returns the number of messages in a copy's lag that the origin has lost by a restore or replacement, as the first batch shows.
+    /// Returns the number of messages in a copy's lag that the origin has lost by a restore or replacement, as the
+    /// first batch shows.
     fn lost_by_origin(&self, id: SourceId) -> Result<u64, ApiError> {
         let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
@@ -175,8 +178,8 @@ impl Copies<'_> {
         })
     }
 
-    /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed messages.
-    /// So they count once, even if the stream has no room for the first message.
+    /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed
+    /// messages. So they count once, even if the stream has no room for the first message.
     fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
@@ -208,15 +211,16 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart counts once.
+    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart
+    /// counts once.
     fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
         self.enter_batch(id, 0)?;
         self.pause_source(id, self.now());
         Ok(id)
     }
 
-    /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same stream. So a site
-    /// that is renamed repeats nothing. Returns true if the copy asks again from there.
+    /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same
+    /// stream. So a site that is renamed repeats nothing. Returns true if the copy asks again from there.
     fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let source = self.sources().source(id)?;
         if source.row.position.is_some() {
@@ -299,7 +303,8 @@ impl Copies<'_> {
         self.set_aside(id, stored).map(Progress::Done)
     }
 
-    /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all the time.
+    /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all
+    /// the time.
     fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
         let Parts { cache, sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
@@ -314,8 +319,8 @@ impl Copies<'_> {
         cache.visit(run.batches.len());
         let lag = run.lag();
         if was_full || run.blocked_since.get_or_insert(now).plus_millis(COPY_IDLE_MS) <= now {
-            // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches again, so
-            // large ones make it rare.
+            // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches
+            // again, so large ones make it rare.
             let pause_ms = if run.is_metered() {
                 (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REST_MS, METERED_FULL_MS_MAX)
             } else {
@@ -419,7 +424,8 @@ impl Copies<'_> {
     }
 }
 
-/// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have filtered.
+/// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have
+/// filtered.
 fn select<'p>(plan: &'p Plan, message: &Message) -> Result<(&'p Transform, Arc<str>), ApiError> {
     let failure = |problem: &str| {
         let kind = if plan.mode == Mode::Source { ErrorKind::SourceSetupFailed } else { ErrorKind::MirrorSetupFailed };

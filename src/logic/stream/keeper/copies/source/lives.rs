@@ -1,7 +1,8 @@
 //! Epochs (*lives*) of an origin stream that its source or mirror remembers, besides the few in its position.
 //!
-//! An origin that is restored from an old backup has never had the lives of the position, and would send all its messages again. Its
-//! answer lists the lives that it has. The copy finds the latest one that it remembers, too, and asks again with that one.
+//! An origin that is restored from an old backup has never had the lives of the position, and would send all its
+//! messages again. Its answer lists the lives that it has. The copy finds the latest one that it remembers, too, and
+//! asks again with that one.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ impl Copies<'_> {
         Ok(self.catalog().stream(id.stream)?.row.origin_lives.contains_key(&id.number))
     }
 
-    /// Remembers the lives in the first batch of a copy, if they are new. The position must move into this batch in the same step.
+    /// Remembers the lives in the first batch of a copy, if they are new. The position must move into this batch in the
+    /// same step.
     pub(super) fn remember_lives(&mut self, id: SourceId) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
@@ -58,7 +60,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Puts a common life into the position, if the first batch shows an origin that has none of it. Returns true if the copy asks again.
+    /// Puts a common life into the position, if the first batch shows an origin that has none of it. Returns true if
+    /// the copy asks again.
     pub(super) fn recall_life(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let Parts { catalog, cache, sources, .. } = self.parts();
         let source = sources.source(id)?;

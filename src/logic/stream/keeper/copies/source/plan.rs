@@ -1,5 +1,5 @@
-//! Validates the `sources` and `mirror` in a stream's configuration, and creates or removes the replication state (a *copy*) for each
-//! stream that they name.
+//! Validates the `sources` and `mirror` in a stream's configuration, and creates or removes the replication state (a
+//! *copy*) for each stream that they name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Drops the unstored batches of brokers that were just revoked. A quarantine would take them for their successors'.
+    /// Drops the unstored batches of brokers that were just revoked. A quarantine would take them for their
+    /// successors'.
     fn drop_batches_of_revoked(&mut self, before: &Sites) {
         let has_changed =
             |site: &str| before.brokers.get(site).is_some_and(|old| Some(old) != self.sites().brokers.get(site));
@@ -49,8 +50,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender. `old` is the
-    /// stream that the request updates.
+    /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender.
+    /// `old` is the stream that the request updates.
     pub(in crate::keeper) fn check_origins(
         &mut self,
         draft: &Draft,
@@ -97,7 +98,8 @@ impl Copies<'_> {
         wanted.saturating_sub(old.map_or(0, |id| self.sources().of(id).count())) as u64 * SOURCE_BYTES
     }
 
-    /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it replaces.
+    /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it
+    /// replaces.
     fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
         let before = old.map(|id| self.plans(id)).transpose()?.unwrap_or_default();
         let has_copied = |earlier: &&Wanted| {
@@ -139,7 +141,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy exists.
+    /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy
+    /// exists.
     fn check_creator(&self, config: &StreamConfig, origin: &Origin, rights: &dyn Rights) -> Result<(), ApiError> {
         let refusal = |lack: String| {
             let reason = format!("permission denied: a copy of '{}' needs the right to {lack}", origin.name);
@@ -168,8 +171,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No store sees the
-    /// configurations of another one, so other circles show in their messages, see `path`.
+    /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No
+    /// store sees the configurations of another one, so other circles show in their messages, see `path`.
     fn check_loop(&mut self, draft: &Draft, config: &StreamConfig) -> Result<(), ApiError> {
         let Parts { catalog, cache, sites, .. } = self.parts();
         let own = sites.own_name();
@@ -203,7 +206,8 @@ impl Copies<'_> {
         OriginKey { stream: origin.name.clone(), selection: origin.selection(), store: store.to_owned() }
     }
 
-    /// Returns the keys of the rows for one entry. With all sites, the template is first, and the stream itself is left out.
+    /// Returns the keys of the rows for one entry. With all sites, the template is first, and the stream itself is left
+    /// out.
     fn keys_of(&self, config: &StreamConfig, origin: &Origin) -> Vec<OriginKey> {
         let mut keys = vec![self.key_of(origin, origin.store())];
         if origin.is_of_all_sites() {
@@ -213,8 +217,8 @@ impl Copies<'_> {
         keys
     }
 
-    /// Gives a stream the copies that its configuration asks for, and ends all others. `creator` is the sender of the request that
-    /// has changed the configuration.
+    /// Gives a stream the copies that its configuration asks for, and ends all others. `creator` is the sender of the
+    /// request that has changed the configuration.
     pub(in crate::keeper) fn plan_sources(
         &mut self,
         stream: StreamId,
@@ -315,8 +319,8 @@ impl Copies<'_> {
         self.agenda_mut().set(Owner::Source(id), None);
     }
 
-    /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other copies keep
-    /// their creator, so that an update by a short-lived agent does not end them later.
+    /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other
+    /// copies keep their creator, so that an update by a short-lived agent does not end them later.
     pub(in crate::keeper) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
         let config = &self.catalog().stream(stream)?.row.config;
         // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.

@@ -1,9 +1,10 @@
-//! Handles the purges that clients send to the mirror of a key-value bucket or object store. It forwards them to the replicated
-//! stream (the *origin*), or refuses them.
+//! Handles the purges that clients send to the mirror of a key-value bucket or object store. It forwards them to the
+//! replicated stream (the *origin*), or refuses them.
 //!
-//! The mirror would never get purged messages again, so it deletes nothing for a client. NATS clients purge one subject where they
-//! read: the chunks of an object that they have deleted or replaced, or a deleted key. The mirror passes such a purge on to its
-//! origin, and later repeats the deletion like any other. It refuses all other purges and deletions.
+//! The mirror would never get purged messages again, so it deletes nothing for a client. NATS clients purge one subject
+//! where they read: the chunks of an object that they have deleted or replaced, or a deleted key. The mirror passes
+//! such a purge on to its origin, and later repeats the deletion like any other. It refuses all other purges and
+//! deletions.
 
 use std::collections::VecDeque;
 
@@ -154,7 +155,8 @@ impl CopiesView<'_> {
 
 /// Returns true if a purge with this filter means the same at the origin, which is in `store`.
 fn may_pass_on(plan: &Plan, store: &str, filter: &str) -> bool {
-    // NATS clients cannot write the description of an object to another site, and purge its chunks even if that has failed.
+    // NATS clients cannot write the description of an object to another site, and purge its chunks even if that has
+    // failed.
     let reaches_origin = store == SiteName::HOME || !filter.starts_with("$O.");
     let is_copied =
         literal(filter).is_some_and(|subject| plan.transforms.iter().any(|rule| rule.from.matches(subject)));

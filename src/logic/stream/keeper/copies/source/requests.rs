@@ -1,7 +1,7 @@
 //! Sends the replication requests of a source or mirror (the *copy*), and buffers the responses until they are stored.
 //!
-//! Responses do not wait in the queue of operations, and nothing slows their sender but its window. So a response that does not fit
-//! into the buffer is dropped, and the copy asks for it again.
+//! Responses do not wait in the queue of operations, and nothing slows their sender but its window. So a response that
+//! does not fit into the buffer is dropped, and the copy asks for it again.
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
@@ -22,14 +22,16 @@ use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, Str
 use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS};
 use crate::protocol::{Assembly, Reply, Request, Start, Want};
 
-/// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them again.
+/// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them
+/// again.
 const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
 /// The same while a backlog or the rest of a batch is expected, in milliseconds: one part at 3 kbit/s.
 const BUSY_SILENCE_MS: u64 = 45_000;
-/// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot commit, any number.
+/// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot
+/// commit, any number.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
 impl Copies<'_> {
@@ -299,7 +301,8 @@ impl Copies<'_> {
         self.sources().last_run
     }
 
-    /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack its way back.
+    /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack
+    /// its way back.
     fn repeat_request(&mut self, id: SourceId) -> Result<(), ApiError> {
         let Parts { sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;

@@ -51,8 +51,8 @@ impl CopiesView<'_> {
         Ok(ControlFlow::Continue(path.stamp(&message.headers, &place, origin)))
     }
 
-    /// Returns true if another source of the stream gets the same message straight from its first stream, and stores it under
-    /// the same subject. This is split horizon: only that source stores it.
+    /// Returns true if another source of the stream gets the same message straight from its first stream, and stores it
+    /// under the same subject. This is split horizon: only that source stores it.
     fn arrives_directly(
         &self,
         id: SourceId,

@@ -1,5 +1,5 @@
-//! The first half of a set of changes: fills the draft, passes each change to the checks of its single request, and finds the streams that
-//! exchange subjects. Nothing here changes a stream or a consumer.
+//! The first half of a set of changes: fills the draft, passes each change to the checks of its single request, and
+//! finds the streams that exchange subjects. Nothing here changes a stream or a consumer.
 
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::{ApiError, ErrorKind};

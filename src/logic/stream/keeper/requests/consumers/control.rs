@@ -31,7 +31,8 @@ impl Keeper {
         Ok(Paused { pause_remaining: remaining, ..paused })
     }
 
-    /// Refuses a sequence that could lie before the messages that a consumer's deliver policy has chosen, as nats-server does.
+    /// Refuses a sequence that could lie before the messages that a consumer's deliver policy has chosen, as
+    /// nats-server does.
     pub(super) fn check_reset(&mut self, id: ConsumerId, seq: u64) -> Result<Progress, StepError> {
         let config = &self.catalog.consumer(id)?.row.config;
         let reason = match config.deliver_policy {

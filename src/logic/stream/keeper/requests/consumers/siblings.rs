@@ -9,7 +9,8 @@ use crate::keeper::{ConsumerId, Keeper, Progress, StepError, StreamId, done};
 use crate::limits::CONSUMER_FILTERS_MAX;
 
 impl Keeper {
-    /// Checks the filters of a consumer against those of the stream's other consumers. `own` is `None` for a new consumer.
+    /// Checks the filters of a consumer against those of the stream's other consumers. `own` is `None` for a new
+    /// consumer.
     pub(in crate::keeper) fn check_siblings(
         &mut self,
         stream: StreamId,

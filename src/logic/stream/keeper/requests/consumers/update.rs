@@ -58,7 +58,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Checks that a consumer may get another configuration. Returns the jobs that it has passed, see [`Self::passed_jobs`].
+    /// Checks that a consumer may get another configuration. Returns the jobs that it has passed, see
+    /// [`Self::passed_jobs`].
     pub(in crate::keeper::requests) fn check_consumer_update(
         &mut self,
         draft: &Draft,
@@ -80,7 +81,8 @@ impl Keeper {
         self.passed_jobs(id, filters)
     }
 
-    /// Returns the jobs of a work queue that match new filters, and that the consumer has passed. No other consumer can take them.
+    /// Returns the jobs of a work queue that match new filters, and that the consumer has passed. No other consumer can
+    /// take them.
     ///
     /// An idle consumer goes back to the first one, so only that one is returned. A busy one must open them all.
     fn passed_jobs(&mut self, id: ConsumerId, filters: &[RawFilter]) -> Result<Progress<Vec<Entry>>, StepError> {

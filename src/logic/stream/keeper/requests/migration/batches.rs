@@ -1,5 +1,5 @@
-//! Handles `MIGRATE.STORE`, which applies a batch from a nats-server to a stream that is being migrated. Each step applies one
-//! message or deletion.
+//! Handles `MIGRATE.STORE`, which applies a batch from a nats-server to a stream that is being migrated. Each step
+//! applies one message or deletion.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::HEADERS_BYTES_MAX;
@@ -99,8 +99,8 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up, and the
-    /// limits of the stream.
+    /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up,
+    /// and the limits of the stream.
     fn store_migrated(&mut self, stream: StreamId, message: &Message, rights: &dyn Rights) -> Result<(), StepError> {
         if message.seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
@@ -131,7 +131,8 @@ impl Keeper {
     }
 
     fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
-        // Stores add headers to a message of the largest size, such as its sender, its origin or the facts of a dead letter.
+        // Stores add headers to a message of the largest size, such as its sender, its origin or the facts of a dead
+        // letter.
         if message.payload.len() > self.quota.payload_bytes as usize || message.headers.len() > HEADERS_BYTES_MAX {
             Err(ApiError::message_too_large())
         } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {

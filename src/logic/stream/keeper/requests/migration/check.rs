@@ -1,5 +1,5 @@
-//! Handles `MIGRATE.CHECK`, which lists the settings of a stream or consumer that a migration from a nats-server would refuse or
-//! change. It changes nothing.
+//! Handles `MIGRATE.CHECK`, which lists the settings of a stream or consumer that a migration from a nats-server would
+//! refuse or change. It changes nothing.
 
 use glocal_core::jetstream::ApiError;
 use serde_json::{Map, Value, json};

@@ -1,4 +1,5 @@
-//! The exact *place* of a consumer, as an export reads it and an import restores it: its position, and its open messages.
+//! The exact *place* of a consumer, as an export reads it and an import restores it: its position, and its open
+//! messages.
 //!
 //! A lease does not move, because its worker cannot acknowledge at another store. Its message is due there.
 

@@ -1,5 +1,5 @@
-//! Limits the exchange of MQTT messages and filters with a [confined site](glocal_core::access::bundle::Confinement) to the rights of
-//! its region. The home checks both directions.
+//! Limits the exchange of MQTT messages and filters with a [confined site](glocal_core::access::bundle::Confinement) to
+//! the rights of its region. The home checks both directions.
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
@@ -63,8 +63,8 @@ impl Sessions {
         is_own_author && writes(message.name.as_bytes()) && sender::names_only(region, message.headers)
     }
 
-    /// Returns a retained value without an author as one that its site pays for. Its header could name a client elsewhere. The values
-    /// that a restored home has asked for keep their writers.
+    /// Returns a retained value without an author as one that its site pays for. Its header could name a client
+    /// elsewhere. The values that a restored home has asked for keep their writers.
     pub(super) fn with_true_payer(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
         let is_unproved = |message: &Message<'_>| message.author.is_empty() && message.writer.is_some();
         let is_checked = self.confined(keeper, number).is_some() && !self.owes_values(number);

@@ -1,5 +1,5 @@
-//! Tracks the last retained MQTT message of each topic in the queue for another store. At a *site* (a tenant's further store), these
-//! are also the writes that the main store has yet to take.
+//! Tracks the last retained MQTT message of each topic in the queue for another store. At a *site* (a tenant's further
+//! store), these are also the writes that the main store has yet to take.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,8 +94,8 @@ impl Sessions {
         values.by_seq.insert(seq, value);
     }
 
-    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and no subscriber waits
-    /// for it.
+    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and no
+    /// subscriber waits for it.
     pub(super) fn note_last_value(&mut self, keeper: &mut Keeper, number: Number, seq: u64, value: LastValue) {
         let old_seq = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(&value.name));
         if let Some(old_seq) = old_seq
@@ -114,7 +114,8 @@ impl Sessions {
         }
     }
 
-    /// Notes that a limit has dropped a message. If it was the last value of its topic, the site gets all its values again later.
+    /// Notes that a limit has dropped a message. If it was the last value of its topic, the site gets all its values
+    /// again later.
     pub(in crate::keeper::sessions) fn note_lost_value(
         &mut self,
         keeper: &mut Keeper,

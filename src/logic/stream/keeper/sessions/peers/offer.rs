@@ -1,4 +1,5 @@
-//! Appends MQTT messages to the queue for another store of the tenant, and slows their publishers while that queue is long.
+//! Appends MQTT messages to the queue for another store of the tenant, and slows their publishers while that queue is
+//! long.
 
 use std::collections::VecDeque;
 
@@ -19,7 +20,8 @@ use crate::keeper::{Answer, Keeper};
 /// Longest time for which a long queue between stores delays the answer to a publisher, in milliseconds.
 const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 
-/// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or until a deadline.
+/// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or
+/// until a deadline.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     /// Each answer with the value of `confirmed_bytes` that releases it, and its deadline.
@@ -105,8 +107,8 @@ impl Sessions {
         }
     }
 
-    /// Returns true if a peer's queue is long, and the author of a message has a large part of it. Until its authors are counted, that
-    /// holds for all of them.
+    /// Returns true if a peer's queue is long, and the author of a message has a large part of it. Until its authors
+    /// are counted, that holds for all of them.
     fn is_crowded_by(&mut self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
         let bytes_max = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
         let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > bytes_max / 2) else {

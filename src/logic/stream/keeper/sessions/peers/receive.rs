@@ -1,5 +1,5 @@
-//! Reads the queue of MQTT messages that another store of the tenant keeps for this one. It requests batches, reassembles their
-//! parts, and detects losses.
+//! Reads the queue of MQTT messages that another store of the tenant keeps for this one. It requests batches,
+//! reassembles their parts, and detects losses.
 
 use std::collections::VecDeque;
 
@@ -30,8 +30,8 @@ pub(super) struct Receiving {
     /// Parts of the next batch, and their number.
     joined: Vec<u8>,
     parts: u64,
-    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn, and with the
-    /// time at which the peer has made it.
+    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn,
+    /// and with the time at which the peer has made it.
     batches: VecDeque<(PeerBatch, Option<Packed>, Time)>,
     transit: Transit,
     /// Unpacked size of these batches, and size of the parts, in bytes.
@@ -151,7 +151,8 @@ impl Sessions {
         self.timers.wake(number, asks_at);
     }
 
-    /// Takes an answer of a peer. Anything but a part of the present run is a refusal or outdated, and the request is repeated later.
+    /// Takes an answer of a peer. Anything but a part of the present run is a refusal or outdated, and the request is
+    /// repeated later.
     pub(in crate::keeper::sessions) fn take_part(
         &mut self,
         keeper: &mut Keeper,

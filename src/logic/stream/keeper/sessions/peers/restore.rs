@@ -1,13 +1,14 @@
-//! Notices that a tenant's main store (the *home*) or a further one (a *site*) was restored from a backup, and reconciles their
-//! retained MQTT messages. [`super::unchecked`] looks after the filters that a home has lost.
+//! Notices that a tenant's main store (the *home*) or a further one (a *site*) was restored from a backup, and
+//! reconciles their retained MQTT messages. [`super::unchecked`] looks after the filters that a home has lost.
 //!
-//! A store knows that it was restored when a peer confirms entries that it has no record of sending, or shows that it has confirmed
-//! entries that it has no record of taking. So a home takes no entry of a site before that site's first request.
+//! A store knows that it was restored when a peer confirms entries that it has no record of sending, or shows that it
+//! has confirmed entries that it has no record of taking. So a home takes no entry of a site before that site's first
+//! request.
 //!
-//! Each site then *owes* a restored home the values that it has got since the home last heard it. The home takes each unless it has
-//! one that was published later. Until the last one has come, the home sends that site no values of its table, which could replace
-//! newer ones. It repeats its request if the site starts again or falls silent. Whichever end was restored, the site then asks for all
-//! values of its filters.
+//! Each site then *owes* a restored home the values that it has got since the home last heard it. The home takes each
+//! unless it has one that was published later. Until the last one has come, the home sends that site no values of its
+//! table, which could replace newer ones. It repeats its request if the site starts again or falls silent. Whichever
+//! end was restored, the site then asks for all values of its filters.
 
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -19,7 +20,8 @@ use super::wire::Request;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
-/// Time by which a site goes further back than the home asks, in milliseconds. The ages of entries lack their time on the link.
+/// Time by which a site goes further back than the home asks, in milliseconds. The ages of entries lack their time on
+/// the link.
 const RETURN_MARGIN_MS: u64 = 2_000;
 
 /// State of a peer session that concerns restores. Only the first two fields are stored.
@@ -74,7 +76,8 @@ impl Sessions {
         self.queues.get(number).is_some_and(|queue| queue.next_at_start != 0)
     }
 
-    /// Draws the consequences of a restore for all sites, also for those that are away or that the backup does not know.
+    /// Draws the consequences of a restore for all sites, also for those that are away or that the backup does not
+    /// know.
     fn recover_home(&mut self, keeper: &mut Keeper) {
         for site in keeper.sites.all.clone() {
             keeper.cache.visit(self.peers.len());
@@ -160,7 +163,8 @@ impl Sessions {
         self.begin_scan(keeper, number, 0, &Vec::from_iter(RawFilter::parse(b">").ok()));
     }
 
-    /// Returns true if a scan sends a value of the table to a peer. A site leaves out those that the home has, or is about to get.
+    /// Returns true if a scan sends a value of the table to a peer. A site leaves out those that the home has, or is
+    /// about to get.
     pub(in crate::keeper::sessions) fn is_lacking_at(&self, keeper: &Keeper, number: Number, value: &Value) -> bool {
         let Some(peer) = self.peers.get(&number).filter(|_| keeper.site().is_some()) else { return true };
         let first = self.queues.get(number).map_or(0, |queue| queue.first);

@@ -1,5 +1,5 @@
-//! Sends the MQTT messages that are queued for another store of the tenant. It responds to that store's requests with batches, within
-//! a flow control window.
+//! Sends the MQTT messages that are queued for another store of the tenant. It responds to that store's requests with
+//! batches, within a flow control window.
 
 use std::collections::VecDeque;
 
@@ -103,8 +103,9 @@ impl Sending {
         self.unconfirmed.front().map_or(0, |batch| now.micros_since(batch.sent_at) / 1000)
     }
 
-    /// Returns the time of the next probe: a batch, possibly empty, that follows an unconfirmed one. Without it, a peer that rests behind
-    /// a metered edge would not notice the loss of a batch or of its own confirmation. The pause between probes doubles.
+    /// Returns the time of the next probe: a batch, possibly empty, that follows an unconfirmed one. Without it, a peer
+    /// that rests behind a metered edge would not notice the loss of a batch or of its own confirmation. The pause
+    /// between probes doubles.
     pub(super) fn probes_at(&self) -> Option<Time> {
         let pause_ms = self.waited_ms(self.sent_at).clamp(2 * COPY_IDLE_MS, MQTT_PEER_IDLE_MS_MAX);
         (!self.unconfirmed.is_empty()).then(|| self.sent_at.plus_millis(pause_ms))
@@ -143,7 +144,8 @@ impl Sending {
         }
     }
 
-    /// Returns true if the link is too slow for a message of this age. A burst loses nothing, because its queue soon shrinks.
+    /// Returns true if the link is too slow for a message of this age. A burst loses nothing, because its queue soon
+    /// shrinks.
     fn drops(&self, loss: Loss, age_ms: u64, now: Time) -> bool {
         let age_ms_max = match loss {
             Loss::Never => return false,

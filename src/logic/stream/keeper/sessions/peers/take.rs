@@ -1,4 +1,5 @@
-//! Applies the entries that arrive from another store's MQTT queue: messages, retained values, and changes of subscription filters.
+//! Applies the entries that arrive from another store's MQTT queue: messages, retained values, and changes of
+//! subscription filters.
 
 use std::collections::BTreeSet;
 

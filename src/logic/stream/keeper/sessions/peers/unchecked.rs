@@ -1,9 +1,9 @@
-//! Keeps MQTT messages flowing between the *sites* (further stores) of a tenant whose main store (the *home*) was restored from a
-//! backup, and so lacks the filters that the sites have added since.
+//! Keeps MQTT messages flowing between the *sites* (further stores) of a tenant whose main store (the *home*) was
+//! restored from a backup, and so lacks the filters that the sites have added since.
 //!
-//! The home cannot wait for these filters, because they travel behind the messages of their site. A site is *unchecked* from the
-//! moment at which the home [notices](super::restore) its restore until its filters are complete, or until its sessions would have
-//! expired. Meanwhile:
+//! The home cannot wait for these filters, because they travel behind the messages of their site. A site is *unchecked*
+//! from the moment at which the home [notices](super::restore) its restore until its filters are complete, or until its
+//! sessions would have expired. Meanwhile:
 //!
 //! - It gets the messages with QoS 1 and 2 of all other sites, and discards those that nobody wants.
 //! - The other sites learn of no lower demand, because the unchecked one may have the same filter.
@@ -21,8 +21,8 @@ use super::super::{Number, Sessions};
 use super::wire::Entry;
 use crate::keeper::Keeper;
 
-/// Maximum number of ended filters that a site keeps because of sites that a restored home has not heard, for each start of the home. Clients that make up
-/// a filter for each request would otherwise fill its memory.
+/// Maximum number of ended filters that a site keeps because of sites that a restored home has not heard, for each
+/// start of the home. Clients that make up a filter for each request would otherwise fill its memory.
 const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;
 
 impl Sessions {
@@ -40,8 +40,8 @@ impl Sessions {
         if !self.peers.contains_key(&fan_out.source) {
             return;
         }
-        // The site has sent it for some filter. If the home knows none, the message is surely owed to an unchecked site. All other
-        // copies are guesses, and must leave the room to the messages that are owed.
+        // The site has sent it for some filter. If the home knows none, the message is surely owed to an unchecked
+        // site. All other copies are guesses, and must leave the room to the messages that are owed.
         let is_owed = receivers.is_empty();
         let all_bytes_max = self.queues_bytes_max(keeper);
         let has_room = |number: Number| {
@@ -72,8 +72,8 @@ impl Sessions {
         }
     }
 
-    /// Tells the sites that know a filter already that one more site has a persistent session for it. The entry says nothing, but the
-    /// position of a site after it reveals a restore that has lost this demand.
+    /// Tells the sites that know a filter already that one more site has a persistent session for it. The entry says
+    /// nothing, but the position of a site after it reveals a restore that has lost this demand.
     pub(super) fn witness_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: Want) {
         let is_news = |holders: &&Holders| want == Want::Persistent && holders.demand_of(number).want != want;
         let Some(summary) = self.filters.all.get(filter).filter(is_news).map(Holders::summary) else { return };
@@ -86,7 +86,8 @@ impl Sessions {
     /// Notes an entry after which the home has all filters that the site had when it made the entry.
     pub(super) fn note_checked(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
-        // Lost filters can follow an entry from before the run. Each run brings a new check. The site's clock may be a little faster.
+        // Lost filters can follow an entry from before the run. Each run brings a new check. The site's clock may be a
+        // little faster.
         let run_ms = peer.receiving.age_ms(keeper);
         if entry.age_ms <= run_ms + run_ms / 64 + 1 {
             peer.recovery.is_checked = true;

@@ -1,7 +1,7 @@
 //! Synchronises the MQTT subscription filters that two stores of a tenant hold for each other.
 //!
-//! A store charges a filter of its peer to the name that has subscribed there. So the filters of one device cannot keep those of its
-//! neighbours out of any store.
+//! A store charges a filter of its peer to the name that has subscribed there. So the filters of one device cannot keep
+//! those of its neighbours out of any store.
 
 use std::ops::Bound;
 

@@ -1,5 +1,5 @@
-//! Encodes the requests and batches with which two stores of a tenant exchange MQTT messages. They use the subjects of stream
-//! replication, and begin with a byte that no source or mirror sends.
+//! Encodes the requests and batches with which two stores of a tenant exchange MQTT messages. They use the subjects of
+//! stream replication, and begin with a byte that no source or mirror sends.
 
 use bytes::Bytes;
 
@@ -33,8 +33,8 @@ pub(super) struct Request<'r> {
     pub(super) takes_packed: bool,
     /// True if parts may have [`Part::sent_ms`].
     pub(super) takes_stamps: bool,
-    /// Position that the other store has once confirmed in the opposite queue, if it has gone back behind that. Otherwise 0, which is
-    /// not sent.
+    /// Position that the other store has once confirmed in the opposite queue, if it has gone back behind that.
+    /// Otherwise 0, which is not sent.
     pub(super) lost_until: u64,
     /// Number of the sessions at a site that asks. 0 is not sent.
     pub(super) sessions: u64,

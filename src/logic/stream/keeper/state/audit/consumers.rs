@@ -63,7 +63,8 @@ fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut F
     Some(block.into_iter().find(|(number, _)| *number == id.number).unwrap_or_default().1)
 }
 
-/// Returns an open message without the time of its phase. A row has none for a lease, and that of another clock for a delay.
+/// Returns an open message without the time of its phase. A row has none for a lease, and that of another clock for a
+/// delay.
 const fn timeless(open: Open) -> Open {
     let phase = match open.phase {
         Phase::Leased(_) => Phase::Leased(Time::IMMEDIATELY),

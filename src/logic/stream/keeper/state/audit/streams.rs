@@ -1,4 +1,5 @@
-//! Compares the rows of each stream with each other. Its messages are the truth, and all other rows are recounted from them.
+//! Compares the rows of each stream with each other. Its messages are the truth, and all other rows are recounted from
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Holds the rows of the write-back cache by their keys, and tracks the changes that commits have yet to store.
 //!
-//! A hash table finds a row. Only the rows that are searched in order also have a place in a tree. Messages need none, because their
-//! index is searched instead, and a tree would cost each of them more than its encryption.
+//! A hash table finds a row. Only the rows that are searched in order also have a place in a tree. Messages need none,
+//! because their index is searched instead, and a tree would cost each of them more than its encryption.
 
 use std::collections::BTreeSet;
 
@@ -49,8 +49,8 @@ impl Table {
         self.slots.get(&key)?.value.as_ref()
     }
 
-    /// Returns the first key with a row from `start` to before `end`. In a range of messages it tries each sequence, so that range
-    /// must be short.
+    /// Returns the first key with a row from `start` to before `end`. In a range of messages it tries each sequence, so
+    /// that range must be short.
     pub(super) fn first(&self, start: Key, end: Key) -> Option<Key> {
         if start.kind == Kind::Message {
             let keys = (start.first_possible().a..=end.a).map(|a| Key { a, b: 0, ..start });
@@ -82,7 +82,8 @@ impl Table {
         std::mem::replace(&mut slot.commit, commit) != commit
     }
 
-    /// Forgets all rows but those that commits after `stored` change. The table keeps its size, because a busy tenant fills it again.
+    /// Forgets all rows but those that commits after `stored` change. The table keeps its size, because a busy tenant
+    /// fills it again.
     pub(super) fn evict(&mut self, stored: u64) {
         // Removing the rows one by one would leave tombstones, which make the table grow.
         let unstored: Vec<_> = self.slots.drain().filter(|(_, slot)| slot.commit > stored).collect();

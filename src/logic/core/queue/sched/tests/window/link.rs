@@ -210,7 +210,8 @@ impl Link {
         while flow.paced <= self.now && (flow.packets.len() as u64 + 1) * PACKET <= flow.sender.window() {
             let gap = PACKET * self.rtt_micros * 2 / 3 / flow.sender.window();
             flow.paced = flow.paced.max(self.now.saturating_sub(4 * gap)) + gap;
-            // Without acknowledgements, QUIC declares nothing lost, and only sends pairs of probes with a growing timeout.
+            // Without acknowledgements, QUIC declares nothing lost, and only sends pairs of probes with a growing
+            // timeout.
             let silent_micros = self.now - flow.acknowledged;
             let backoff_micros = if silent_micros > PROBE_MICROS { silent_micros / 4 } else { 0 };
             let pause_micros = flow.sender.pause_micros().max(backoff_micros);

@@ -1,4 +1,5 @@
-//! Repeats at a broker with a session store. Each receiver gets the message once, whichever of them the first attempt has reached.
+//! Repeats at a broker with a session store. Each receiver gets the message once, whichever of them the first attempt
+//! has reached.
 
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Interest, Publish, Takers};
