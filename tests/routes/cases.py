@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from routes.diamond import METRICS, Traffic
+from routes.diamond import Traffic
 from routes.options import OPTIONS
 from support.commands import run
 from support.directory import GLOCAL
@@ -164,10 +164,7 @@ async def mistyped_tenant(diamond):
     """A mistyped tenant in a broker's file is reported, and so is the tenant that has no path"""
     await diamond.start()
     broker = diamond.brokers["a"]
-    text = broker.config_file.read_text()
-    for edge in (edge for edge in METRICS if "a" in edge):
-        text = text.replace(f'name = "{edge}"\n', f'name = "{edge}"\ntenants = ["acme", "betta"]\n')
-    broker.config_file.write_text(text)
+    broker.config_file.write_text(broker.config_file.read_text().replace('["*"]', '["acme", "betta"]'))
     require("'betta'" in await run(GLOCAL, "check", broker.config_file), "check names no unknown tenant")
     require("'betta'" in await broker.command("reload"), "reload names no unknown tenant")
     for name in "ad":
