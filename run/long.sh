@@ -432,8 +432,9 @@ part_modes() {
 part_tunnels() {
     local script failed=0
     prepare prlimit kill openssl python curl jq || return 1
-    MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh::bridges::edges mesh::bridges::dedicated mesh::attacks::hostile mesh::attacks::dedicated_hostile mesh::bridges::half_dead mesh::limits::memory \
-        mesh::messages::delivery mesh::messages::cases mesh::bundles::reload mesh::attacks::stolen_key mesh::bridges::versions _alone_stops_ || failed=1
+    MESH_TRANSPORT=tcp GLOCAL_GUARDS_BUILD=1 cargo test --test it -- mesh::bridges::{edges,dedicated,half_dead,versions} \
+        mesh::attacks::{hostile,dedicated_hostile,stolen_key} mesh::messages::{delivery,cases} mesh::limits::memory \
+        mesh::bundles::reload _alone_stops_ || failed=1
     for script in dedicated_bridge sealed_tenant federation_ring federation_failover insider; do
         MESH_TRANSPORT=tcp "run/tests/${script}_test.sh" || failed=1
     done

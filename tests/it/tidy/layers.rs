@@ -131,6 +131,10 @@ const LAYERS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
+/// The groups of crates. A crate depends only on its own group and on earlier ones.
+const GROUPS: &[&[&str]] =
+    &[&["logic"], &["io"], &["client", "enroll"], &["broker"], &["admin"], &["tools"], &["cli", "sim"]];
+
 /// External crates that only some crates of the workspace may use.
 const RESERVED: &[(&str, &[&str], &str)] = &[
     (
@@ -223,6 +227,19 @@ fn every_crate_has_a_layer() {
         .filter(|f| f == "Cargo.toml" || (f.starts_with("src/") && f.ends_with("/Cargo.toml")))
         .collect();
     assert_eq!(found, declared, "a new crate needs a row in LAYERS");
+}
+
+#[test]
+fn a_crate_uses_no_later_group() {
+    let group_of = |name: &str| {
+        let (directory, ..) = LAYERS.iter().find(|(_, known, _)| *known == name).unwrap();
+        let folder = directory.split('/').nth(1).unwrap();
+        GROUPS.iter().position(|group| group.contains(&folder)).unwrap_or_else(|| panic!("{directory} is in no group"))
+    };
+    for (_, name, allowed) in LAYERS.iter().filter(|(directory, ..)| !directory.is_empty()) {
+        let later: Vec<_> = allowed.iter().filter(|used| group_of(used) > group_of(name)).collect();
+        assert!(later.is_empty(), "{name} uses {later:?}");
+    }
 }
 
 #[test]
@@ -377,11 +394,11 @@ fn certificates_are_verified_in_one_crate() {
             breaches.extend(places.iter().map(|at| format!("{}:{}: {word}", source.file, source.line(*at))));
         }
         if !scan::places(&source.production, "verify_for_usage").is_empty() {
-            crates.extend(source.file.split('/').nth(1).map(str::to_owned));
+            crates.insert(source.file.split('/').take(3).collect::<Vec<_>>().join("/"));
         }
     }
     report("certificates are verified in src/logic/pki", &breaches);
-    assert_eq!(crates, BTreeSet::from(["pki".to_owned()]));
+    assert_eq!(crates, BTreeSet::from(["src/logic/pki".to_owned()]));
 }
 
 /// Case RB-63: all code that could use early data or tickets must disable them explicitly.
@@ -414,7 +431,7 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
     assert_eq!(servers, ["src/broker/node/trust/tls.rs"]);
     assert_eq!(
         clients,
-        ["src/client/tls.rs", "src/enroll/pin.rs", "src/tools/migrate/server/tls.rs", "src/broker/node/trust/tls.rs"]
+        ["src/broker/node/trust/tls.rs", "src/client/tls.rs", "src/enroll/pin.rs", "src/tools/migrate/server/tls.rs"]
     );
 }
 
@@ -435,7 +452,7 @@ fn every_quic_connection_has_windows_of_its_own() {
         }
     }
     report("windows of QUIC connections are set", &breaches);
-    assert_eq!(found, ["src/client/transport.rs", "src/broker/node/trust/tls.rs"]);
+    assert_eq!(found, ["src/broker/node/trust/tls.rs", "src/client/transport.rs"]);
 }
 
 /// Case RB-66: no frame, bundle or configuration of a peer can make a broker run, load or fetch anything, because

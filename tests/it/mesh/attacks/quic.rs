@@ -83,7 +83,7 @@ async fn reckless(fabric: &Fabric, at: SocketAddr) -> quinn::Connection {
 #[test]
 fn quinn_is_one_that_bounds_gaps_and_survives_bad_parameters() {
     // Cases RB-61 and RB-62: RUSTSEC-2026-0185 and RUSTSEC-2026-0037.
-    let lock = include_str!("../../Cargo.lock");
+    let lock = include_str!("../../../../Cargo.lock");
     let (_, entry) = lock.split_once("name = \"quinn-proto\"\nversion = \"").unwrap();
     let version: Vec<u32> = entry.split('"').next().unwrap().split('.').map(|part| part.parse().unwrap()).collect();
     assert!(version >= vec![0, 11, 15], "{version:?}");

@@ -27,7 +27,7 @@ fn with_built_program(unit: &str, directory: &Path) -> String {
 
 /// Returns the unit with paths of this test.
 fn unit(fabric: &Fabric) -> String {
-    with_built_program(include_str!("../../run/package/glocal.service"), fabric.path())
+    with_built_program(include_str!("../../../../run/package/glocal.service"), fabric.path())
         .replace("/etc/glocal", fabric.node_dir(GLOBAL).to_str().unwrap())
         .replace("/var/lib/glocal", fabric.path().join("lib").to_str().unwrap())
 }
@@ -61,7 +61,7 @@ async fn systemd_accepts_the_unit_and_rates_it_as_hardened() {
 async fn systemd_accepts_the_unit_of_a_forward() {
     needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
-    let unit = include_str!("../../run/package/glocal-forward@.service");
+    let unit = include_str!("../../../../run/package/glocal-forward@.service");
     let unit = with_built_program(unit, directory.path());
     check_unit(&directory.path().join("glocal-forward@orders.service"), &unit).await;
 }
@@ -70,7 +70,7 @@ async fn systemd_accepts_the_unit_of_a_forward() {
 async fn systemd_accepts_the_unit_of_a_proxy() {
     needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
-    let unit = include_str!("../../run/package/glocal-proxy@.service");
+    let unit = include_str!("../../../../run/package/glocal-proxy@.service");
     let unit = with_built_program(unit, directory.path());
     check_unit(&directory.path().join("glocal-proxy@plant.service"), &unit).await;
 }
@@ -80,8 +80,8 @@ async fn systemd_accepts_the_units_that_may_run_as_root() {
     needs!("systemd-analyze");
     let directory = tempfile::tempdir().unwrap();
     for (name, unit) in [
-        ("glocal-renew@anna.service", include_str!("../../run/package/renew/glocal-renew@.service")),
-        ("glocal-backup.service", include_str!("../../run/package/backup/glocal-backup.service")),
+        ("glocal-renew@anna.service", include_str!("../../../../run/package/renew/glocal-renew@.service")),
+        ("glocal-backup.service", include_str!("../../../../run/package/backup/glocal-backup.service")),
     ] {
         let unit = with_built_program(unit, directory.path());
         // They write to places that the user chooses, and act as the owners of files.
