@@ -54,6 +54,8 @@ pub(crate) struct End {
     pub(crate) reports_at: Time,
     /// Bytes that this end has written since the last one.
     pub(crate) unreported_bytes: u64,
+    /// Shortest round trip since then, in microseconds.
+    pub(crate) fastest_micros: Option<u64>,
     /// Control frames on their way to this end. An empty frame is a keep-alive.
     pub(crate) control: VecDeque<(Time, Bytes)>,
     /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it
@@ -115,6 +117,7 @@ impl Bridge {
             keep_alive_at: Time(0),
             reports_at: Time(0),
             unreported_bytes: 0,
+            fastest_micros: None,
             control: VecDeque::new(),
             ready: None,
             wrote: tap(),

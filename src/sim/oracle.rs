@@ -120,8 +120,6 @@ pub(crate) struct Message {
     pub(crate) node: usize,
     /// True if policy must refuse the message.
     pub(crate) foreign: bool,
-    /// Reply subject, or empty.
-    pub(crate) reply: String,
     /// Size of the payload in bytes.
     pub(crate) payload_bytes: usize,
     /// Deliveries: (client, subscription).
@@ -213,10 +211,8 @@ impl Oracle {
             ensure!(*name == form, "'{name}' was delivered, '{form}' expected");
             ensure!(message.got.insert((client, *sid)), "client {client} got {id:?} twice for subscription {sid}");
             sub.delivered += 1;
-            // A member that was chosen as a second choice may already have received later messages. In classes without
-            // acknowledgements, only a request has a second choice, if the first one has no responder.
-            let may_again = class.is_reliable() || !message.reply.is_empty();
-            let again = *redelivered && sub.queue.is_some() && may_again;
+            // A member that was chosen as a second choice may already have received later messages.
+            let again = *redelivered && sub.queue.is_some();
             ensure!(again || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
             // The answer to a call travels in other lanes than the other messages of its publisher.
             if !again && !is_answer(&message.name) {

@@ -317,7 +317,6 @@ impl World {
             name: raw.to_owned(),
             node: client.node,
             foreign,
-            reply: publish.reply.to_owned(),
             payload_bytes: publish.payload_bytes.max(crate::client::PAYLOAD_BYTES_MIN),
             got: std::collections::BTreeSet::new(),
             groups: BTreeMap::new(),

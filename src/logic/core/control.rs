@@ -442,7 +442,7 @@ impl Control {
 
     fn note_incarnation(&mut self, broker: BrokerIndex) {
         if let Some(moved) = self.presence.note_incarnation(&self.mesh, broker) {
-            self.interest.forget_puller(broker);
+            self.interest.end_incarnation(&mut self.mesh, &self.presence, broker);
             self.moved(moved);
         }
     }

@@ -272,8 +272,8 @@ pub const INBOX_DELAY_MS: u64 = 250;
 pub const INBOX_THIN_DELAY_MS: u64 = 1_000;
 /// Longest wait of a broker's first reply for the inboxes of other brokers, in milliseconds.
 pub const INBOX_WAIT_MS: u64 = 1_000;
-/// The same for a reply that has a route. It needs the inboxes only if its requester has moved.
-pub const INBOX_ROUTED_WAIT_MS: u64 = 200;
+/// The same for the reply to a recent request. It needs the inboxes only if its requester has moved.
+pub const INBOX_WAIT_MS_MIN: u64 = 200;
 
 /// Number of members or brokers of a queue group among which one message looks for a usable one. It bounds the work of
 /// a publish.

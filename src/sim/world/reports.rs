@@ -24,20 +24,25 @@ impl World {
     /// Sends the report of one end, if it is due.
     pub(super) fn report_path(&mut self, edge: usize, side: usize) {
         let now = self.now;
-        let Some(bridge) = self.bridges[edge].as_mut().filter(|_| self.is_measured) else { return };
+        if !self.is_measured {
+            return;
+        }
+        let rtt_micros =
+            2 * self.plan.edges[edge].delay_micros + self.queue_micros(edge, 0) + self.queue_micros(edge, 1);
+        let Some(bridge) = self.bridges[edge].as_mut() else { return };
         let end = bridge.pair(side).0;
+        end.fastest_micros = Some(rtt_micros.min(end.fastest_micros.unwrap_or(u64::MAX)));
         if end.stage != Stage::Up || now < end.reports_at {
             return;
         }
+        let fastest_micros = end.fastest_micros.take();
         end.reports_at = now.plus_millis(REPORT_MS);
         let sent_packets = IDLE_PACKETS + std::mem::take(&mut end.unreported_bytes) / PACKET_BYTES;
 
         let lost_packets = self.draw_losses(edge, sent_packets);
-        let rtt_micros =
-            2 * self.plan.edges[edge].delay_micros + self.queue_micros(edge, 0) + self.queue_micros(edge, 1);
         let Some(broker) = self.brokers[self.plan.edges[edge].ends[side]].as_mut() else { return };
         let Some(edge) = broker.key(edge) else { return };
-        let report = PathReport { rtt_micros, sent_packets, lost_packets };
+        let report = PathReport { rtt_micros, fastest_micros, sent_packets, lost_packets };
         broker.todo.push_back(Todo::Reader(Command::Measured { edge, report }));
     }
 

@@ -7,7 +7,6 @@ import sys
 from faststream import FastStream
 from faststream.nats import NatsBroker
 from faststream.security import BaseSecurity
-
 from settings import TLS, URL
 
 # By default, a publish waits only 0.5 s for its answer. A busy machine breaks this bound.

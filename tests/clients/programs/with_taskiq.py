@@ -3,11 +3,10 @@
 import asyncio
 import sys
 
+from settings import TLS, URL
 from taskiq import TaskiqEvents
 from taskiq_nats import PullBasedJetStreamBroker
 from taskiq_nats.result_backend import NATSObjectStoreResultBackend
-
-from settings import TLS, URL
 
 # A result has several chunks.
 COPIES = 30_000

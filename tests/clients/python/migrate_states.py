@@ -14,9 +14,8 @@ import asyncio
 import json
 import sys
 
-from support.polling import until
-
 from migrate import RANDOM, TIMEOUT_S, Account, connect, digest, log
+from support.polling import until
 
 MEBIBYTE = 1024 * 1024
 

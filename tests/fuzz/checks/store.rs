@@ -36,7 +36,7 @@ mod corpus;
 
 #[test]
 fn the_corpus_is_replayed() {
-    let repository = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    let repository = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."));
     corpus::replay(repository, "store_log", store_log::check);
     corpus::replay(repository, "export", export::check);
 }

@@ -261,13 +261,13 @@ impl<'l> LinkStateStream<'l> {
         let interval_ms = if self.link.edge().pace() == Pace::Calm { CALM_RTT_MS } else { RTT_MS };
         if self.reported_at.is_none_or(|reported_at| now >= reported_at.plus_millis(interval_ms)) {
             self.reported_at = Some(now);
-            let totals = path.totals();
+            let totals = path.take_report();
             let before = std::mem::replace(&mut self.reported, totals);
             let report = PathReport {
-                rtt_micros: totals.rtt_micros,
                 // The counters begin again when the peer changes its address.
                 sent_packets: totals.sent_packets.saturating_sub(before.sent_packets),
                 lost_packets: totals.lost_packets.saturating_sub(before.lost_packets),
+                ..totals
             };
             context.control.apply(vec![Command::Measured { edge: self.link.edge().key(), report }]).await;
         }

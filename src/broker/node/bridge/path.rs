@@ -225,10 +225,15 @@ impl Path {
         std::future::pending().await
     }
 
-    /// Returns the measurements since the start of the connection.
-    pub(super) fn totals(&self) -> PathReport {
+    /// Returns the next report. Its counts of packets are totals since the start of the connection.
+    pub(super) fn take_report(&self) -> PathReport {
         let path = self.connection.stats().path;
-        PathReport { rtt_micros: micros(path.rtt), sent_packets: path.sent_packets, lost_packets: path.lost_packets }
+        PathReport {
+            rtt_micros: micros(path.rtt),
+            fastest_micros: self.window.as_ref().and_then(Window::take_fastest_micros),
+            sent_packets: path.sent_packets,
+            lost_packets: path.lost_packets,
+        }
     }
 
     /// Returns the probes that must be written now.

@@ -65,6 +65,8 @@ struct SharedWindow {
     configured: AtomicU64,
     /// Time that acknowledgements may lose on a slow return path, in microseconds.
     return_micros: AtomicU64,
+    /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
+    fastest_micros: AtomicU64,
     /// True while heavy loss keeps the window below its ordinary size.
     is_capped: AtomicBool,
     /// Pause after a full packet, in microseconds; 0 unless the cap is below one packet.
@@ -86,6 +88,7 @@ impl SharedWindow {
             packet_data_bytes: AtomicU64::new(Flight::new(window).data_bytes()),
             configured: AtomicU64::new(0),
             return_micros: AtomicU64::new(0),
+            fastest_micros: AtomicU64::new(u64::MAX),
             is_capped: AtomicBool::new(false),
             pause_micros: AtomicU64::new(0),
             limit_bytes: AtomicU64::new(SEND_WINDOW_BYTES_BASE),
@@ -157,6 +160,7 @@ impl Controller for Measuring {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
         if self.delivered > 0 {
+            self.shared.fastest_micros.fetch_min(self.rtt_micros, Ordering::Relaxed);
             let was_idle = self.shared.was_idle.swap(self.shared.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
             let delivered = Delivered {
                 bytes: std::mem::take(&mut self.delivered),
@@ -281,6 +285,12 @@ impl Window {
     /// See [`SendWindow::set_return_micros`].
     pub(crate) fn set_return_micros(&self, micros: u64) {
         self.0.return_micros.store(micros, Ordering::Relaxed);
+    }
+
+    /// Returns the shortest round trip of a packet since the last call, in microseconds.
+    pub(crate) fn take_fastest_micros(&self) -> Option<u64> {
+        let micros = self.0.fastest_micros.swap(u64::MAX, Ordering::Relaxed);
+        (micros != u64::MAX).then_some(micros)
     }
 
     /// Returns true while heavy loss keeps the window below its ordinary size.

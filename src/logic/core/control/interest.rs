@@ -303,19 +303,28 @@ impl Interests {
         }
     }
 
-    /// Ends the streams to a broker that is in another incarnation than before.
-    pub(super) fn forget_puller(&mut self, puller: BrokerIndex) {
-        for state in self.tenants.values_mut() {
-            state.streams.forget(puller);
+    /// Ends the streams to and from a broker that is in another incarnation than before.
+    ///
+    /// A restarted broker has forgotten its followers. It may have no presence, and a quick restart may never show as
+    /// an outage here. Its old list would then count as current until the next renewal.
+    pub(super) fn end_incarnation(&mut self, mesh: &mut Mesh, presences: &Presences, broker: BrokerIndex) {
+        let mut voided = Vec::new();
+        for (tenant, state) in &mut self.tenants {
+            state.streams.forget(broker);
+            if let Some(followed) = state.following.as_mut().and_then(|following| following.origins.get_mut(&broker))
+                && presences.incarnation_of(broker) > 0
+            {
+                followed.void(&mut mesh.tables, *tenant, broker);
+                voided.push(*tenant);
+            }
+        }
+        for tenant in voided {
+            self.refresh(mesh, presences, tenant);
         }
     }
 
     /// Updates the followed interest after the presence of a broker has changed.
-    pub(super) fn moved(&mut self, mesh: &mut Mesh, presences: &Presences, moved: Moved) {
-        let Moved { tenant, origin, is_new_incarnation } = moved;
-        if is_new_incarnation && let Some(followed) = self.followed(tenant, origin) {
-            followed.void(&mut mesh.tables, tenant, origin);
-        }
+    pub(super) fn moved(&mut self, mesh: &mut Mesh, presences: &Presences, Moved { tenant, origin }: Moved) {
         if presences.is_present(tenant, origin) && remote_homes(mesh, tenant).contains(&origin) {
             self.begin_survey(mesh, tenant);
         }

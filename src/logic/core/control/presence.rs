@@ -61,8 +61,6 @@ impl TenantPresence {
 pub(super) struct Moved {
     pub(super) tenant: TenantKey,
     pub(super) origin: BrokerIndex,
-    /// True if the broker is in a new incarnation.
-    pub(super) is_new_incarnation: bool,
 }
 
 /// Presence of all tenants, and the records about it that are to be sent.

@@ -201,6 +201,12 @@ impl ReplyRoutes {
         !self.is_empty() && is_held()
     }
 
+    /// Returns the time since the route of `subject` was stored or last used, in milliseconds.
+    #[must_use]
+    pub fn idle_ms(&self, subject: &str, now: Time) -> Option<u64> {
+        self.held.lock().routes.get(subject).map(|entry| now.micros_since(entry.used) / 1000)
+    }
+
     /// Returns the route of `subject` and extends its time.
     #[must_use]
     pub fn find(&self, subject: &str, now: Time) -> Option<ReplyRoute> {

@@ -71,6 +71,8 @@ pub fn planned_cost(traffic: &TrafficByEnd, lines: &StatedLines, edge: &Label, e
 pub struct PathReport {
     /// Smoothed round-trip time.
     pub rtt_micros: u64,
+    /// Shortest round trip of a single packet since the last report. It includes the peer's acknowledgement delay.
+    pub fastest_micros: Option<u64>,
     /// Packets that this end has sent since the last report.
     pub sent_packets: u64,
     /// Packets that it has declared lost since then.

@@ -33,7 +33,7 @@ pub(crate) struct InboxScope {
     pub(crate) is_thin: bool,
     /// Brokers that get the inboxes of this one.
     pub(crate) readers: BTreeSet<BrokerIndex>,
-    /// Brokers whose inboxes this one gets.
+    /// Brokers that this one follows for their inboxes, even if they have no other subscribers.
     pub(crate) origins: BTreeSet<BrokerIndex>,
 }
 
@@ -63,7 +63,9 @@ impl InboxScope {
             if is_same_region || (!is_thin(other, name) && !is_confined(own_name)) {
                 scope.readers.insert(other);
             }
-            if is_same_region || (!scope.is_thin && !is_confined(name)) {
+            // Following a broker costs it the renewals of a lease, even if it has no client.
+            let is_metered = metered_leaves.contains(&other) && !is_home(name);
+            if !is_metered && (is_same_region || (!scope.is_thin && !is_confined(name))) {
                 scope.origins.insert(other);
             }
         }
@@ -122,8 +124,8 @@ mod tests {
     #[test]
     fn only_full_brokers_and_the_own_region_get_an_inbox() {
         assert_eq!(scope("hq/a", &[], false), ["be", "bcde"]);
-        assert_eq!(scope("hq/a", &["e"], false), ["b", "bcde"]);
-        assert_eq!(scope("hq/a", &["b", "c", "d", "e"], false), ["", "bcde"]);
+        assert_eq!(scope("hq/a", &["e"], false), ["b", "bcd"]);
+        assert_eq!(scope("hq/a", &["b", "c", "d", "e"], false), ["", ""]);
         assert_eq!(scope("plant/c", &["e"], false), ["abd", "d"]);
         assert_eq!(scope("ship/e", &["e"], false), ["ab", ""]);
     }

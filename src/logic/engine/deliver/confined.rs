@@ -188,7 +188,7 @@ pub(crate) fn may_control(region: Region<'_>, control: &Control) -> bool {
 
 /// Returns true if a message may go to a broker. Its origin has chosen no other targets, unless it has older rules or
 /// an earlier release.
-pub(crate) fn may_enter(confined: &Confined, target: BrokerIndex, message: &Message<'_>) -> bool {
+pub(crate) fn may_enter(shared: &Shared, confined: &Confined, target: BrokerIndex, message: &Message<'_>) -> bool {
     let Some(region) = confined.region_of(target) else { return true };
     let name = message.destination.raw();
     let is_in_region = |broker: BrokerIndex| confined.region_of(broker).is_some_and(|of| of.name() == region.name());
@@ -198,7 +198,12 @@ pub(crate) fn may_enter(confined: &Confined, target: BrokerIndex, message: &Mess
     } else if let Some(answer) = AnswerName::parse(name.as_str()) {
         answer.broker.region() == region.name()
     } else if is_reply(name.as_str()) {
-        message.tenant.replies().origin_of(name.as_str()).is_some_and(is_in_region)
+        // The request may have taken another path. So a relay decides only if the reply would leave it for the region.
+        let table = message.tenant.table();
+        let next_region = table.routes().hop(target).map(|hop| hop.edge.peer().region());
+        let is_far_relay =
+            message.sender.origin() != shared.own && next_region.is_some_and(|next| next != region.name());
+        is_far_relay || message.tenant.replies().origin_of(name.as_str()).is_some_and(is_in_region)
     } else {
         region.may_read(name)
     }

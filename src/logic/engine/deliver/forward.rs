@@ -27,7 +27,7 @@ pub(crate) fn relay_to(
     batch: &mut Batch,
 ) -> usize {
     if let Some(confined) = routes.confined() {
-        keep_out(confined, &mut targets, message, batch);
+        keep_out(shared, confined, &mut targets, message, batch);
         if message.sender.origin() == shared.own {
             targets.iter().for_each(|target| note_request(confined, target.broker, message, now));
         }
@@ -55,13 +55,14 @@ pub(crate) fn relay_to(
 /// Removes the confined targets that must not get a message.
 #[cold]
 fn keep_out(
+    shared: &Shared,
     confined: &Confined,
     targets: &mut SmallVec<[TargetGroups<'_>; 4]>,
     message: &Message<'_>,
     batch: &mut Batch,
 ) {
     let (allowed, forbidden): (_, SmallVec<[TargetGroups<'_>; 4]>) =
-        std::mem::take(targets).into_iter().partition(|target| may_enter(confined, target.broker, message));
+        std::mem::take(targets).into_iter().partition(|target| may_enter(shared, confined, target.broker, message));
     *targets = allowed;
     if !forbidden.is_empty() {
         batch.refuse(&forbidden, message, DropReason::Confined);

@@ -14,7 +14,9 @@ pub(super) const FIRST_MEMBER: &str = "a queue group's member at a broker withou
 /// The rows that excuse an observation.
 pub(super) const EXCUSES: [&str; 4] = [AT_THIN_BROKER, ACROSS_BORDER, GROUP_SHARES, FIRST_MEMBER];
 /// The other rows. Scripts follow their remedies, so they need no excuse.
-pub(super) const AVOIDED: [&str; 7] = [
+pub(super) const AVOIDED: [&str; 9] = [
+    "a request without responders",
+    "a reply to a caller behind a metered edge",
     "a burst of `live` jobs for a member behind a slow link",
     "an outage of more than a few seconds",
     "a subscription that a third party waits for",
@@ -113,6 +115,13 @@ impl Layout {
     pub(super) fn exception_without_route(&self, replier: usize, caller: usize) -> Option<&'static str> {
         self.exception_of_forwarding(&[replier, caller])
             .or_else(|| (self.is_site(replier) && !self.share_region(replier, caller)).then_some(AT_THIN_BROKER))
+    }
+
+    /// Returns the reason why even a direct reply may be lost: it can reach a confined region at another border.
+    pub(super) fn exception_of_request(&self, caller: usize, service: usize) -> Option<&'static str> {
+        let is_border = |[a, b]: &&Ends| self.share_region(*a, caller) != self.share_region(*b, caller);
+        let has_two_borders = self.edges.iter().filter(is_border).count() > 1;
+        self.exception_of_forwarding(&[caller, service]).filter(|_| self.is_site(caller) && has_two_borders)
     }
 
     /// Returns the reason why a request that passes these brokers may not inherit its route.

@@ -175,6 +175,8 @@ impl Run<'_> {
                 self.request(name, scene, further, *has_wildcard, *is_late)
             }
             Kind::Unanswered => {
+                // "No responders" is certain only when all lists of subscriptions have spread.
+                self.apps.settle()?;
                 let caller = self.guest(scene.at);
                 let inbox = self.ask(caller, name, "nobody", scene.class, true);
                 self.observe(caller, &inbox, 1, None)
@@ -228,7 +230,11 @@ impl Run<'_> {
         for number in 0..2 {
             self.apps.publish(last.app, &inbox, "", scene.class, &format!("reply {number}"));
         }
-        let exception = if is_late || !further.is_empty() { self.layout.exception_of_forwarding(&path) } else { None };
+        let exception = if is_late || !further.is_empty() {
+            self.layout.exception_of_forwarding(&path)
+        } else {
+            self.layout.exception_of_request(caller.at, last.at)
+        };
         self.observe(caller, &inbox, 2, exception)
     }
 

@@ -232,7 +232,7 @@ async fn a_proxy_is_corrected_by_reloads_and_its_password_is_shown_nowhere() {
     edit("proxy = 'http://", "proxy_password_file = 'password'\nproxy = 'http://ann@");
     site.ask("reload").unwrap();
     shows("detail", "forbids hub.invalid:444 (status 403)").await;
-    edit(":444", ":443");
+    edit("invalid:444", "invalid:443");
     site.ask("reload").unwrap();
     shows("transport", "tcp-proxy").await;
     assert_eq!(site.status().unwrap()["edges"][0]["transport"], "tcp-proxy");

@@ -55,11 +55,7 @@ impl Presences {
         if ended.iter().any(|subject| matches!(subject, Subject::Edge(_))) {
             self.exclusions_changed.insert(tenant);
         }
-        ended.contains(&Subject::Subscribers(origin)).then_some(Moved {
-            tenant,
-            origin,
-            is_new_incarnation: now.is_some(),
-        })
+        ended.contains(&Subject::Subscribers(origin)).then_some(Moved { tenant, origin })
     }
 
     /// Processes a statement from the lanes of a tenant. Keeps it if its broker is not yet known to be in the named
@@ -95,8 +91,7 @@ impl Presences {
             }
         }
         if let Subject::Subscribers(origin) = subject {
-            let is_new_incarnation = before.is_some_and(|before| before.incarnation < presence.incarnation);
-            return Ok(Some(Moved { tenant, origin, is_new_incarnation }));
+            return Ok(Some(Moved { tenant, origin }));
         }
         if before.is_some_and(|before| before.present) != presence.present {
             self.exclusions_changed.insert(tenant);

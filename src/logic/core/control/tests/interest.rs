@@ -236,6 +236,21 @@ fn an_observer_of_all_tenants_is_one_record_with_details_in_each_tenants_lanes()
 }
 
 #[test]
+fn the_list_of_a_broker_without_presence_is_requested_again_after_a_restart_without_an_outage() {
+    let mut world = World::joined();
+    let tenant = world.key("tenantA");
+    world.nodes[1].reply_from(tenant);
+    world.run();
+
+    // Broker 1 learns of the old bridge's end only together with the new bridge.
+    world.nodes[0].edge_down(EdgeKey(1));
+    world.restart(2, 2);
+    world.up(1);
+    world.subscriber(2, "tenantA", "x");
+    assert_eq!(world.remote_targets(1, "tenantA", "x").len(), 1);
+}
+
+#[test]
 fn a_broker_in_a_new_incarnation_observes_nothing_until_it_announces_that() {
     let mut world = World::joined();
     let root = world.session("cresco-system", Role::Superuser);

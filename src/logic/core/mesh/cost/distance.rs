@@ -2,7 +2,8 @@
 //!
 //! The estimate is the least of the latest samples. That hides a short delay, but not the standing queue of a flood. So
 //! a sample under load may only lower the estimate. Otherwise a flood would raise the cost of its own path, move to
-//! another path, and return.
+//! another path, and return. The same holds for bursts that never fill the edge. They show as a long smoothed round
+//! trip, although single packets are as fast as ever.
 
 use std::collections::VecDeque;
 
@@ -10,6 +11,8 @@ use crate::limits::{LINK_COST_MAX, LINK_COST_MICROS, LINK_RTTS};
 
 /// Shortest delay that counts as a queue, in microseconds. A quarter of the least round trip is added to it.
 const QUEUE_MICROS_MIN: u64 = 20_000;
+/// Time for which QUIC may delay an acknowledgement, in microseconds (RFC 9000, section 18.2).
+const ACK_DELAY_MICROS_MAX: u64 = 25_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Distance {
@@ -28,10 +31,10 @@ impl Distance {
         self.last_micros = 0;
     }
 
-    pub(crate) fn add(&mut self, micros: u64, is_under_load: bool) {
+    pub(crate) fn add(&mut self, micros: u64, may_only_lower: bool) {
         self.last_micros = micros;
         let sample = match self.least_micros() {
-            Some(least) if is_under_load => micros.min(least),
+            Some(least) if may_only_lower => micros.min(least),
             _ => micros,
         };
         if self.samples.len() >= LINK_RTTS {
@@ -44,6 +47,11 @@ impl Distance {
         {
             self.cost = u32::try_from(least / LINK_COST_MICROS).unwrap_or(LINK_COST_MAX);
         }
+    }
+
+    /// Returns true if the round trip of a single packet proves that the path is no longer than the estimate.
+    pub(crate) fn is_confirmed_by(&self, packet_micros: u64) -> bool {
+        self.least_micros().is_some_and(|least| packet_micros <= least.saturating_add(ACK_DELAY_MICROS_MAX))
     }
 
     /// Returns true if there are enough samples. The first round trips of a busy machine take long.

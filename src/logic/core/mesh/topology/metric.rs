@@ -83,7 +83,10 @@ impl Topology {
         let quality = &mut own.quality;
         let is_saturated = quality.is_saturated_at_an_end(now);
         let is_under_load = is_saturated || quality.peer_load == Load::Nearby || now < self.congested_until;
-        quality.distance.add(report.rtt_micros, is_under_load);
+        let is_burst = report
+            .fastest_micros
+            .is_some_and(|fastest| fastest < report.rtt_micros && quality.distance.is_confirmed_by(fastest));
+        quality.distance.add(report.rtt_micros, is_under_load || is_burst);
 
         if is_under_load && quality.distance.shows_queue() {
             quality.congested_until = now.plus_millis(LOAD_MS);

@@ -7,13 +7,15 @@ use crate::hash::mix;
 #[derive(Clone, Copy)]
 struct Weather {
     rtt_ms: u64,
+    /// Round trip of the fastest packet, if it differs.
+    fastest_ms: Option<u64>,
     packets_per_s: u64,
     loss_percent: u64,
     /// The end at which messages wait, and its edge.
     saturated: Option<(usize, usize)>,
 }
 
-const CLEAR: Weather = Weather { rtt_ms: 40, packets_per_s: 10, loss_percent: 0, saturated: None };
+const CLEAR: Weather = Weather { rtt_ms: 40, fastest_ms: None, packets_per_s: 10, loss_percent: 0, saturated: None };
 /// Cost of the edge in clear weather.
 const USUAL: u32 = 9;
 
@@ -48,8 +50,12 @@ impl Run {
                 let packets = self.packets..self.packets + weather.packets_per_s;
                 self.packets = packets.end;
                 let lost_packets = packets.filter(|packet| mix(*packet) % 100 < weather.loss_percent).count() as u64;
-                let report =
-                    PathReport { rtt_micros: weather.rtt_ms * 1000, sent_packets: weather.packets_per_s, lost_packets };
+                let report = PathReport {
+                    rtt_micros: weather.rtt_ms * 1000,
+                    fastest_micros: Some(weather.fastest_ms.unwrap_or(weather.rtt_ms) * 1000),
+                    sent_packets: weather.packets_per_s,
+                    lost_packets,
+                };
                 self.mesh.node(end).measured(key(0), report);
             }
             self.second += 1;
@@ -81,7 +87,7 @@ fn a_flood_at_either_end_changes_no_cost_but_a_longer_path_does() {
     for end in 0..2 {
         let mut run = Run::new(&ring(3));
         // The queue and its losses begin before the saturation is noticed.
-        let flood = Weather { rtt_ms: 900, packets_per_s: 200, loss_percent: 30, saturated: None };
+        let flood = Weather { rtt_ms: 900, packets_per_s: 200, loss_percent: 30, ..CLEAR };
         for _ in 0..10 {
             run.pass(2, flood);
             run.pass(40, Weather { saturated: Some((end, 0)), ..flood });
@@ -92,6 +98,15 @@ fn a_flood_at_either_end_changes_no_cost_but_a_longer_path_does() {
         run.pass(9, Weather { rtt_ms: 200, ..CLEAR });
         assert_eq!(run.cost(), Some(41));
     }
+}
+
+#[test]
+fn bursts_that_never_fill_the_edge_change_no_cost() {
+    let mut run = Run::new(&ring(3));
+    run.pass(60, Weather { rtt_ms: 200, fastest_ms: Some(60), ..CLEAR });
+    assert_eq!(run.changes, 0);
+    run.pass(9, Weather { rtt_ms: 200, fastest_ms: Some(190), ..CLEAR });
+    assert_eq!(run.cost(), Some(41));
 }
 
 #[test]
