@@ -255,7 +255,7 @@ kill -KILL "$(<"$(pid_file $B)")"
 # The classes ctrl and bulk wait for a lost broker's subscribers for some seconds, which must not look like a wrong class.
 has_no_route() {
     asks $CARL $A trace orders.new >>"$MESH_DIR/run/traces.out" 2>&1 || true
-    grep -q 'STOP no-subscriber' "$MESH_DIR/run/traces.out"
+    grep -q 'no subscription and no stream within reach' "$MESH_DIR/run/traces.out"
 }
 check 'trace finds no subscriber' eventually 40 has_no_route
 check 'and has never blamed the class' same "$(grep -c wrong-class "$MESH_DIR/run/traces.out")" 0

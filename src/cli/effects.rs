@@ -5,7 +5,7 @@
 
 use clap::ArgMatches;
 
-use super::output::OnClosedPipe;
+use crate::shared::terminal::output::OnClosedPipe;
 
 /// Commands whose output only describes their work.
 const GO_ON: &[&str] = &[

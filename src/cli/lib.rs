@@ -1,4 +1,5 @@
-//! The command line: one file per subcommand, and one for each job that several commands share.
+//! The command line. `commands` has one module for each subcommand, and `shared` has the code that several of them use.
+//! Both only parse, prompt and print; the work is in other crates.
 //!
 //! The exit codes are 0 (success), 1 (refused or failed) and 2 (usage error). A command prints one `error: …` line on
 //! standard error for each error, optionally followed by a `hint: …` line. If the reader of standard output closes the
@@ -11,86 +12,24 @@ use std::process::ExitCode;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-mod archive;
-mod backup;
+use crate::commands::data::{archive, forward, kv, object, reply, request, seal, stream};
+use crate::commands::first_hour::{demo, init, join, publish, start, status, stop, subscribe, token};
+use crate::commands::identity::{clients, context, enrol, renew, tenant, usage_report, whoami};
+use crate::commands::migration::{migrate, proxy};
 #[cfg(feature = "bench")]
-mod bench;
-mod bucket;
-mod check;
-mod clients;
-mod completions;
-mod connect;
-mod consent;
-mod context;
-mod context_store;
-mod control;
-mod cuts;
-mod demo;
-mod disconnect;
-mod edges;
-mod effects;
-mod enrol;
-mod fabric;
-mod failure;
-mod fields;
-mod first_process;
-mod forms;
-mod forward;
-mod grants;
-mod help;
-mod http_proxy;
-mod init;
-mod input;
-mod inquire;
-mod installation;
-mod join;
-mod kv;
-pub mod limits;
-mod lines;
-mod message;
-mod migrate;
-mod object;
-mod output;
-mod owner;
-mod page;
-mod pki;
-mod proxy;
-mod publish;
-mod reach;
-mod reload;
-mod renew;
-mod renewal;
-mod reply;
-mod request;
-mod retry;
-mod revoke;
-mod routes;
-mod rules;
-mod run;
-mod runtime;
-mod seal;
-mod sealing;
-mod sessions;
-mod sites;
-mod socket;
-mod spare;
-mod spreadsheet;
-mod start;
-mod state_dir;
-mod status;
-mod stop;
-mod stream;
-mod subscribe;
-mod tenant;
-mod token;
-mod top;
-mod topic;
-mod trace;
-mod units;
-mod usage_report;
-mod whoami;
+use crate::commands::on_call::bench;
+use crate::commands::on_call::{disconnect, edges, page, routes, sessions, top, trace};
+use crate::commands::operators::{backup, check, fabric, pki, reload, revoke, run};
+use crate::commands::shell::completions;
+use crate::shared::machine::report;
+use crate::shared::streams::home;
+use crate::shared::terminal::{failure, first_process, output};
 
-pub(crate) use failure::{WithHint, usage};
+mod commands;
+mod effects;
+mod help;
+pub mod limits;
+mod shared;
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -180,13 +119,13 @@ enum Command {
     Forward(forward::Args),
     /// Exports your tenant's streams and buckets to files that other tools can read.
     #[command(after_help = archive::EXPORT_EXAMPLES)]
-    Export(stream::Remote<archive::Args>),
+    Export(home::Remote<archive::Args>),
     /// Imports the files of 'glocal export' into your tenant.
     #[command(after_help = archive::IMPORT_EXAMPLES)]
-    Import(stream::Remote<archive::Args>),
+    Import(home::Remote<archive::Args>),
     /// Moves the streams, buckets and consumers of a NATS account into your tenant.
     #[command(after_help = migrate::EXAMPLES)]
-    Migrate(stream::Remote<migrate::Args>),
+    Migrate(home::Remote<migrate::Args>),
     /// Opens MQTT or NATS ports for devices and applications that cannot use a certificate.
     Proxy(Box<proxy::Args>),
     /// Shows and changes the rules of your tenant, if you are its administrator.
@@ -202,10 +141,10 @@ enum Command {
     Status(status::StatusArgs),
     /// Shows the edges of a running broker: state, cost, tenants and queues.
     #[command(after_help = edges::EXAMPLES)]
-    Edges(status::Args),
+    Edges(report::Args),
     /// Shows the routes of a running broker to all other brokers.
     #[command(after_help = routes::EXAMPLES)]
-    Routes(status::Args),
+    Routes(report::Args),
     /// Lists the busiest tenants, clients and sessions.
     Sessions(sessions::Args),
     /// Shows the busiest tenants, clients and sessions live.

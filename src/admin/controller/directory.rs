@@ -12,6 +12,7 @@ mod administrators;
 pub mod agents;
 pub mod configured;
 mod differences;
+pub mod plan_apply;
 mod preview;
 mod record;
 pub(crate) mod rekey;
@@ -28,6 +29,7 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use glocal_config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 use glocal_core::access::bundle::{Bundle, Head};
 use glocal_core::limits::PLAN_BYTES_MAX;
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
@@ -35,20 +37,19 @@ use glocal_core::time::UnixTime;
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::apply::{APPLIED_PLAN, Pause, now};
 use glocal_fabric::bundle::{self, Revocations};
-use glocal_fabric::files;
 use glocal_fabric::pki::Ca;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::removed::{self, Removed};
 use glocal_fabric::safeguard::Consent;
-use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, key_files};
+use glocal_fabric::{Above, Applied, ApplyError, Event, FileError, Options, Plan, Renew, Running, files, key_files};
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::config::{ADDRESSES, Config, ConfigErrors, TUNNELS};
 use rustls_pki_types::CertificateDer;
+
+use crate::edit::{CaFile, Draft, EditError};
 
 pub use self::preview::Preview;
 pub use self::restored::{Missed, Recovery};
 pub(crate) use self::revoke::{digest_of, envelope_of};
-use crate::edit::{CaFile, Draft, EditError};
 
 /// Name of the controller's directory in its `state_dir`. It may be a link.
 pub const FABRIC: &str = "fabric";
@@ -131,7 +132,7 @@ pub struct Turn<'d> {
 }
 
 /// A change of a fabric. The default only renews what is old.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Change {
     /// Text of the new plan. Without one, the plan of the last apply stays, whatever `plan.toml` says now.
     pub plan: Option<String>,

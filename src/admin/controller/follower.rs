@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use glocal_config::Config;
 use glocal_core::access::bundle::{GRACE_PERIODS, KNOWN_EXTENSIONS};
 use glocal_core::backoff::Backoff;
 use glocal_core::name::HostPort;
@@ -28,18 +29,19 @@ use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Chain, Controller, EnrollError, Head, roots_parameter};
 use glocal_fabric::plan::Away;
 use glocal_fabric::words::join;
-use glocal_node::config::Config;
 use glocal_node::context::Context;
-use glocal_node::streams::missing_streams;
-use glocal_node::trust::{read_bundle, unix_now};
+use glocal_node::context::home::missing_streams;
+use glocal_node::trust::read_bundle;
+use glocal_os::clock::unix_now;
 use rustls_pki_types::ServerName;
 
-pub use self::before_start::Wait;
-pub(crate) use self::before_start::{ask_for_earlier_run, catch_up};
 use self::credentials::{credentials, follow_rekey, follow_waiting, of_file, renew};
 use self::kept::Kept;
 use self::moves::Move;
 use crate::directory::{digest_of, envelope_of, write, write_addresses};
+
+pub use self::before_start::Wait;
+pub(crate) use self::before_start::{ask_for_earlier_run, catch_up};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
 const LOOK: Duration = Duration::from_secs(1);

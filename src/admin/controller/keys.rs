@@ -6,7 +6,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::rekey::{Phase, ROOT_KEY};
-use glocal_node::controller::enrolment;
+use glocal_node::context::controller::enrolment;
 
 use crate::Directory;
 use crate::limits::AUTHORITY_WARNING_SECONDS;

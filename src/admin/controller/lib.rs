@@ -36,7 +36,7 @@ mod tests;
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use glocal_node::config::Config;
+use glocal_config::Config;
 use glocal_node::context::Context;
 
 pub use directory::{Directory, settings_of};
@@ -52,7 +52,7 @@ pub enum StartError {
     #[error("fabric_dir: its plan does not have this broker as its controller")]
     NotController,
     /// The port or the thread is not available.
-    #[error("enroll_port: cannot listen on {address}{}", glocal_node::net::sockets::advice(source))]
+    #[error("enroll_port: cannot listen on {address}{}", glocal_net::sockets::advice(source))]
     Listen {
         /// Address of the port.
         address: std::net::SocketAddr,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use glocal_config::Config;
 use glocal_core::access::bundle::BundleState;
 use glocal_core::limits::CERTIFICATE_AHEAD_SECONDS_MAX;
 use glocal_core::listener::Listener;
@@ -18,11 +19,10 @@ use glocal_fabric::pki::DAY_SECONDS;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::words::some;
 use glocal_fabric::{Plan, authorities};
-use glocal_node::config::Config;
 use glocal_node::context::Context;
-use glocal_node::os::state::with_reserve;
 use glocal_node::reload::awaited;
-use glocal_node::trust::unix_now;
+use glocal_node::state_dir::with_reserve;
+use glocal_os::clock::unix_now;
 
 use crate::directory::{Change, ChangeError, reports};
 use crate::issuer::Issuer;

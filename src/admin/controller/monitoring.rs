@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use glocal_core::name::NodeId;
 use glocal_fabric::plan::NodePlan;
-use glocal_node::controller::brokers::BrokerState;
+use glocal_protocol::brokers::BrokerState;
 
 use crate::directory::reports::{self, Standing};
 use crate::issuer::{Dependant, Issuer};

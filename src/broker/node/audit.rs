@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use glocal_core::name::TenantId;
 use glocal_core::text::printable;
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
 use glocal_stream::keeper::{Removal, RemovalKind};
 use parking_lot::Mutex;
 
 use crate::limits::REMOVAL_LINES_MAX;
-use crate::trust::unix_now;
 
 /// Maximum number of log lines for one change. A larger change has several items in each line.
 const CHANGE_LINES_MAX: usize = 100;

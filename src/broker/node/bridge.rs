@@ -37,6 +37,7 @@ use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::bridge::lane_writer::LaneWriter;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::Link;
+use glocal_os::handoff::Handoff;
 use glocal_wire::control::{
     BridgeError, BridgeHello, FEATURE_CALM, FEATURE_DEDICATED, FEATURE_LINES, FEATURE_METERED, FEATURE_WAKE,
     FEATURE_WIDE_STREAMS, Ready,
@@ -44,25 +45,23 @@ use glocal_wire::control::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::allowed::exchange_allowed;
+use self::carrier::Carrier;
+use self::control_stream::ControlStream;
+use self::conversation::Conversation;
+use self::dedicated::TenantConnections;
+use self::ended::{Ended, close, closed, refined};
+use self::follow::Follower;
+use self::path::Path;
 use crate::context::Context;
-use crate::edges::attach::DialId;
-use crate::edges::status::{ConnectionState, EdgeStatus, Failure, Holder};
-use crate::os::handoff::Handoff;
+use crate::context::edges::attach::DialId;
+use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure, Holder};
 use crate::trust::tls::pace::Timers;
 use crate::trust::{PeerChain, Usage};
 
 pub(crate) use accept::{TunnelServer, serve};
 pub(crate) use dial::start_diallers;
 pub(crate) use lines::start_lines;
-
-use allowed::exchange_allowed;
-use carrier::Carrier;
-use control_stream::ControlStream;
-use conversation::Conversation;
-use dedicated::TenantConnections;
-use ended::{Ended, close, closed, refined};
-use follow::Follower;
-use path::Path;
 
 /// Connection that is not a bridge yet.
 struct Candidate {

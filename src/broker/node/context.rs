@@ -1,43 +1,55 @@
 //! [`Context`]: the handles that every task of one node gets. The state behind each handle has a module of its own.
+//!
+//! These modules hold only state. The tasks that act on it are in the folders `session`, `bridge`, `home`, `reload` and
+//! `ops`, which use this one.
+
+pub mod clients;
+pub mod controller;
+pub mod counters;
+pub mod edges;
+pub mod home;
+pub mod page_keys;
+pub mod problems;
+pub mod reloader;
 
 use std::sync::Arc;
 
+use glocal_config::Config;
 use glocal_core::access::identity::Principal;
 use glocal_core::quota::places::Places;
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::session::advisory::Advisor;
 use glocal_engine::shared::Shared;
+use glocal_net::arrivals::Arrivals;
+use glocal_os::clock::Clock;
+use glocal_os::descriptors::OwnDescriptors;
+use glocal_os::live::Live;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::clients::connections::Connections;
+use self::clients::parking::Parking;
+use self::clients::polling::BusyPolls;
+use self::clients::relapses::Relapses;
+use self::controller::brokers::Brokers;
+use self::controller::enroll_proxy::EnrollProxy;
+use self::controller::enrolment::Enrolment;
+use self::controller::questions::Questions;
+use self::counters::NodeCounters;
+use self::edges::dial_requests::DialRequests;
+use self::edges::duplicates::Duplicates;
+use self::edges::later_incarnation::LaterIncarnation;
+use self::edges::status::EdgeStatuses;
+use self::edges::tunnels::Tunnels;
+use self::home::Streams;
+use self::page_keys::PageKeys;
+use self::problems::Watch;
+use self::reloader::Reloader;
 use crate::audit::Removals;
-use crate::clients::connections::Connections;
-use crate::clients::parking::Parking;
-use crate::clients::polling::BusyPolls;
-use crate::clients::relapses::Relapses;
-use crate::config::Config;
 use crate::control_queue::ControlHandle;
-use crate::controller::brokers::Brokers;
-use crate::controller::enroll_proxy::EnrollProxy;
-use crate::controller::enrolment::Enrolment;
-use crate::controller::questions::Questions;
-use crate::counters::NodeCounters;
-use crate::edges::dial_requests::DialRequests;
-use crate::edges::duplicates::Duplicates;
-use crate::edges::later_incarnation::LaterIncarnation;
-use crate::edges::status::EdgeStatuses;
-use crate::edges::tunnels::Tunnels;
-use crate::net::arrivals::Arrivals;
-use crate::os::clock::Clock;
-use crate::os::descriptors::OwnDescriptors;
-use crate::os::live::Live;
-use crate::page_keys::PageKeys;
-use crate::reloader::Reloader;
-use crate::streams::Streams;
 use crate::trust::{ServerCertificates, Trust};
 use crate::turns::Turns;
-use crate::watch::Watch;
 
 /// Handles of one running node. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -11,14 +11,13 @@ use glocal_core::name::NodeId;
 use glocal_core::queue::session::Subscription;
 use glocal_core::quota::turns::{Turns, Usage};
 use glocal_engine::driver::{Command, Outcome};
+use glocal_protocol::routes::KnownEdge;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 /// Maximum number of requests of the fabric itself that wait for the control task. Each bridge and data stream has at
 /// most one.
 const CONTROL_QUEUE_MAX: usize = 4_096;
-
-use crate::edges::cost::CostParts;
 
 /// Snapshot of the control task's state.
 #[derive(Clone, Debug, Default)]
@@ -31,20 +30,6 @@ pub struct Inspection {
     pub present: Vec<(String, usize)>,
     /// Edges of the fabric, with their state as this node knows it.
     pub edges: Vec<KnownEdge>,
-}
-
-/// Edge of the fabric.
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct KnownEdge {
-    /// Name of the edge.
-    pub name: String,
-    /// Brokers at its two ends.
-    pub ends: [String; 2],
-    /// Cost of the edge; `null` if it is not up.
-    pub cost: Option<u32>,
-    /// Explanation of the cost; only for the broker's own edges.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cost_parts: Option<CostParts>,
 }
 
 /// Commands that are applied in order. The answer is sent when all have taken effect.

@@ -24,15 +24,19 @@ use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
 use glocal_engine::session::home_port::Port;
 use glocal_engine::shared::home_queues::News;
+use glocal_os::clock::unix_ns;
 use glocal_store::Role;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Home};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
+use self::jobs::Done;
+use self::ledger::Ledger;
+use self::retries::Retries;
+use self::tenants::Served;
 use crate::context::Context;
-use crate::os::state::unix_ns;
-use crate::streams::{Figures, HomeRefusal, Request};
+use crate::context::home::{Figures, HomeRefusal, Request};
 
 mod audit;
 mod jobs;
@@ -43,11 +47,6 @@ mod role;
 mod sessions;
 mod tenants;
 mod unopened;
-
-use jobs::Done;
-use ledger::Ledger;
-use retries::Retries;
-use tenants::Served;
 
 /// Interval at which a home with withheld answers looks if its lease is renewed, in milliseconds.
 const CELL_LEASE_CHECK_MS: u64 = 10;

@@ -3,10 +3,6 @@
 
 use glocal_core::limits::{FETCH_WAIT_SECONDS, HTTP_FREE_BYTES, HTTP_HEAD_BYTES_MAX, HTTP_PIPE_BYTES, SESSIONS_MAX};
 
-/// Lowest configurable memory of a node, or of one tenant on it, in bytes: a few full lanes.
-pub const MEMORY_BYTES_MIN: usize = 16 * 1024 * 1024;
-/// Time that a peer has for its next answer in a handshake before a new handshake may take its place, in milliseconds.
-pub const HANDSHAKE_ANSWER_MS: u64 = 500;
 /// Number of unanswered probes after which a native session is closed.
 pub const SESSION_PINGS_MAX: u32 = 2;
 /// Maximum number of cached chains: one for each session, so that a reload checks them again without cryptography.
@@ -34,8 +30,6 @@ pub const RELOAD_RETRY_MS_MAX: u64 = 10_000;
 pub const CONTROL_ROUND_MICROS: u64 = 500;
 /// Maximum number of unfinished bridge handshakes on one node. Clients have a separate limit.
 pub const BRIDGE_HANDSHAKES_MAX: usize = 256;
-/// Longest path of a Unix socket, in bytes: Linux has 108 with the zero at the end, BSD and macOS have 104.
-pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 /// Longest request line on the operators' socket, in bytes.
 pub const ADMIN_REQUEST_BYTES_MAX: u64 = 4 * 1024;
 /// Maximum number of simultaneous requests on the operators' socket.
@@ -48,9 +42,6 @@ pub const TENANT_BATCHES_MAX: usize = 4;
 pub const TENANT_ATTACHES_MAX: usize = 1024;
 /// Least pause between two silences of one bridge that the log names, in milliseconds.
 pub const SILENCE_LOG_MS: u64 = 60_000;
-/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before
-/// [`BRIDGE_IDLE_MS_MAX`].
-pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
 
 /// Number of changes that one tenant may make at once.
 pub const TENANT_CHANGES_BURST: u64 = 5;
@@ -70,23 +61,16 @@ pub const HTTP_RESERVED_BYTES: usize = HTTP_HEAD_BYTES_MAX + 4 * HTTP_PIPE_BYTES
 
 /// Memory of one unfinished handshake over QUIC, in bytes. QUIC adds the state of a connection and its buffers.
 pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
-/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running
-/// commits and reads.
-pub const STORE_CACHES: usize = 2;
 
 /// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its
 /// certificate.
 pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
-/// Largest TLS record for a device by default, in bytes. Many have no larger buffer, and do not say so.
-pub const MQTT_RECORD_BYTES_DEFAULT: usize = 4 * 1024;
 
 /// Time that a new edge has to come up before that is a problem, in milliseconds. It covers a second attempt to dial.
 pub const PROBLEM_CONNECTING_MS: u64 = 10_000;
 /// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the
 /// last one.
 pub const PROBLEM_LOOK_MS_MAX: u64 = 30_000;
-/// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
-pub const HEALTH_PROBLEMS_MAX: usize = 16;
 /// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no
 /// answer, and the pause after it.
 pub const BROKER_SILENT_SECONDS: u64 = FETCH_WAIT_SECONDS + 70;
@@ -117,12 +101,6 @@ pub const TURN_WRITES_MAX: usize = 4;
 /// learned of their end before the end of the term would tell its publishers that there are no responders.
 pub const CELL_LINGER_MS: u64 = 2_000;
 
-/// Largest packet in a tunnel, in bytes: the largest UDP payload on Ethernet with IPv6.
-pub const TUNNEL_PACKET_BYTES_MAX: u16 = 1_452;
-/// Maximum number of bytes that wait in the broker for one tunnel's socket, before and after their encryption.
-pub const TUNNEL_QUEUE_BYTES_MAX: usize = 64 * 1024;
-/// Number of unsent bytes from which the kernel takes no more for a tunnel. They leave without priorities.
-pub const TUNNEL_UNSENT_BYTES: u32 = 16 * 1024;
 /// Memory that one tunnel sets aside, in bytes: its queue, and the buffers in which the socket, TLS and QUIC's endpoint
 /// read.
 pub const TUNNEL_BYTES: usize = 256 * 1024;
@@ -131,6 +109,3 @@ pub const TUNNEL_BYTES: usize = 256 * 1024;
 pub const TUNNELS_PER_CONNECTION_MAX: usize = 8;
 /// Maximum number of connections on one port whose hello is incomplete, or waits for its service.
 pub const HELLOS_MAX: usize = 512;
-/// Largest hello of a TLS client on a port with several services, in bytes: one full record. A post-quantum hello has
-/// about 2,000.
-pub const HELLO_BYTES_MAX: usize = 5 + 16 * 1024;

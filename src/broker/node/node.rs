@@ -8,37 +8,36 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::ports::OpenPorts;
+use glocal_config::{ClientAuth, SOCKET};
 use glocal_engine::driver::Driver;
 use glocal_engine::session::advisory::Advisor;
 use glocal_files::SECRET;
+use glocal_os::descriptors::OwnDescriptors;
+use glocal_os::live::Live;
 use glocal_store::{is_no_space, with_reserve};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::bridge;
+use self::ports::OpenPorts;
 use crate::bridge::runtime::BridgeRuntime;
-use crate::config::{ClientAuth, SOCKET};
+use crate::context::counters::NodeCounters;
+use crate::context::edges::status::EdgeStatuses;
+use crate::context::home::{Request, Streams};
+use crate::context::page_keys::PageKeys;
 use crate::context::{BridgeHandles, Changes, ClientHandles, Context, ControllerHandles, OpsHandles, PortHandles};
 use crate::control_queue::{ControlQueue, control_queue};
-use crate::counters::NodeCounters;
-use crate::edges::status::EdgeStatuses;
 use crate::home;
 use crate::ops::problems::look::keep_looking;
 use crate::ops::{admin, inquiry};
-use crate::os::descriptors::OwnDescriptors;
-use crate::os::live::Live;
-use crate::os::state::StateLock;
-use crate::page_keys::PageKeys;
-use crate::reload;
 use crate::start::{Listening, Prepared, StartError};
-use crate::streams::{self, Streams};
+use crate::state_dir::StateLock;
 use crate::tasks::stream_subjects::{SubjectsFile, Unwritten};
 use crate::tasks::{advisories, control_task, incarnation, log_summary, reliable_task};
 use crate::trust::ServerCertificates;
 use crate::turns::Turns;
 use crate::usage::Meter;
+use crate::{bridge, reload};
 
 /// Maximum time that tasks have to end after the stop signal.
 const STOP: Duration = Duration::from_secs(2);
@@ -194,7 +193,7 @@ async fn start_owners(
     context: &Context,
     mut driver: Driver,
     queue: ControlQueue,
-    requests: mpsc::Receiver<streams::Request>,
+    requests: mpsc::Receiver<Request>,
 ) -> CancellationToken {
     let broken = CancellationToken::new();
     let unwritten = Arc::<Unwritten>::default();

@@ -9,7 +9,6 @@ pub(crate) mod metrics;
 pub(crate) mod outlook;
 mod page;
 pub mod problems;
-pub mod protocol;
 mod reports;
 pub mod service;
 pub mod telemetry;

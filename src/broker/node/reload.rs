@@ -19,23 +19,24 @@ mod watch;
 
 use std::sync::Arc;
 
+use glocal_config::{Config, EdgeConfig, EdgeMode};
 use glocal_core::access::bundle::{Bundle, Holding, Piece, Section, SignedHead, Standing};
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::Brokers;
 use glocal_core::tenant::Tenants;
 use glocal_engine::driver::{Change, Command, Renewal};
 use glocal_engine::shared::link::Link;
-
-use crate::config::{Config, EdgeConfig, EdgeMode};
-use crate::context::Context;
-use crate::reloader::{BundleRefusal, Held, Refused, Reloader};
-use crate::start::{self, stored};
-use crate::trust::{Trust, TrustError, check_signer, unix_now};
+use glocal_os::clock::unix_now;
 
 use self::identity::put_in_force;
+use crate::context::Context;
+use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
+use crate::start::{self, stored};
+use crate::trust::{Trust, TrustError, check_signer};
+
 pub use administration::request::answer_administrator;
-pub use awaited::{AwaitedSection, awaited, sources};
-pub use configuration::{Report, reloadable_keys};
+pub use awaited::awaited;
+pub use configuration::reloadable_keys;
 pub(crate) use watch::watch;
 
 /// Maximum number of its own edges that a node numbers in one incarnation: fifty neighbours, changed often.
@@ -214,7 +215,7 @@ impl Held {
         let brokers = Arc::new(brokers.ok_or_else(|| too_many("brokers were added since the start"))?);
         let tenants = context.shared.tenants().renew(start::sections(&config, &bundle, unix_now()));
         let tenants = tenants.map_err(|error| Refused::new(BundleRefusal::TooMany, error))?;
-        let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(&config)));
+        let tenants = Arc::new(tenants.bounded(config.rates).holding(glocal_config::memory::bounds(&config)));
 
         // No step below can fail. A revocation must take effect even if the bundle cannot be stored.
         trust.unlock(&tenants, context.clock.now());

@@ -32,19 +32,19 @@ use glocal_engine::session::client::Effects;
 use glocal_engine::session::event::Event as Advisory;
 use glocal_engine::session::machine::{CloseReason, Machine};
 use glocal_engine::session::written::Account;
+use glocal_net::handshakes::HandshakeSlot;
+use glocal_net::read_ahead::Transport;
+use glocal_os::clock::unix_now;
 
+use self::alarms::Alarms;
+use self::presence::{Listing, Presence};
+use self::pump::{Activity, Event, Pump};
+use self::read_buffer::ReadBuffer;
 use crate::context::Context;
 use crate::effects::{self, Caller};
 use crate::limits::SESSION_PINGS_MAX;
-use crate::net::handshakes::HandshakeSlot;
-use crate::net::read_ahead::Transport;
-use crate::trust::{PeerChain, unix_now};
+use crate::trust::PeerChain;
 use crate::turns;
-
-use alarms::Alarms;
-use presence::{Listing, Presence};
-use pump::{Activity, Event, Pump};
-use read_buffer::ReadBuffer;
 
 /// Maximum time to close a session that was refused.
 const CLOSING: Duration = Duration::from_secs(1);

@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use glocal_config::{ClientAuth, Config, EdgeConfig, EdgeMode, Location, Note, Problem};
 use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_core::access::naming::Naming;
 use glocal_core::control::Control;
@@ -28,15 +29,13 @@ use glocal_core::time::UnixTime;
 use glocal_engine::driver::Driver;
 use glocal_engine::shared::Shared;
 use glocal_engine::shared::link::{LineRates, Link};
+use glocal_os::clock::{Clock, unix_now};
+use glocal_os::live::Live;
 
-use crate::config::{ClientAuth, Config, EdgeConfig, EdgeMode, Location, Note, Problem};
-use crate::os::clock::Clock;
-use crate::os::live::Live;
-use crate::os::state::{self, StateLock};
-use crate::reloader::{Files, Reloader};
+use crate::context::reloader::{Files, Reloader};
+use crate::state_dir::{self, StateLock};
 use crate::trust::{
     self, BundleSigner, CredentialError, Flaw, NamedPem, NodeIdentity, NodeLinkCrypto, Roots, Trust, TrustOptions,
-    unix_now,
 };
 
 pub use check::{Findings, check_files};
@@ -94,16 +93,16 @@ pub fn prepare(config: Config) -> Result<Prepared, StartError> {
     check_shared(&config, &bundle)?;
 
     // Nothing is written before the lock is held, because another broker may use the directory.
-    let lock = state::prepare(&config.state_dir)?;
+    let lock = state_dir::prepare(&config.state_dir)?;
     if !holding.earlier().is_empty()
-        && let Err(error) = state::with_reserve(&config.state_dir, || stored::store(&config, &holding))
+        && let Err(error) = state_dir::with_reserve(&config.state_dir, || stored::store(&config, &holding))
     {
         tracing::warn!("{}: {error}: the list of awaited rules will be lost at a restart", config.state_dir.display());
     }
-    if let Err(error) = crate::streams::missing_streams::detect(&config, &bundle) {
+    if let Err(error) = crate::context::home::missing_streams::detect(&config, &bundle) {
         tracing::warn!("{}: the list of missing streams cannot be kept: {error}", config.state_dir.display());
     }
-    let incarnation = state::next_incarnation(&config.state_dir)?;
+    let incarnation = state_dir::next_incarnation(&config.state_dir)?;
 
     let clock = Clock::start();
     let (shared, driver) = assemble(&config, &trust, incarnation, clock)?;
@@ -277,7 +276,7 @@ fn assemble(
     let trust = live.now();
     let bundle = trust.bundle();
     let tenants = Tenants::new(sections(config, bundle, unix_now()));
-    let tenants = Arc::new(tenants.bounded(config.rates).holding(crate::config::memory::bounds(config)));
+    let tenants = Arc::new(tenants.bounded(config.rates).holding(glocal_config::memory::bounds(config)));
     trust.unlock(&tenants, clock.now());
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
     let links: Vec<_> = config.edges.iter().zip(0..).map(|(e, key)| link(e, EdgeKey(key), &tenants, clock)).collect();
@@ -310,7 +309,7 @@ fn assemble(
         config.broker_security_log_allow,
     ));
     shape_line(&shared, config, clock);
-    shared.numbers.set_secret(crate::os::random::rand_u64());
+    shared.numbers.set_secret(glocal_os::random::rand_u64());
     Ok((Arc::clone(&shared), Driver::new(control, shared)))
 }
 

@@ -39,6 +39,10 @@ use glocal_core::time::{Time, UnixTime};
 use glocal_pki::{CaAdvice, OwnCaIndex};
 use rustls_pki_types::CertificateDer;
 
+use self::chain_cache::ChainCache;
+use self::ending::Ending;
+use self::unproved::Unproved;
+
 pub(crate) use credential::Flaw;
 pub use credential::{CredentialError, NamedPem, NodeIdentity, load_roots, load_roots_with};
 pub use glocal_pki::{HeadError, Roots, Usage, VerifiedChain};
@@ -54,10 +58,6 @@ pub(crate) use signers::{check_signer, first_signers};
 pub use signing::BundleSigner;
 pub(crate) use signing::check_private;
 pub use tenant_leaf::{ServerCertificates, load_tenant_leaf};
-
-use chain_cache::ChainCache;
-use ending::Ending;
-use unproved::Unproved;
 
 /// Local options, which can only narrow the bundle.
 #[derive(Clone, Debug, Default)]
@@ -502,12 +502,6 @@ impl Trust {
     ) -> Result<Arc<VerifiedChain>, Deny> {
         self.cache.verify(&self.roots, chain, usage, now)
     }
-}
-
-/// Returns the system time.
-#[must_use]
-pub fn unix_now() -> UnixTime {
-    UnixTime::of_millis(crate::os::state::unix_ms())
 }
 
 #[cfg(test)]

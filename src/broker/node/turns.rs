@@ -17,12 +17,12 @@ use glocal_core::limits::TURNS_NANOS_MAX;
 use glocal_core::queue::meter::Meter;
 use glocal_core::quota::turns::{Payer, Turns as Order, Usage};
 use glocal_core::tenant::Tenant;
+use glocal_os::clock::Stopwatch;
+use glocal_os::handoff;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use crate::limits::TURN_PLACES_SPARE;
-use crate::os::clock::Stopwatch;
-use crate::os::handoff;
 
 /// Processor time between two polls of the sockets if no other connection has work, in nanoseconds.
 /// It exceeds the time of a single message with cold caches, for which an additional poll

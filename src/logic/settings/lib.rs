@@ -9,6 +9,7 @@ mod at;
 mod encoding;
 mod findings;
 mod format;
+pub mod human;
 mod pairs;
 mod problem;
 mod reader;

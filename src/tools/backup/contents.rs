@@ -11,8 +11,8 @@ use std::path::PathBuf;
 
 use bytes::{Buf as _, Bytes};
 use glocal_core::text::hex;
-use glocal_node::ops::protocol::backup::StoredTenant;
-use glocal_node::ops::protocol::streams::Keys;
+use glocal_node::context::home::Keys;
+use glocal_protocol::backup::StoredTenant;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};

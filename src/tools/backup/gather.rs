@@ -13,8 +13,8 @@ use glocal_controller::directory::FABRIC;
 use glocal_core::text::{decode, parse_hex};
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::rekey::ROOT_KEY;
-use glocal_node::ops::protocol::backup::Inventory;
-use glocal_node::os::last_backup::LAST_BACKUP_FILE;
+use glocal_protocol::backup::Inventory;
+use glocal_protocol::last_backup::LAST_BACKUP_FILE;
 use rustls_pki_types::CertificateDer;
 
 use crate::contents::{Contents, Location, SavedFile};

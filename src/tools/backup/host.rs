@@ -4,7 +4,8 @@
 use std::io::Write;
 
 use glocal_core::name::TenantId;
-use glocal_node::ops::protocol::streams::{Exported, Keys};
+use glocal_node::context::home::Keys;
+use glocal_protocol::streams::Exported;
 
 use crate::error::Result;
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use glocal_config::{self, KEYS};
 use glocal_core::text::hex;
-use glocal_node::config::{self, KEYS};
 use toml_edit::{DocumentMut, Item, TableLike};
 
 use crate::contents::{Contents, Location, SavedFile};
@@ -50,7 +50,7 @@ impl<'c> Layout<'c> {
         let files = contents.files.iter().map(|file| (path_of(&file.place), file));
         let files = files.filter(|(path, file)| file.place != Location::Elsewhere(path.clone())).collect();
 
-        let named = config::named(&contents.config, &config_file, &[], []).map_err(BackupError::other)?;
+        let named = glocal_config::named(&contents.config, &config_file, &[], []).map_err(BackupError::other)?;
         let named: BTreeMap<_, _> = named.paths.into_iter().collect();
         let wanted = contents.paths.iter().map(|(key, place)| (key.clone(), path_of(place)));
         let moved: BTreeMap<_, _> = wanted.filter(|(key, path)| named.get(key) != Some(path)).collect();
@@ -128,7 +128,7 @@ mod tests {
         let paths = paths.iter().map(|(key, place)| ((*key).to_owned(), place.clone())).collect();
         let contents = Contents { config: config.to_owned(), paths, ..with_files(&places) };
         let layout = Layout::new(&contents, Path::new(state), file.into()).unwrap();
-        let named = config::named(&layout.config, Path::new(file), &[], []).unwrap().paths;
+        let named = glocal_config::named(&layout.config, Path::new(file), &[], []).unwrap().paths;
         for ((key, _), (path, _)) in contents.paths.iter().zip(&layout.files) {
             assert!(named.contains(&(key.clone(), path.clone())), "{key} in {}", layout.config);
             assert!(path.starts_with(state) || path.starts_with(Path::new(file).parent().unwrap()), "{key}");

@@ -79,5 +79,5 @@ fn controller_in(state: &Path) -> Directory {
 
 /// Runs work as the owner of a directory, if this process is root.
 fn as_owner<T: Send>(directory: &Path, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    glocal_node::os::owner::as_owner(directory, work)
+    glocal_os::owner::as_owner(directory, work)
 }

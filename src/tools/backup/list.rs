@@ -10,7 +10,7 @@ use std::path::Path;
 
 use glocal_core::format;
 use glocal_core::text::{hex, parse_hex};
-use glocal_node::ops::protocol::streams::Keys;
+use glocal_node::context::home::Keys;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};

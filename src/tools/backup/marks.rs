@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use glocal_files::SECRET;
-use glocal_node::os::last_backup::LAST_BACKUP_FILE;
+use glocal_protocol::last_backup::LAST_BACKUP_FILE;
 
 use crate::as_owner;
 use crate::host::Host;

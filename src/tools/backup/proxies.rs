@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use glocal_core::text::shell_word;
 use glocal_enroll::folder::{CERTIFICATE, KEY, MARK, ROOT};
 use glocal_fabric::words::quoted_path;
-use glocal_node::os::proxies::{self, DIRECTORY, Record};
+use glocal_protocol::proxies::{self, DIRECTORY, Record};
 use glocal_proxy::mqtt::BROKER_FILE;
 
 /// A proxy in a backup. All places are relative to `state_dir`.

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use glocal_fabric::words::some;
+use glocal_node::context::home::Keys;
 use glocal_node::ops::backup::OfflineStore;
-use glocal_node::ops::protocol::streams::Keys;
 
 use crate::contents::Contents;
 use crate::error::{BackupError, Result};

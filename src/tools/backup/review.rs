@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use glocal_config::Config;
 use glocal_controller::Directory;
 use glocal_controller::directory::reports;
 use glocal_fabric::apply::now;
 use glocal_fabric::plan::tenants_of;
-use glocal_node::config::Config;
 use glocal_node::start::check_files;
 
 use crate::error::Result;

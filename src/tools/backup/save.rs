@@ -8,8 +8,9 @@ use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::words::counted;
-use glocal_node::ops::protocol::backup::Inventory;
-use glocal_node::ops::protocol::streams::{Exported, Keys};
+use glocal_node::context::home::Keys;
+use glocal_protocol::backup::Inventory;
+use glocal_protocol::streams::Exported;
 
 use crate::contents::FILES;
 use crate::error::{At as _, BackupError, Result};

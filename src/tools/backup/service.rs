@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use glocal_enroll::folder::MARK;
 use glocal_fabric::words::join;
 use glocal_files::{PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::ops::protocol::streams::Keys;
-use glocal_node::os::owner::other_owner;
-use glocal_node::os::proxies::{self, SERVICE_PROXY_DIRECTORY};
+use glocal_node::context::home::Keys;
+use glocal_os::owner::other_owner;
+use glocal_protocol::proxies::{self, SERVICE_PROXY_DIRECTORY};
 use glocal_proxy::mqtt::BROKER_FILE;
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::ops::protocol::streams::Keys;
+use glocal_node::context::home::Keys;
 use time::format_description::well_known::Rfc3339;
 
 use crate::error::{At as _, BackupError, Result};

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use glocal_files::{Draft, SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::os::paced::Paced;
+use glocal_os::paced::Paced;
 
 use crate::chunks::ChunkWriter;
 use crate::error::{At as _, BackupError, Result};

@@ -6,9 +6,9 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use glocal_core::name::TenantId;
+use glocal_node::context::home::Keys;
 use glocal_node::ops::backup::verify_export;
-use glocal_node::ops::protocol::backup::StoredTenant;
-use glocal_node::ops::protocol::streams::Keys;
+use glocal_protocol::backup::StoredTenant;
 
 use crate::PIPE;
 use crate::chunks::{ChunkReader, cut_off};

@@ -10,16 +10,16 @@ use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use glocal_config::Config;
 use glocal_controller::directory::{FABRIC, tokens};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_files::{Draft, PUBLIC, PUBLIC_DIRECTORY, SECRET, SECRET_DIRECTORY, make_directory};
-use glocal_node::config::Config;
-use glocal_node::os::last_backup::LAST_BACKUP_FILE;
-use glocal_node::os::owner::other_owner;
-use glocal_node::os::state::{self, StateLock};
-use glocal_node::streams::missing_streams;
+use glocal_node::context::home::missing_streams;
+use glocal_node::state_dir::{self, StateLock};
+use glocal_os::owner::other_owner;
+use glocal_protocol::last_backup::LAST_BACKUP_FILE;
 
 use crate::contents::{Contents, Location};
 use crate::error::{At as _, BackupError, Result};
@@ -114,7 +114,7 @@ impl<'a> Target<'a> {
         }
         let is_new_directory = !dir.exists();
         create()?;
-        let lock = as_owner(dir, || state::prepare(dir).map_err(BackupError::other));
+        let lock = as_owner(dir, || state_dir::prepare(dir).map_err(BackupError::other));
         let lock = lock.map_err(|error| BackupError::Lock(error.into()))?;
         // Another restore may have run meanwhile.
         let earlier = match examine(dir, contents, layout)? {

@@ -9,6 +9,7 @@ pub mod limits;
 pub mod mqtt;
 pub mod nats;
 pub mod passwords;
+mod server_config;
 
 use std::time::Duration;
 

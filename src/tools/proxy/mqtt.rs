@@ -20,21 +20,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use glocal_client::Address;
-use glocal_node::net::sockets;
-use glocal_node::os::descriptors;
-use glocal_node::os::proxies::Trouble;
+use glocal_net::sockets;
+use glocal_os::descriptors;
+use glocal_protocol::proxies::Trouble;
 use tokio::net::TcpListener;
 
-pub use self::devices::BROKER as BROKER_FILE;
 use self::devices::Devices;
 use self::gate::Gate;
-pub use self::gate::Port;
 use self::logins::Logins;
-pub use self::origins::parse_origin;
 use self::relay::Relay;
 use self::report::Report;
 use self::server_certificate::ServerCertificate;
 use crate::{ProxyError, Tell};
+
+pub use self::devices::BROKER as BROKER_FILE;
+pub use self::gate::Port;
+pub use self::origins::parse_origin;
 
 /// Settings of a proxy.
 #[derive(Clone, Debug)]
@@ -125,7 +126,7 @@ impl Proxy {
         self.parts.certificate.iter().for_each(|certificate| certificate.watch.force());
     }
 
-    /// Keeps a record in a directory for as long as the runtime lasts, see [`glocal_node::os::proxies`]. `options` are
+    /// Keeps a record in a directory for as long as the runtime lasts, see [`glocal_protocol::proxies`]. `options` are
     /// the arguments besides those for files.
     ///
     /// # Errors

@@ -186,7 +186,7 @@ await check("it lists streams and copies, and the copy without an origin needs a
 
 await check("the trace names the next edge, and suggests a subject for a typo", async () => {
   await trace(page, "tenantA", "orders.new", "global-region-a carries it to region-a/broker-a");
-  await trace(page, "tenantA", "ordres.new", "no-subscriber");
+  await trace(page, "tenantA", "ordres.new", "no subscription and no stream within reach");
   await text(page, "#way .similar", "orders.>");
 });
 

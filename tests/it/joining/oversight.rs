@@ -33,7 +33,7 @@ fn a_damaged_store_and_the_age_of_a_backup_reach_the_controller_also_after_its_r
     drop(broker);
 
     std::fs::write(site.path("state/streams.redb"), "damaged".repeat(1000)).unwrap();
-    let three_days_ago = glocal_node::trust::unix_now().0 - 3 * 86_400;
+    let three_days_ago = glocal_os::clock::unix_now().0 - 3 * 86_400;
     std::fs::write(site.path("state/last-backup"), format!("{three_days_ago}\n")).unwrap();
     let broker = site.run_site();
     says(&site, "status", 0, "last backup: 3d ago");
@@ -167,7 +167,7 @@ fn a_broker_cannot_bill_a_tenant_that_it_does_not_serve() {
     let site = joined_site(&hub);
     let hq = &hub.machine;
     said(hq, "fabric add tenant beta --regions hq", 0);
-    let today = glocal_core::usage::Day::of(glocal_node::trust::unix_now());
+    let today = glocal_core::usage::Day::of(glocal_os::clock::unix_now());
     let record = format!(
         "glocal-usage 1\nacme 0 1 555 0 0 0 0 0 0 -\nbeta 0 1 777 0 0 0 0 0 0 -\n= {today} 00000001 0 1 stopped\n"
     );

@@ -2,7 +2,7 @@
 //!
 //! tier: complete
 
-use glocal_node::config::Config;
+use glocal_config::Config;
 
 use super::running::{Running, move_paths};
 use super::{Sample, V0_5, V0_6, V0_8, assert_keeps, factory, saved_json, since};

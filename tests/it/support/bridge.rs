@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, Bytes, BytesMut};
+use glocal_config::Config;
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::name::Class;
-use glocal_node::config::Config;
 use glocal_node::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config, tenant_client_config};
 use glocal_node::trust::{NamedPem, NodeIdentity};
 use glocal_wire::control::{
@@ -207,7 +207,7 @@ pub(crate) async fn connect_for(
     let state = ("state_dir".to_owned(), "hostile".to_owned());
     let loaded = Config::load(&fabric.config(node), &[state], []).unwrap_or_else(|error| panic!("{error}"));
     let prepared = glocal_node::prepare(loaded.config).unwrap_or_else(|error| panic!("{error}"));
-    let now = glocal_node::trust::unix_now();
+    let now = glocal_os::clock::unix_now();
     let identity = NodeIdentity::from_pem(
         NamedPem { name: "leaf", pem: credential.pem.as_bytes() },
         NamedPem { name: "key", pem: credential.key_pem.as_bytes() },

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 
+use glocal_config::Config;
 use glocal_core::name::NodeId;
-use glocal_node::config::Config;
+use glocal_node::context::edges::status::EdgeStatus;
 use glocal_node::control_queue::Inspection;
-use glocal_node::edges::status::EdgeStatus;
 use glocal_node::{Listening, Node};
 use serde_json::Value;
 
@@ -367,7 +367,7 @@ impl Drop for Process {
 }
 
 pub(crate) fn ask(socket: &Path, request: &str) -> Option<Value> {
-    let mut stream = glocal_node::os::socket::connect(socket).ok()?;
+    let mut stream = glocal_os::socket::connect(socket).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).ok()?;
     stream.write_all(format!("{request}\n").as_bytes()).ok()?;
     let mut line = String::new();

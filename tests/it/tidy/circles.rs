@@ -23,6 +23,31 @@ fn modules_import_each_other_in_no_circles() {
     }
 }
 
+#[test]
+fn no_command_imports_another() {
+    let mut breaches = Vec::new();
+    let mut commands = BTreeSet::new();
+    for source in scan::sources() {
+        let Some(user) = source.file.strip_prefix("src/cli/").map(module) else { continue };
+        let is_command = user.len() > 2 && user[0] == "commands";
+        if is_command {
+            commands.insert(user[..3].to_vec());
+        } else if user.first().is_none_or(|folder| folder != "shared") {
+            continue;
+        }
+        for path in paths(&source.production) {
+            let parents = path.iter().take_while(|part| *part == "super").count();
+            let leaves_command = is_command && parents > user.len() - 3;
+            let names_command = path[0] == "crate" && path.get(1).is_some_and(|folder| folder == "commands");
+            if leaves_command || (names_command && !(is_command && path[1..].starts_with(&user[..3]))) {
+                breaches.push(format!("{}: {}", source.file, path.join("::")));
+            }
+        }
+    }
+    assert!(commands.len() > 40, "{commands:?}");
+    report("commands share code only through src/cli/shared", &breaches);
+}
+
 fn module(file: &str) -> Module {
     let parts = file.trim_end_matches(".rs").split('/').map(str::to_owned);
     parts.filter(|part| part != "lib").collect()

@@ -7,128 +7,42 @@ use toml::{Table, Value};
 
 use super::{report, root, scan, text};
 
-/// Each crate with its allowed dependencies in this workspace. Tests may depend on any crate that does not depend on
-/// theirs.
-const LAYERS: &[(&str, &str, &[&str])] = &[
-    ("src/logic/core/", "glocal-core", &[]),
-    ("src/logic/wire/", "glocal-wire", &["glocal-core"]),
-    ("src/logic/pki/", "glocal-pki", &["glocal-core", "glocal-wire"]),
-    ("src/logic/settings/", "glocal-settings", &["glocal-core"]),
-    ("src/io/files/", "glocal-files", &[]),
-    ("src/logic/engine/", "glocal-engine", &["glocal-core", "glocal-wire"]),
-    ("src/client/", "glocal-client", &["glocal-core", "glocal-wire", "glocal-pki"]),
-    ("src/broker/http/", "glocal-http", &["glocal-core", "glocal-client", "glocal-stream"]),
-    (
-        "src/admin/fabric/",
-        "glocal-fabric",
-        &["glocal-core", "glocal-wire", "glocal-pki", "glocal-settings", "glocal-files"],
-    ),
-    ("src/tools/load/", "glocal-load", &["glocal-core", "glocal-wire", "glocal-client"]),
-    ("src/logic/stream/", "glocal-stream", &["glocal-core"]),
-    ("src/tools/migrate/", "glocal-migrate", &["glocal-core", "glocal-wire", "glocal-client", "glocal-stream"]),
-    ("src/broker/store/", "glocal-store", &["glocal-core", "glocal-stream"]),
-    (
-        "src/tools/forward/",
-        "glocal-forward",
-        &["glocal-core", "glocal-wire", "glocal-pki", "glocal-client", "glocal-store"],
-    ),
-    (
-        "src/tools/archive/",
-        "glocal-archive",
-        &["glocal-core", "glocal-pki", "glocal-files", "glocal-client", "glocal-migrate"],
-    ),
-    (
-        "src/tools/proxy/",
-        "glocal-proxy",
-        &[
-            "glocal-core",
-            "glocal-wire",
-            "glocal-pki",
-            "glocal-files",
-            "glocal-client",
-            "glocal-enroll",
-            "glocal-fabric",
-            "glocal-node",
-        ],
-    ),
-    (
-        "src/broker/node/",
-        "glocal-node",
-        &[
-            "glocal-core",
-            "glocal-wire",
-            "glocal-pki",
-            "glocal-settings",
-            "glocal-files",
-            "glocal-engine",
-            "glocal-stream",
-            "glocal-store",
-            "glocal-client",
-            "glocal-http",
-        ],
-    ),
-    ("src/enroll/", "glocal-enroll", &["glocal-core", "glocal-pki", "glocal-files", "glocal-client"]),
-    (
-        "src/admin/controller/",
-        "glocal-controller",
-        &[
-            "glocal-core",
-            "glocal-wire",
-            "glocal-pki",
-            "glocal-files",
-            "glocal-client",
-            "glocal-enroll",
-            "glocal-fabric",
-            "glocal-node",
-        ],
-    ),
-    (
-        "src/tools/backup/",
-        "glocal-backup",
-        &[
-            "glocal-core",
-            "glocal-pki",
-            "glocal-settings",
-            "glocal-files",
-            "glocal-enroll",
-            "glocal-fabric",
-            "glocal-node",
-            "glocal-controller",
-            "glocal-proxy",
-        ],
-    ),
-    (
-        "src/admin/devices/",
-        "glocal-devices",
-        &["glocal-core", "glocal-files", "glocal-client", "glocal-enroll", "glocal-fabric"],
-    ),
-    ("src/sim/", "glocal-sim", &["glocal-core", "glocal-wire", "glocal-engine", "glocal-stream"]),
-    ("", "glocal", &["glocal-cli"]),
+/// Folder of each crate, with the crates of this workspace on which it may depend. Tests may depend on any crate that
+/// does not depend on theirs.
+const LAYERS: &[(&str, &str)] = &[
+    ("src/logic/core/", ""),
+    ("src/logic/wire/", "core"),
+    ("src/logic/pki/", "core wire"),
+    ("src/logic/settings/", "core"),
+    ("src/logic/engine/", "core wire"),
+    ("src/logic/stream/", "core"),
+    ("src/io/files/", ""),
+    ("src/io/os/", "core"),
+    ("src/io/net/", "core os"),
+    ("src/client/", "core wire pki"),
+    ("src/enroll/", "core pki files client"),
+    ("src/broker/store/", "core stream"),
+    ("src/broker/http/", "core stream client"),
+    ("src/broker/config/", "core pki settings files os client store"),
+    ("src/broker/protocol/", "core engine files os"),
+    ("src/broker/node/", "core wire pki settings engine stream files os net client store http config protocol"),
+    ("src/admin/fabric/", "core wire pki settings files"),
+    ("src/admin/controller/", "core wire pki files os net client enroll http config protocol node fabric"),
+    ("src/admin/tenant/", "core wire settings stream client fabric"),
+    ("src/admin/devices/", "core files client enroll fabric"),
+    ("src/tools/migrate/", "core wire stream client"),
+    ("src/tools/archive/", "core pki files client migrate"),
+    ("src/tools/forward/", "core wire pki client store"),
+    ("src/tools/proxy/", "core wire pki files os net client enroll protocol fabric"),
+    ("src/tools/backup/", "core pki settings files os enroll config protocol node fabric controller proxy"),
+    ("src/tools/load/", "core wire client"),
+    ("src/tools/demo/", "core wire pki files client protocol node fabric"),
     (
         "src/cli/",
-        "glocal-cli",
-        &[
-            "glocal-core",
-            "glocal-wire",
-            "glocal-pki",
-            "glocal-settings",
-            "glocal-files",
-            "glocal-engine",
-            "glocal-client",
-            "glocal-fabric",
-            "glocal-enroll",
-            "glocal-controller",
-            "glocal-load",
-            "glocal-migrate",
-            "glocal-forward",
-            "glocal-archive",
-            "glocal-proxy",
-            "glocal-backup",
-            "glocal-devices",
-            "glocal-stream",
-            "glocal-node",
-        ],
+        "core wire pki settings engine files os net client enroll config protocol node fabric controller tenant devices migrate archive forward proxy backup load demo",
     ),
+    ("src/sim/", "core wire engine stream"),
+    ("", "cli"),
 ];
 
 /// The groups of crates. A crate depends only on its own group and on earlier ones.
@@ -136,54 +50,29 @@ const GROUPS: &[&[&str]] =
     &[&["logic"], &["io"], &["client", "enroll"], &["broker"], &["admin"], &["tools"], &["cli", "sim"]];
 
 /// External crates that only some crates of the workspace may use.
-const RESERVED: &[(&str, &[&str], &str)] = &[
+const RESERVED: &[(&str, &str, &str)] = &[
     (
         "tokio",
-        &[
-            "glocal-client",
-            "glocal-http",
-            "glocal-enroll",
-            "glocal-controller",
-            "glocal-load",
-            "glocal-migrate",
-            "glocal-forward",
-            "glocal-proxy",
-            "glocal-node",
-            "glocal-store",
-            "glocal-cli",
-        ],
+        "os net client enroll store http node controller migrate forward proxy load demo cli",
         "core, wire, engine, stream and sim know no runtime",
     ),
-    ("quinn", &["glocal-client", "glocal-node", "glocal-cli"], "sockets belong to node and client"),
+    ("quinn", "net client node demo", "sockets belong to net, node and client"),
     (
         "rustls",
-        &[
-            "glocal-client",
-            "glocal-enroll",
-            "glocal-migrate",
-            "glocal-node",
-            "glocal-pki",
-            "glocal-proxy",
-            "glocal-store",
-            "glocal-cli",
-        ],
+        "pki net client enroll store node migrate proxy demo cli",
         "TLS belongs to node and clients; pki uses only HPKE, and store passes on the node's settings",
     ),
-    ("rustls-webpki", &["glocal-pki"], "certificates are verified in one crate"),
-    ("redb", &["glocal-store"], "databases belong to one crate"),
-    ("rand", &[], "seeds are arguments"),
-    (
-        "rcgen",
-        &["glocal-fabric", "glocal-enroll"],
-        "only the fabric tool makes certificates; a machine that joins makes its key",
-    ),
-    ("bincode", &["glocal-wire"], "one codec, in one place, under a limit"),
+    ("rustls-webpki", "pki", "certificates are verified in one crate"),
+    ("redb", "store", "databases belong to one crate"),
+    ("rand", "", "seeds are arguments"),
+    ("rcgen", "fabric enroll", "only the fabric tool makes certificates; a machine that joins makes its key"),
+    ("bincode", "wire", "one codec, in one place, under a limit"),
     (
         "anyhow",
-        &["glocal-cli", "glocal-load"],
-        "libraries have one error enum per operation; a load program ends at the first error",
+        "load demo cli",
+        "libraries have one error enum per operation; a load or a demo ends at the first error",
     ),
-    ("clap", &["glocal-cli"], "the command line belongs to one crate"),
+    ("clap", "cli", "the command line belongs to one crate"),
 ];
 
 /// Crates without I/O, and the words that they must not contain outside tests.
@@ -229,15 +118,25 @@ fn every_crate_has_a_layer() {
     assert_eq!(found, declared, "a new crate needs a row in LAYERS");
 }
 
+/// Returns the name of the crate in a folder, without `glocal-`.
+fn name_of(directory: &str) -> &str {
+    directory.trim_end_matches('/').rsplit('/').next().unwrap()
+}
+
+fn lists(names: &str, name: &str) -> bool {
+    names.split(' ').any(|listed| listed == name)
+}
+
 #[test]
 fn a_crate_uses_no_later_group() {
     let group_of = |name: &str| {
-        let (directory, ..) = LAYERS.iter().find(|(_, known, _)| *known == name).unwrap();
+        let (directory, _) = LAYERS.iter().find(|(directory, _)| name_of(directory) == name).unwrap();
         let folder = directory.split('/').nth(1).unwrap();
         GROUPS.iter().position(|group| group.contains(&folder)).unwrap_or_else(|| panic!("{directory} is in no group"))
     };
-    for (_, name, allowed) in LAYERS.iter().filter(|(directory, ..)| !directory.is_empty()) {
-        let later: Vec<_> = allowed.iter().filter(|used| group_of(used) > group_of(name)).collect();
+    for (directory, allowed) in LAYERS.iter().filter(|(directory, _)| !directory.is_empty()) {
+        let name = name_of(directory);
+        let later: Vec<_> = allowed.split_whitespace().filter(|used| group_of(used) > group_of(name)).collect();
         assert!(later.is_empty(), "{name} uses {later:?}");
     }
 }
@@ -245,18 +144,18 @@ fn a_crate_uses_no_later_group() {
 #[test]
 fn dependencies_point_one_way() {
     let mut breaches = Vec::new();
-    for (directory, name, allowed) in LAYERS {
+    for (directory, allowed) in LAYERS {
         let manifest = manifest(directory);
         for section in ["dependencies", "build-dependencies"] {
             for dependency in dependencies(&manifest, section) {
-                if dependency.starts_with("glocal") && !allowed.contains(&dependency.as_str()) {
-                    breaches.push(format!("{directory}Cargo.toml: {name} may not depend on {dependency}"));
+                if dependency.strip_prefix("glocal-").is_some_and(|name| !lists(allowed, name)) {
+                    breaches.push(format!("{directory}Cargo.toml: may not depend on {dependency}"));
                 }
                 let reserved = RESERVED.iter().find(|(crate_name, ..)| *crate_name == dependency);
                 if let Some((_, users, why)) = reserved
-                    && !users.contains(name)
+                    && !users.split_whitespace().any(|user| user == name_of(directory))
                 {
-                    breaches.push(format!("{directory}Cargo.toml: {name} may not depend on {dependency}: {why}"));
+                    breaches.push(format!("{directory}Cargo.toml: may not depend on {dependency}: {why}"));
                 }
             }
         }
@@ -387,7 +286,7 @@ fn one_crypto_provider_and_one_bincode() {
 fn certificates_are_verified_in_one_crate() {
     let (mut breaches, mut crates) = (Vec::new(), BTreeSet::new());
     // The attacker in the demo is not a client of the mesh, and a nats-server has no certificate of the fabric.
-    let is_outside = |file: &str| file.starts_with("src/cli/demo/") || file.starts_with("src/tools/migrate/server/");
+    let is_outside = |file: &str| file.starts_with("src/tools/demo/") || file.starts_with("src/tools/migrate/server/");
     for source in scan::sources().iter().filter(|source| !is_outside(&source.file)) {
         for word in ["with_root_certificates", "WebPkiClientVerifier", "WebPkiServerVerifier"] {
             let places = scan::places(&source.production, word);
@@ -423,12 +322,12 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
         let server = ["max_early_data_size = 0", "send_tls13_tickets = 0", "NoServerSessionStorage"];
         needs("ServerConfig::builder", &server, &mut servers);
         // The attacker in the demo is not a client of the mesh.
-        if !source.file.starts_with("src/cli/demo/") {
+        if !source.file.starts_with("src/tools/demo/") {
             needs("ClientConfig::builder", &["Resumption::disabled()", "enable_early_data = false"], &mut clients);
         }
     }
     report("early data and tickets are off", &breaches);
-    assert_eq!(servers, ["src/broker/node/trust/tls.rs"]);
+    assert_eq!(servers, ["src/broker/node/trust/tls.rs", "src/tools/proxy/server_config.rs"]);
     assert_eq!(
         clients,
         ["src/broker/node/trust/tls.rs", "src/client/tls.rs", "src/enroll/pin.rs", "src/tools/migrate/server/tls.rs"]
@@ -440,7 +339,7 @@ fn early_data_and_tickets_are_off_wherever_tls_is_set_up() {
 fn every_quic_connection_has_windows_of_its_own() {
     let (mut breaches, mut found) = (Vec::new(), Vec::new());
     // The attacker in the demo is not a client of the mesh.
-    for source in scan::sources().iter().filter(|source| !source.file.starts_with("src/cli/demo/")) {
+    for source in scan::sources().iter().filter(|source| !source.file.starts_with("src/tools/demo/")) {
         let code = &source.production;
         let makes = ["TransportConfig::default()", "quinn::ClientConfig::new", "quinn::ServerConfig::with_crypto"];
         if !makes.iter().any(|word| code.contains(word)) {
@@ -459,12 +358,12 @@ fn every_quic_connection_has_windows_of_its_own() {
 /// brokers have no code for this.
 #[test]
 fn brokers_run_and_load_nothing_by_name() {
-    let tools = ["src/cli/", "src/tools/load/", "src/build.rs"];
+    let tools = ["src/cli/", "src/tools/demo/", "src/tools/load/", "src/build.rs"];
     let mut breaches = Vec::new();
     for source in scan::sources().iter().filter(|source| !tools.iter().any(|tool| source.file.starts_with(tool))) {
         for word in ["Command::new", "process::Command", "libloading", "dlopen", "reqwest", "typetag", "dyn Any"] {
             // quinn returns a connection's congestion controller only in this form.
-            let is_known = word == "dyn Any" && source.file == "src/broker/node/net/congestion.rs";
+            let is_known = word == "dyn Any" && source.file == "src/io/net/congestion.rs";
             let is_there = source.production.contains(word) && !is_known;
             breaches.extend(is_there.then(|| format!("{}: {word}", source.file)));
         }

@@ -11,12 +11,12 @@ const ALLOWED: &[(&str, &str)] = &[
     ("src/io/files/", "is the durable write"),
     ("src/broker/store/", "has its own, whose order the tests of power cuts record"),
     ("src/enroll/file.rs", "overwrites a certificate that is mounted by itself, and so cannot be replaced"),
-    ("src/cli/demo/", "a demo need not survive a crash"),
-    ("src/cli/join/broker.rs", "makes an empty file as a lock"),
-    ("src/cli/proxy.rs", "gives its URL to a script, perhaps through a pipe"),
+    ("src/tools/demo/", "a demo need not survive a crash"),
+    ("src/cli/commands/first_hour/join/broker.rs", "makes an empty file as a lock"),
+    ("src/cli/commands/migration/proxy.rs", "gives its URL to a script, perhaps through a pipe"),
     ("src/tools/archive/folder.rs", "writes below the descriptor of a directory, so that no link leads outside"),
     ("src/tools/archive/export/", "appends to files, so that an interrupted export can go on"),
-    ("src/cli/message.rs", "signals readiness to a script, perhaps through a pipe"),
+    ("src/cli/shared/messages/message.rs", "signals readiness to a script, perhaps through a pipe"),
 ];
 
 #[test]

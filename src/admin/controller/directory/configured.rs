@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use glocal_config::Config;
 use glocal_core::listener::Ports;
 use glocal_enroll::api::NodeSettings;
 use glocal_fabric::Plan;
 use glocal_fabric::plan::NodePlan;
 use glocal_fabric::words::join;
-use glocal_node::config::Config;
 
 /// Values in the form of TOML, by their keys in a configuration.
 type Values = BTreeMap<String, String>;

@@ -13,7 +13,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::FileError;
 use glocal_fabric::apply::now;
 use glocal_node::audit;
-use glocal_node::os::user;
+use glocal_os::user;
 use serde::{Deserialize, Serialize};
 
 use super::{Directory, write};

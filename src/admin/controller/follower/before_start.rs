@@ -7,14 +7,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use glocal_client::PemSource;
+use glocal_config::Config;
 use glocal_core::access::bundle::Head;
 use glocal_core::backoff::Backoff;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_enroll::{Authorities, Chain, Controller, EnrollError};
-use glocal_node::config::Config;
-use glocal_node::os::state::with_reserve;
-use glocal_node::streams::missing_streams;
-use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle_file, unix_now};
+use glocal_node::context::home::missing_streams;
+use glocal_node::state_dir::with_reserve;
+use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle_file};
+use glocal_os::clock::unix_now;
 
 use super::credentials::{self, credentials, first_roots, new_certificate, of_file, store_successors, take_waiting};
 use super::{LOOK, PAUSE_MAX, bundle_of, store_files};

@@ -2,17 +2,18 @@
 //! *rekey*, a replacement of the fabric's CAs.
 
 use glocal_client::{ConnectOptions, PemSource};
+use glocal_config::{Config, RENEWED_CERTIFICATE};
 use glocal_core::name::HostPort;
 use glocal_enroll::{
     Authorities, Chain, Controller, EnrollError, Waiting, replace_file, request_certificate, with_proxy,
 };
 use glocal_fabric::key_files::{read_certificates, read_roots};
 use glocal_fabric::{FileError, pki};
-use glocal_node::config::{Config, RENEWED_CERTIFICATE};
 use glocal_node::context::Context;
-use glocal_node::os::state::with_reserve;
 use glocal_node::start::signers;
-use glocal_node::trust::{Roots, successors, unix_now};
+use glocal_node::state_dir::with_reserve;
+use glocal_node::trust::{Roots, successors};
+use glocal_os::clock::unix_now;
 use glocal_pki::succession::is_self_signed;
 
 use crate::directory::write;

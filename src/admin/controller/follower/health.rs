@@ -9,8 +9,8 @@ use glocal_core::time::Time;
 use glocal_enroll::EnrollError;
 use glocal_enroll::api::{self, NodeFiles};
 use glocal_node::context::Context;
-use glocal_node::controller::health::{Health, Problem, Reason};
 use glocal_node::ops::problems::{self, Report};
+use glocal_protocol::health::{Health, Problem, Reason};
 
 /// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
 const HEALTH_LOOK_MS_MIN: u64 = 5_000;

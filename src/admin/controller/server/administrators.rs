@@ -12,9 +12,9 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_core::usage::{By, Day};
 use glocal_enroll::api::{Extras, NewToken, Purpose, Reach};
 use glocal_fabric::plan::NodePlan;
-use glocal_node::ops::protocol::ConfinementEffects;
 use glocal_node::reload::answer_administrator;
-use glocal_node::trust::unix_now;
+use glocal_os::clock::unix_now;
+use glocal_protocol::ConfinementEffects;
 use glocal_wire::bundle::encode_answer;
 
 use super::call::{Call, Response, json, respond};

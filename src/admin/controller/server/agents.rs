@@ -3,7 +3,7 @@
 use glocal_core::name::NodeId;
 use glocal_enroll::Chain;
 use glocal_enroll::api::Certificates;
-use glocal_node::trust::unix_now;
+use glocal_os::clock::unix_now;
 
 use super::call::{Call, Response, json};
 use super::queues::Queue;

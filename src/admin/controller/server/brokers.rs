@@ -15,8 +15,8 @@ use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api::{Brokers, NodeFiles};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::NodePlan;
-use glocal_node::controller::clock::Skew;
-use glocal_node::trust::unix_now;
+use glocal_node::context::controller::clock::Skew;
+use glocal_os::clock::unix_now;
 use hyper::StatusCode;
 
 use super::call::{Call, Response, json, respond};

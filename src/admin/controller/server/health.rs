@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use glocal_core::limits::HEALTH_BYTES_MAX;
-use glocal_node::controller::health::Health;
+use glocal_protocol::health::Health;
 
 use super::call::{Call, Response, json};
 use super::queues::Queue;

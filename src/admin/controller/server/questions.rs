@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use glocal_core::name::NodeId;
 use glocal_enroll::api;
-use glocal_node::controller::questions::ANSWER_BYTES_MAX;
+use glocal_node::context::controller::questions::ANSWER_BYTES_MAX;
 
 use super::call::{Call, Response, add_header, json};
 use super::queues::Queue;

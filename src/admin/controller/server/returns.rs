@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use glocal_node::trust::{read_bundle, unix_now};
+use glocal_node::trust::read_bundle;
+use glocal_os::clock::unix_now;
 
 use super::call::{Call, Response, json};
 use super::queues::Queue;

@@ -1,7 +1,7 @@
 //! Rules for fleets in a running fabric.
 
 use glocal_core::access::bundle::{FLEETS, KNOWN_EXTENSIONS};
-use glocal_node::controller::enrolment::Records as _;
+use glocal_node::context::controller::enrolment::Records as _;
 
 use super::*;
 use crate::directory::reports::{self, Report};

@@ -20,6 +20,8 @@ use std::time::Duration;
 use glocal_client::dial;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::HostPort;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::hello;
 use parking_lot::Mutex;
 use rustls::server::ClientHello;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,9 +31,7 @@ use tokio::net::{TcpListener, TcpStream};
 use self::budget::{Budget, Exceeded};
 use super::accepted;
 use crate::context::Context;
-use crate::controller::enroll_proxy::Outcome;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::hello;
+use crate::context::controller::enroll_proxy::Outcome;
 
 /// Maximum number of open connections. At the controller they all come from this broker's address, and must leave room
 /// for its own calls.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::quic_driver::Driver;
 use tokio_util::sync::CancellationToken;
 
 use super::canonical;
 use crate::context::Context;
 use crate::limits::QUIC_HANDSHAKE_BYTES;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::quic_driver::Driver;
 
 /// Maximum time for which a refused QUIC connection keeps its place and repeats the reason, in milliseconds.
 const QUIC_REFUSAL_MS: u64 = 1_000;

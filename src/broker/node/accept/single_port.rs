@@ -8,13 +8,13 @@
 use std::time::Duration;
 
 use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::hello::{self, HELLO_BYTES_MAX};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::accepted;
 use crate::context::Context;
-use crate::limits::{HELLO_BYTES_MAX, HELLOS_MAX};
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::hello;
+use crate::limits::HELLOS_MAX;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
 
 /// Sorts the connections of a port until the node ends.

@@ -10,21 +10,22 @@ use std::time::Duration;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::Deny;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::quic_driver::Driver;
+use glocal_os::clock::unix_now;
 use glocal_wire::control::Control;
 
-pub(crate) use self::tunnels::TunnelServer;
 use super::carrier::Carrier;
 use super::control_stream::{ControlStream, not_a_hello};
 use super::ended::{Ended, close};
 use super::{Candidate, dedicated, note, run};
-use crate::accept::canonical;
-use crate::accept::quic;
+use crate::accept::{canonical, quic};
 use crate::context::Context;
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 use crate::limits::BRIDGE_HANDSHAKES_MAX;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::quic_driver::Driver;
-use crate::trust::{PeerChain, Usage, tls, unix_now};
+use crate::trust::{PeerChain, Usage, tls};
+
+pub(crate) use self::tunnels::TunnelServer;
 
 /// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot
 /// keep brokers out.

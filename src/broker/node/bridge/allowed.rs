@@ -13,7 +13,7 @@ use glocal_wire::control::Control;
 use super::control_stream::ControlStream;
 use super::ended::{Ended, reported_by_peer};
 use crate::context::Context;
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 
 /// Label of the exported key for the codes of allowed tenants (RFC 8446 section 7.5).
 pub(super) const EXPORTER_LABEL: &[u8] = b"EXPORTER-glocal-allowed-set";

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use glocal_core::name::HostPort;
+use glocal_net::tunnel::Tunnel;
 
 use super::ended::{Cause, Ended, of_stream};
-use crate::edges::status::Transport;
-use crate::net::tunnel::Tunnel;
+use crate::context::edges::status::Transport;
 
 /// UDP or a tunnel. A tunnel closes when its last carrier is dropped.
 #[derive(Clone, Debug)]

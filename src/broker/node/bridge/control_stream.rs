@@ -14,7 +14,7 @@ use tokio::time::Interval;
 
 use super::ended::{Ended, closed, refusal, reported_by_peer};
 use super::version;
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 use crate::trust::deny_of_quic;
 
 /// Priority of the control stream over the data streams.

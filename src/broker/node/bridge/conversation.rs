@@ -19,6 +19,7 @@ use glocal_core::time::{Time, UnixTime};
 use glocal_engine::driver::{Command, Outcome};
 use glocal_engine::shared::link::{CreditFrames, Link};
 use glocal_engine::shared::link_state;
+use glocal_os::clock::unix_now;
 use glocal_wire::control::{BridgeError, Control, FEATURE_WAKE, PathProbeAck, Ping};
 use tokio::sync::mpsc;
 
@@ -27,8 +28,8 @@ use super::ended::Ended;
 use super::follow::Follower;
 use super::path::Path;
 use crate::context::Context;
-use crate::edges::status::{EdgeStatus, Failure};
-use crate::trust::{PeerChain, Usage, unix_now};
+use crate::context::edges::status::{EdgeStatus, Failure};
+use crate::trust::{PeerChain, Usage};
 
 /// Maximum number of a peer's control frames that wait for the task of its bridge: at most 64 KiB each.
 const BRIDGE_FRAMES_WAITING_MAX: usize = 8;

@@ -35,9 +35,9 @@ use tokio_util::task::TaskTracker;
 use self::serve::Bridge;
 use super::Candidate;
 use crate::context::Context;
-use crate::edges::attach::queues::TenantQueues;
-use crate::edges::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
-use crate::edges::status::EdgeStatus;
+use crate::context::edges::attach::queues::TenantQueues;
+use crate::context::edges::attach::{Admission, Attach, AttachPoint, AttachRefusal, DialId, Event};
+use crate::context::edges::status::EdgeStatus;
 use crate::limits::TENANT_ATTACHES_MAX;
 
 pub(super) use attach::accept;

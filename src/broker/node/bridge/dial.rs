@@ -9,19 +9,19 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use glocal_config::EdgeConfig;
 use glocal_core::limits::{DIAL_MS_MAX, METERED_UDP_TRIAL_MS, REDIAL_MS_MAX};
 use glocal_core::mesh::edge::{EdgeKey, Pace};
 use glocal_core::time::Time;
 use glocal_engine::bridge::redial::Redial;
+use glocal_os::random::rand_u64;
 
 use self::addresses::{Dial, Failed};
 use super::ended::{Ended, refusal};
 use super::{Candidate, duplicate, note, run};
 use crate::accept::canonical;
-use crate::config::EdgeConfig;
 use crate::context::Context;
-use crate::edges::status::{EdgeStatus, Failure};
-use crate::os::random::rand_u64;
+use crate::context::edges::status::{EdgeStatus, Failure};
 use crate::trust::tls::pace::{self, Timers, Way};
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.

@@ -9,7 +9,7 @@ use super::Candidate;
 use super::ended::Ended;
 use crate::accept::canonical;
 use crate::context::Context;
-use crate::edges::status::{EdgeStatus, Failure, Holder};
+use crate::context::edges::status::{EdgeStatus, Failure, Holder};
 
 /// Refuses a candidate that is another running broker than the edge's holder.
 pub(super) fn check(

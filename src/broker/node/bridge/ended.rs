@@ -10,7 +10,7 @@ use glocal_core::mesh::edge::EdgeKey;
 use glocal_engine::bridge::handshake::{EDGE_MODE_CODE, HandshakeError};
 use glocal_wire::control::{BridgeError, clip};
 
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 use crate::trust::{Side, deny_of_quic, deny_of_tls};
 
 const OTHER_PROTOCOL: &str = "this port takes no bridges; dial the peer's bridge_port, not its quic_port";

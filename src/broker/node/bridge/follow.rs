@@ -7,6 +7,7 @@
 
 use std::sync::{Arc, Weak};
 
+use glocal_config::{Config, TenantSet};
 use glocal_core::access::bundle::{Holding, Piece};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::TenantId;
@@ -16,6 +17,7 @@ use glocal_engine::bridge::allowance::Allowance;
 use glocal_engine::bridge::gossip::{Arrival, Gossip};
 use glocal_engine::driver::{Change, Command};
 use glocal_engine::shared::link::Link;
+use glocal_os::clock::unix_now;
 use glocal_wire::bundle::Envelope;
 use glocal_wire::control::{AllowedApplied, Control, FEATURE_PATCHES};
 
@@ -23,12 +25,11 @@ use super::allowed::own_macs;
 use super::control_stream::ControlWriter;
 use super::dedicated::TenantConnections;
 use super::ended::Ended;
-use crate::config::{Config, TenantSet};
 use crate::context::Context;
-use crate::edges::status::Failure;
-use crate::reloader::{BundleRefusal, Refused};
+use crate::context::edges::status::Failure;
+use crate::context::reloader::{BundleRefusal, Refused};
 use crate::trust::tls::pace::Timers;
-use crate::trust::{BundleFileError, Unsigned, section_piece, unix_now, verify_head};
+use crate::trust::{BundleFileError, Unsigned, section_piece, verify_head};
 
 /// Maximum number of sections that are applied together.
 const PIECES: usize = 256;

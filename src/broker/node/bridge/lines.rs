@@ -4,9 +4,9 @@ use std::future::poll_fn;
 
 use glocal_core::queue::sched::Direction;
 use glocal_engine::shared::lines::grant;
+use glocal_os::fine_timer::FineTimer;
 
 use crate::context::Context;
-use crate::os::fine_timer::FineTimer;
 
 /// Starts both tasks. They sleep while the plan states no line.
 pub(crate) fn start_lines(context: &Context) {

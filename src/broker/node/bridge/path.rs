@@ -19,6 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use glocal_config::Config;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PATH_ANSWERS_MAX;
 use glocal_core::mesh::cost::PathReport;
@@ -29,6 +30,7 @@ use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, Pulse};
 use glocal_engine::driver::Command;
 use glocal_engine::shared::link::WireReport;
+use glocal_net::congestion::Window;
 use glocal_wire::control::{FEATURE_PATH_PROBE, FEATURE_WIDE_STREAMS};
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
@@ -37,11 +39,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::ended::Ended;
-use crate::config::Config;
 use crate::context::Context;
-use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
+use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::limits::SILENCE_LOG_MS;
-use crate::net::congestion::Window;
 
 /// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
 const LIVENESS_CHECK_MS: u64 = 100;

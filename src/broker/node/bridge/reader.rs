@@ -8,17 +8,16 @@ use futures_util::FutureExt;
 use glocal_core::limits::BRIDGE_STREAMS;
 use glocal_engine::bridge::lane_reader::{Arrivals, BridgeFault, Forgotten, Incoming, LaneReader};
 use glocal_engine::driver::{Command, Outcome};
+use glocal_os::handoff::Handoff;
 use tokio::task::JoinSet;
 
+use self::input::Input;
 use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
-use crate::edges::status::Failure;
-use crate::os::handoff::Handoff;
+use crate::context::edges::status::Failure;
 
 mod input;
-
-use input::Input;
 
 /// Number of announced senders that the thread of a bridge frees itself, in about 200 µs.
 const FREED_SENDERS_MAX: usize = 500;

@@ -8,10 +8,9 @@
 
 use std::num::NonZeroUsize;
 
+use glocal_os::handoff;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-
-use crate::os::handoff;
 
 /// Number of tasks that run before sockets are polled again. It is low because bridges depend on fast input.
 const EVENT_INTERVAL: u32 = 16;

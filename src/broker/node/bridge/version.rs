@@ -9,7 +9,7 @@ use glocal_wire::FrameError;
 use glocal_wire::control::{BridgeError, RETIRED_PROBE_KIND};
 
 use super::ended::Ended;
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 
 /// Returns the reason to end a bridge to an outdated peer.
 pub(super) fn outdated_peer() -> Ended {

@@ -9,14 +9,14 @@ use std::time::Duration;
 use glocal_core::limits::{BRIDGE_STREAMS, PATH_PROBE_MS};
 use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};
+use glocal_net::congestion::{Window, WriteError};
+use glocal_os::fine_timer::FineTimer;
 use glocal_wire::slice::SLICE_HEADER_BYTES;
 
 use super::ended::{Ended, closed};
 use super::path::Path;
 use crate::context::Context;
-use crate::edges::status::Failure;
-use crate::net::congestion::{Window, WriteError};
-use crate::os::fine_timer::FineTimer;
+use crate::context::edges::status::Failure;
 
 /// Maximum number of bytes taken from the lanes at once. Queues below the scheduler must stay short.
 pub(super) const FILL_BYTES: usize = 64 * 1024;

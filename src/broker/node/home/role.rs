@@ -17,8 +17,8 @@ use glocal_stream::Now;
 use glocal_stream::home::Action;
 
 use super::{Done, Task};
+use crate::context::home::store_mismatch;
 use crate::limits::CELL_LINGER_MS;
-use crate::streams::store_mismatch;
 
 impl Task {
     /// Returns true if no other broker can have changed the rows that the home has read.

@@ -11,14 +11,14 @@ use glocal_core::name::{RawFilter, SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_engine::session::home_port::Port;
+use glocal_os::random::rand_u64;
 use glocal_store::Role;
 use glocal_stream::keeper::{Answer, Quota, SiteBroker, Sites};
 
 use super::messages::rights_of;
 use super::sessions::Interests;
 use super::{Done, Task};
-use crate::os::random::rand_u64;
-use crate::streams::served_store;
+use crate::context::home::served_store;
 
 /// Longest time that a home waits until other brokers know the subjects of its streams, in milliseconds.
 const HOME_INTEREST_MS_MAX: u64 = 2_000;

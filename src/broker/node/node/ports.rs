@@ -5,22 +5,21 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use glocal_config::Config;
 use glocal_core::listener::{Listener, Transport};
+use glocal_net::handshakes::Handshakes;
+use glocal_net::quic_driver::Runtime;
+use glocal_net::sockets;
+use glocal_os::live::Live;
 use tokio::net::TcpListener;
 
 use crate::accept::{enroll_proxy, single_port};
-use crate::bridge;
-use crate::config::Config;
 use crate::context::Context;
-use crate::net::handshakes::Handshakes;
-use crate::net::quic_driver::Runtime;
-use crate::net::sockets;
-use crate::ops;
-use crate::os::live::Live;
 use crate::session::listener::carrier::Carrier;
 use crate::session::listener::{http, mqtt, nats, serve_quic, serve_tcp};
 use crate::start::{Listening, StartError};
 use crate::trust::{ServerCertificates, Trust, tls};
+use crate::{bridge, ops};
 
 /// Open ports. Connections wait in their queues until [`OpenPorts::serve`].
 pub(super) struct OpenPorts {

@@ -1,5 +1,5 @@
 //! Serves the operators' socket: a Unix socket in `state_dir`, through which commands such as `glocal status` reach the
-//! broker. [`super::protocol`] has its requests and responses.
+//! broker. [`glocal_protocol`] has its requests and responses.
 //!
 //! Each user that can open the socket is an operator, but policy still checks every request.
 
@@ -15,15 +15,15 @@ use std::time::Duration;
 use glocal_core::access::identity::Principal;
 use glocal_core::deny::{Deny, Escaped};
 use glocal_core::policy::{Administer, Permit};
+use glocal_os::socket;
+use glocal_protocol::{Log, Refusal, Request, encode};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
+use super::{inquiry, page, reports, telemetry};
 use crate::context::Context;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
-use crate::ops::protocol::{Log, Refusal, Request, encode};
-use crate::ops::{inquiry, page, reports, telemetry};
-use crate::os::socket;
 
 /// Time limit for receiving a request, and for answering one that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -3,16 +3,17 @@
 use std::io::Read;
 use std::path::{Path, absolute};
 
+use glocal_config::{self, Named};
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
+use glocal_protocol::backup::{Inventory, StoredTenant};
 use glocal_store::{Keys, Local, Standing};
-pub use glocal_store::{StoreError, verify_export};
 
-use crate::config::{self, Named};
 use crate::context::Context;
-use crate::ops::protocol::backup::{Inventory, StoredTenant};
 use crate::start::stored;
+
+pub use glocal_store::{StoreError, verify_export};
 
 /// Lists the files and the tenants of this broker.
 pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError> {
@@ -44,12 +45,12 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
 /// Reads the configuration as the next start would. A backup with a faulty one would give a broker that does not start.
 fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreError> {
     let faulty =
-        |errors: config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
+        |errors: glocal_config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
     let bytes = glocal_files::read(file, CONFIG_BYTES_MAX);
     let bytes = bytes.map_err(|error| StoreError::Command(format!("{} cannot be read: {error}", file.display())))?;
     let text = glocal_settings::decode(&bytes, file).map_err(faulty)?;
-    config::compile(&text, file, overrides, config::environment()).map_err(faulty)?;
-    config::named(&text, file, overrides, config::environment()).map_err(faulty)
+    glocal_config::compile(&text, file, overrides, glocal_config::environment()).map_err(faulty)?;
+    glocal_config::named(&text, file, overrides, glocal_config::environment()).map_err(faulty)
 }
 
 /// Embedded store of a broker that does not run. Its threads run as the user who makes the first call. Dropping it

@@ -2,7 +2,7 @@
 //! credentials. It also serves the [`page`], which needs a key.
 //!
 //! Each connection serves one request within [`OPS_REQUEST_MS_MAX`]. There are at most [`OPS_CONNECTIONS_MAX`]
-//! connections. A further one replaces a silent one, as in [`crate::net::handshakes`].
+//! connections. A further one replaces a silent one, as in [`glocal_net::handshakes`].
 
 use std::time::Duration;
 
@@ -12,6 +12,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use glocal_core::limits::{OPS_CONNECTIONS_MAX, OPS_REQUEST_MS_MAX};
+use glocal_http::dated;
+use glocal_net::handshakes::Handshakes;
+use glocal_os::clock::unix_now;
 use glocal_store::CellStatus;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
@@ -20,14 +23,11 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use super::problems::look::{Patience, look};
+use super::{metrics, page};
 use crate::accept::accepted;
 use crate::context::Context;
-use crate::net::dated;
-use crate::net::handshakes::Handshakes;
-use crate::ops::problems::look::{Patience, look};
-use crate::ops::{metrics, page};
 use crate::reload::awaited;
-use crate::trust::unix_now;
 
 /// Content type of the OpenMetrics text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

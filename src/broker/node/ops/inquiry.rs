@@ -21,12 +21,11 @@ use glocal_engine::inquiry::trace::{Probe, Step, Tracer};
 use glocal_engine::inquiry::usage::{Query, Report, Row, run_mark, shown_filter};
 use glocal_engine::inquiry::{Asker, OwnSite, Question};
 use glocal_engine::shared::session_registry::{Samples, SessionRegistry};
+use glocal_os::clock::{Stopwatch, unix_now};
+use glocal_protocol::encode;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::context::Context;
-use crate::ops::protocol::encode;
-use crate::os::clock::Stopwatch;
-use crate::trust::unix_now;
 
 /// Returns the JSON of the answer to a question on the operators' socket.
 ///

@@ -7,12 +7,12 @@ use glocal_core::limits::BUNDLE_GRACE_SECONDS;
 use glocal_core::name::TenantId;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
+use glocal_protocol::status::{Outlook, SiteOutlook};
 use glocal_store::DiskUse;
 
 use crate::context::Context;
-use crate::ops::protocol::status::{Outlook, SiteOutlook};
-use crate::streams::SiteBytes;
-use crate::streams::growth::{Growth, Rate, lasts_s};
+use crate::context::home::SiteBytes;
+use crate::context::home::growth::{Growth, Rate, lasts_s};
 
 /// Time for which a report waits for a busy store. It is well below the deadline of the request.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 //! | route | needs | answer |
 //! | --- | --- | --- |
 //! | `GET /`, `GET /page/FILE` | | the files of `web/`. They are the same on all brokers, and contain no data |
-//! | `POST /page/secret` | a key | a secret, see [`crate::page_keys`] |
+//! | `POST /page/secret` | a key | a secret, see [`crate::context::page_keys`] |
 //! | `GET /page/state` | a secret | problems, charts, the map and one table |
 //! | `GET /page/trace` | a secret | this broker's step in the trace of a message |
 //!
@@ -39,16 +39,17 @@ use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
 use glocal_core::policy::{Administer, Permit};
 use glocal_engine::inquiry::trace::Probe;
+use glocal_protocol::Invitation;
 use serde::Deserialize;
 use serde_json::json;
 
-pub(crate) use self::guard::{LocalAddress, screen};
 use self::sampler::Sampler;
+use super::inquiry;
 use crate::context::Context;
+use crate::context::page_keys::Token;
 use crate::limits::PAGE_KEY_MS_MAX;
-use crate::ops::inquiry;
-use crate::ops::protocol::Invitation;
-use crate::page_keys::Token;
+
+pub(crate) use self::guard::{LocalAddress, screen};
 
 /// State of the routes.
 #[derive(Clone)]

@@ -15,7 +15,6 @@ mod machine;
 mod mesh;
 mod older;
 mod order;
-mod problem;
 mod publishers;
 mod quarantine;
 mod refusals;
@@ -29,12 +28,13 @@ mod trust;
 
 use std::collections::BTreeSet;
 
+use glocal_protocol::health::{self, Health};
+use glocal_protocol::problems::{Level, Problem, Summary};
+use glocal_protocol::status::Status;
+
 use self::facts::Facts;
 use self::look::{Patience, look};
-use super::protocol::problems::{Level, Problem, Summary};
-use super::protocol::status::Status;
 use crate::context::Context;
-use crate::controller::health::{self, Health};
 
 /// Result of [`find`].
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(traffic::find(facts));
     found.extend(publishers::find(facts));
     let (notes, problems): (_, Vec<_>) = order::fair(found).into_iter().partition(|one| one.level == Level::Note);
-    Findings { summary: Summary::of(facts, &problems), problems, notes }
+    Findings { summary: brokers::summarise(facts, &problems), problems, notes }
 }
 
 /// Returns the problems in the status of a broker before release 0.9.0, which has no list of its own.

@@ -1,4 +1,4 @@
-//! Reports about a node, for `glocal status`, `glocal edges` and `glocal routes`. [`super::protocol`] has their types.
+//! Reports about a node, for `glocal status`, `glocal edges` and `glocal routes`. [`glocal_protocol`] has their types.
 //! A report for one tenant contains no other tenants.
 
 mod edges;
@@ -14,15 +14,16 @@ use glocal_core::name::Label;
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_engine::bridge::handshake::mode;
+use glocal_protocol::edges::Bridge;
+
+use crate::context::Context;
+use crate::context::edges::status::EdgeStatus;
 
 pub(super) use self::edges::edges;
 pub(super) use self::lines::lines;
 pub(super) use self::routes::routes;
 pub(super) use self::shares::shares;
 pub(super) use self::status::status;
-use crate::context::Context;
-use crate::edges::status::EdgeStatus;
-use crate::ops::protocol::edges::Bridge;
 
 /// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration
 /// allow.

@@ -13,12 +13,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use glocal_config::{Config, LogFormat};
 use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
 use self::recent::Recent;
-use crate::config::{Config, LogFormat};
 
 /// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than
 /// 500 bytes.

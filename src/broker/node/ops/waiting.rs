@@ -8,15 +8,15 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use glocal_config::SOCKET;
+use glocal_protocol::{Refusal, RefusalCode, encode};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::config::SOCKET;
+use super::admin;
 use crate::limits::ADMIN_REQUEST_BYTES_MAX;
-use crate::ops::admin;
-use crate::ops::protocol::{Refusal, RefusalCode, encode};
-use crate::os::state::{self, StateLock};
 use crate::start::StartError;
+use crate::state_dir::{self, StateLock};
 
 /// Time limit for one request. Requests are answered one after the other, so it is well below the time for which a
 /// command waits.
@@ -36,7 +36,7 @@ impl WaitingSocket {
     /// # Errors
     /// The directory or the socket is not available, for example because another broker uses it.
     pub fn open(state_dir: &Path) -> Result<Self, StartError> {
-        let lock = state::prepare(state_dir)?;
+        let lock = state_dir::prepare(state_dir)?;
         let path = state_dir.join(SOCKET);
         let failed = |source| StartError::Listen { key: "state_dir", address: path.display().to_string(), source };
         let listener = admin::bind(&path).map_err(failed)?;

@@ -20,13 +20,13 @@ use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_PART_BYTES_MAX};
 use glocal_core::name::TenantId;
 use glocal_core::sender;
 use glocal_core::time::Time;
+use glocal_os::clock::unix_now;
 use glocal_wire::bundle::{encode_answer, encode_section};
 
 use crate::audit;
 use crate::context::Context;
-use crate::reloader::resigner::{Administration, Served, Waiting};
-use crate::reloader::{Held, Reloader, Resigner};
-use crate::trust::unix_now;
+use crate::context::reloader::resigner::{Administration, Served, Waiting};
+use crate::context::reloader::{Held, Reloader, Resigner};
 
 /// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle
 /// first.

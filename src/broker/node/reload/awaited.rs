@@ -2,14 +2,12 @@
 //! (`glocal_core::access::bundle::Holding`).
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use glocal_core::limits::BUNDLE_AWAIT_SECONDS_MAX;
-use glocal_core::time::UnixTime;
-use serde::{Deserialize, Serialize};
+use glocal_os::clock::unix_now;
+use glocal_protocol::bundle::AwaitedSection;
 
 use crate::context::Context;
-use crate::trust::unix_now;
 
 /// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within
 /// moments.
@@ -17,34 +15,6 @@ const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 
 /// Maximum number of tenants in one log line.
 const NAMED: usize = 8;
-
-/// Tenant that awaits its newer section.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AwaitedSection {
-    /// Tenant id.
-    pub tenant: String,
-    /// Neighbours that carry the tenant and may forward the section. Any broker can also read it from its own bundle
-    /// file.
-    pub from: Vec<String>,
-    /// Time at which the old section ends, in seconds since 1970.
-    pub until: i64,
-    /// False if the old section has ended, so that this broker refuses the tenant.
-    pub in_force: bool,
-}
-
-impl fmt::Display for AwaitedSection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = if self.in_force { "in force until" } else { "refused since" };
-        write!(f, "{} (from {}; {state} {})", self.tenant, sources(&self.from), UnixTime(self.until))
-    }
-}
-
-/// Lists the possible sources of a section.
-#[must_use]
-pub fn sources(neighbours: &[String]) -> String {
-    let neighbours = neighbours.iter().map(String::as_str);
-    neighbours.chain(["this broker's bundle file"]).collect::<Vec<_>>().join(" or ")
-}
 
 /// Returns the tenants that await their newer sections.
 #[must_use]

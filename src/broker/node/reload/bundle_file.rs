@@ -1,9 +1,11 @@
 //! Reloads the configured file of the bundle, and decides if the file counts as refused.
 
+use glocal_os::clock::unix_now;
+
 use crate::context::Context;
-use crate::reloader::{Refused, Reloader};
+use crate::context::reloader::{Refused, Reloader};
 use crate::start::older_file::{read_superseded, refusal_of_older, unreadable};
-use crate::trust::{BundleFile, read_bundle_file, unix_now};
+use crate::trust::{BundleFile, read_bundle_file};
 
 /// Result of reading the file. An older file can be refused, and still supply a section that the head in force lists.
 #[derive(Debug, Default)]

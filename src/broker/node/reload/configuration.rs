@@ -2,47 +2,20 @@
 
 use std::sync::Arc;
 
+use glocal_config::{self, Config, EdgeConfig};
 use glocal_core::listener::Listener;
 use glocal_core::name::Label;
-use serde::{Deserialize, Serialize};
+use glocal_os::clock::unix_now;
+use glocal_protocol::bundle::ReloadReport;
 
-use crate::config::{self, Config, EdgeConfig};
 use crate::context::Context;
-use crate::reloader::{RefusedBundle, Reloader};
+use crate::context::reloader::Reloader;
 use crate::start::{self, StartError};
-use crate::trust::unix_now;
-
-/// Result of a reload.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Report {
-    /// Descriptions of the changes.
-    pub changed: Vec<String>,
-    /// Epoch and version of the current bundle.
-    pub bundle: (u64, u64),
-    /// Descriptions of refused updates, which have no effect.
-    pub refused: Vec<String>,
-    /// Descriptions of refusals that only another file can change. They are not tried again.
-    #[serde(skip)]
-    outdated: Vec<String>,
-    /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is
-    /// applied.
-    pub restart: Vec<String>,
-    /// Warnings about the edges of the configuration in force.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
-impl Report {
-    /// Returns true if nothing was refused, and no key waits for a restart.
-    pub fn is_whole(&self) -> bool {
-        self.refused.is_empty() && self.restart.is_empty()
-    }
-}
 
 impl Reloader {
     /// Reads the configuration, the node's certificate and the bundle file again, and applies the changes. The node
     /// itself repeats refused updates ([`Reloader::pending`]).
-    pub async fn reload(&self, context: &Context) -> Report {
+    pub async fn reload(&self, context: &Context) -> ReloadReport {
         self.pending.begin_afresh();
         // Update the known state of the files, so that the next check compares with the contents that are read now.
         self.have_files_changed(context).await;
@@ -50,8 +23,8 @@ impl Reloader {
     }
 
     /// Like [`Reloader::reload`], but does not log known refusals again.
-    pub(super) async fn read_again(&self, context: &Context) -> Report {
-        let mut report = Report::default();
+    pub(super) async fn read_again(&self, context: &Context) -> ReloadReport {
+        let mut report = ReloadReport::default();
         let before = context.trust();
         self.reload_config(context, &mut report).await;
         if self.reload_roots(context).await {
@@ -98,21 +71,21 @@ impl Reloader {
 
     /// Returns the configuration as its file has it now, or `None` if that has errors. It need not be in force.
     pub(crate) fn config_on_disk(&self, context: &Context) -> Option<Config> {
-        let loaded = Config::load(&context.config().file, &self.overrides, config::environment());
+        let loaded = Config::load(&context.config().file, &self.overrides, glocal_config::environment());
         loaded.ok().map(|loaded| loaded.config)
     }
 
-    fn refuse(&self, report: &mut Report, what: &str, text: String) {
+    fn refuse(&self, report: &mut ReloadReport, what: &str, text: String) {
         if !self.pending.is_known(&text) {
             tracing::error!("{what} refused, the present one stays in force: {text}");
         }
         report.refused.push(text);
     }
 
-    async fn reload_config(&self, context: &Context, report: &mut Report) {
+    async fn reload_config(&self, context: &Context, report: &mut ReloadReport) {
         let mut held = self.held.lock().await;
         let overrides = self.overrides.as_slice();
-        let new = match Config::load(&held.raw.file, overrides, config::environment()) {
+        let new = match Config::load(&held.raw.file, overrides, glocal_config::environment()) {
             Ok(loaded) => Arc::new(loaded.config),
             Err(errors) => {
                 for line in errors.to_string().lines() {
@@ -146,7 +119,7 @@ impl Reloader {
 
     /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files
     /// cannot be used.
-    fn reload_signer(&self, context: &Context, report: &mut Report) -> Result<(), StartError> {
+    fn reload_signer(&self, context: &Context, report: &mut ReloadReport) -> Result<(), StartError> {
         let Some(resigner) = self.resigner() else { return Ok(()) };
         let trust = context.trust();
         let signer = start::signer(&context.config(), trust.configured_roots(), trust.bundle().head())?;
@@ -156,7 +129,7 @@ impl Reloader {
         Ok(())
     }
 
-    async fn reload_bundle(&self, context: &Context, report: &mut Report) {
+    async fn reload_bundle(&self, context: &Context, report: &mut ReloadReport) {
         let before = context.shared.bundle();
         let outcome = self.read_bundle_file(context).await;
         if outcome.has_changed {
@@ -171,7 +144,7 @@ impl Reloader {
         }
         if let Some(refused) = outcome.refused {
             let list = if refused.reason.may_pass() { &mut report.refused } else { &mut report.outdated };
-            list.push(RefusedBundle::new(context.config().bundle.display().to_string(), &refused).to_string());
+            list.push(refused.report(context.config().bundle.display().to_string()).to_string());
         }
     }
 }
@@ -314,7 +287,7 @@ fn names(edges: &[EdgeConfig]) -> Vec<&Label> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::KEYS;
+    use glocal_config::KEYS;
 
     #[test]
     fn every_key_is_reloadable_or_needs_a_restart() {
@@ -330,7 +303,7 @@ mod tests {
     fn a_reload_names_the_listener_or_the_address_that_has_changed() {
         let compiled = |line: &str| {
             let text = format!("regionname = 'r'\nagentname = 'n'\nis_region = true\n{line}");
-            config::compile(&text, "node.toml".as_ref(), &[], []).unwrap().config
+            glocal_config::compile(&text, "node.toml".as_ref(), &[], []).unwrap().config
         };
         let old = compiled("");
         for key in Listener::of_broker().map(Listener::key) {

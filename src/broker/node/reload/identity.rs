@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use glocal_core::mesh::topology::rank;
+use glocal_os::clock::unix_now;
 
 use crate::context::Context;
-use crate::reloader::Reloader;
+use crate::context::reloader::Reloader;
 use crate::start::{self, StartError};
-use crate::trust::{Trust, Usage, successors, unix_now};
+use crate::trust::{Trust, Usage, successors};
 
 impl Reloader {
     /// Adds the roots that the files have gained. Returns true if there are any. No root is removed: the bundle says

@@ -7,12 +7,13 @@
 
 use glocal_core::access::bundle::{Head, Resign, ResignHold, SignedHead, SignerState, resign};
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
 
 use crate::context::Context;
-use crate::os::state;
-use crate::reloader::resigner::{Failed, Fault};
-use crate::reloader::{Held, Reloader};
-use crate::trust::{BundleSigner, Roots, Unsigned, unix_now, verify_head};
+use crate::context::reloader::resigner::{Failed, Fault};
+use crate::context::reloader::{Held, Reloader};
+use crate::state_dir;
+use crate::trust::{BundleSigner, Roots, Unsigned, verify_head};
 
 impl Reloader {
     /// Signs the contents of the bundle again, if this node is the re-signer and the time has come.
@@ -65,7 +66,7 @@ impl Held {
     }
 
     pub(super) fn signer_state(&self, context: &Context, signer: &BundleSigner) -> Result<SignerState, Failed> {
-        let set_aside = state::version_set_aside(&self.raw.state_dir);
+        let set_aside = state_dir::version_set_aside(&self.raw.state_dir);
         Ok(SignerState {
             key_epoch: signer.epoch(),
             newest_seen: self.newest_seen,
@@ -97,7 +98,7 @@ impl Held {
         }
 
         // A crash after the signature must not lead to a second bundle with this version.
-        let set = state::set_version_aside(&self.raw.state_dir, next.epoch, next.version);
+        let set = state_dir::set_version_aside(&self.raw.state_dir, next.epoch, next.version);
         set.map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
         let unsigned = signer.sign(&next).map_err(|error| unverified(&error))?;
         let made = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;

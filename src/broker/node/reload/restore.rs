@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{Piece, Restored, amendment};
+use glocal_os::clock::unix_now;
 use glocal_wire::bundle::encode_section;
 
 use crate::context::Context;
-use crate::reloader::resigner::{Failed, Fault};
-use crate::reloader::{Held, Reloader, Resigner};
-use crate::trust::unix_now;
+use crate::context::reloader::resigner::{Failed, Fault};
+use crate::context::reloader::{Held, Reloader, Resigner};
 
 impl Reloader {
     /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The periodic check

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::access::bundle::BundleState;
+use glocal_os::clock::unix_now;
 
 use super::awaited::Notices;
 use crate::context::Context;
-use crate::reloader::Reloader;
-use crate::trust::unix_now;
+use crate::context::reloader::Reloader;
 
 /// Interval between the checks.
 const LOOK: Duration = Duration::from_secs(1);

@@ -11,12 +11,12 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 
 use futures_util::task::AtomicWaker;
 use glocal_core::time::Time;
+use glocal_os::clock::Clock;
 use tokio::sync::watch;
 use tokio::time::Sleep;
 use tokio_util::sync::ReusableBoxFuture;
 
 use super::pump::Event;
-use crate::os::clock::Clock;
 
 pub(super) struct Alarms {
     clock: Clock,

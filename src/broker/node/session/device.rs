@@ -19,17 +19,16 @@ use glocal_core::time::Time;
 use glocal_engine::session::event::Event as Advisory;
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::mqtt::{DisconnectKind, MqttEnd, MqttSession};
+use glocal_net::handshakes::HandshakeSlot;
+use glocal_net::read_ahead::Transport;
 
 use self::remainder::{Listed, Remainder, Reservation};
 use super::alarms::Alarms;
 use super::presence::Presence;
 use super::pump::{Activity, Event};
-use super::standing;
-use super::{End, Session};
+use super::{End, Session, standing};
 use crate::context::Context;
 use crate::limits::TURN_WRITES_MAX;
-use crate::net::handshakes::HandshakeSlot;
-use crate::net::read_ahead::Transport;
 use crate::trust::PeerChain;
 use crate::turns;
 

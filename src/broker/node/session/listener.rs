@@ -16,21 +16,21 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX, TCP_HANDSHAKE_BYTES};
 use glocal_core::quota::memory::Reserved;
 use glocal_engine::session::native::NativeSession;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
+use glocal_net::quic_driver::Driver;
+use glocal_net::read_ahead::ReadAhead;
+use glocal_os::clock::unix_now;
+use glocal_os::handoff::Handoff;
+use glocal_os::random::rand_u64;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::accept::accepted;
-use crate::accept::quic;
+use crate::accept::{accepted, quic};
 use crate::context::Context;
 use crate::limits::{NATIVE_WINDOW_BYTES, QUIC_SESSION_RESERVED_BYTES};
-use crate::net::handshakes::{HandshakeSlot, Handshakes, Unfinished};
-use crate::net::quic_driver::Driver;
-use crate::net::read_ahead::ReadAhead;
-use crate::os::handoff::Handoff;
-use crate::os::random::rand_u64;
 use crate::session;
+use crate::trust::PeerChain;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, require_alpn};
-use crate::trust::{PeerChain, unix_now};
 
 /// Send window of one native QUIC session while its tenant has memory to spare, in bytes. It is small, so that little
 /// lies below the scheduler.

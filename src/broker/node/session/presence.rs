@@ -10,10 +10,10 @@ use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Aside, NameClaim, Reserved};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
+use glocal_os::clock::unix_now;
 
-use crate::clients::connections::Name;
 use crate::context::Context;
-use crate::trust::unix_now;
+use crate::context::clients::connections::Name;
 use crate::turns;
 
 /// Entry of one session in the count of sessions. It is removed even if the session's task panics.

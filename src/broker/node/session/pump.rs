@@ -13,14 +13,14 @@ use glocal_core::queue::sched::Drops;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::{Account as Memory, Charge, Reserved};
 use glocal_engine::session::written::Account;
+use glocal_net::read_ahead::Transport;
+use glocal_os::clock::Clock;
 use smallvec::SmallVec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
-use crate::clients::polling::{BusyPolls, Polling};
+use crate::context::clients::polling::{BusyPolls, Polling};
 use crate::limits::TURN_WRITES_MAX;
-use crate::net::read_ahead::Transport;
-use crate::os::clock::Clock;
 
 /// Memory of queued packets from which a blocked connection reads no more, in bytes: a hundred answers or more.
 const MQTT_OWED_BYTES_MAX: usize = 16 * 1024;

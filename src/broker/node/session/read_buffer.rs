@@ -5,9 +5,8 @@ use std::pin::pin;
 use std::task::{Context as TaskContext, Poll};
 
 use bytes::{Buf, BytesMut};
+use glocal_net::read_ahead::AHEAD_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use crate::net::read_ahead::AHEAD_BYTES;
 
 /// Number of bytes to read before processing, for a client that sends much. Batches of 128 KiB save a tenth of the CPU
 /// time, but other tenants then wait longer behind a flood.

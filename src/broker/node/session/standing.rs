@@ -5,9 +5,10 @@ use glocal_core::deny::Deny;
 use glocal_core::limits::BUNDLE_GRACE_SECONDS;
 use glocal_core::time::Time;
 use glocal_engine::session::mqtt::DisconnectKind;
+use glocal_os::clock::unix_now;
 
 use crate::context::Context;
-use crate::trust::{PeerChain, unix_now};
+use crate::trust::PeerChain;
 
 /// Checks that the current bundle still admits a client at this node, with the same principal.
 pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) -> Result<(), Deny> {

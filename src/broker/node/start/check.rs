@@ -4,7 +4,9 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use glocal_client::dial::Proxy;
+use glocal_config::{Config, Location, Note, Problem};
 use glocal_core::access::bundle::Bundle;
+use glocal_os::clock::unix_now;
 use glocal_store::{Database, Keys};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
@@ -13,10 +15,8 @@ use super::{
     StartError, check_shared, check_tenant_leaves, first_trust, identity, key_remark, remarks, roots, signer,
     with_known_edges,
 };
-use crate::config::{Config, Location, Note, Problem};
-use crate::os::state;
-use crate::streams;
-use crate::trust::unix_now;
+use crate::context::home;
+use crate::state_dir;
 
 /// Problems in the files of a configuration.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ pub fn check_files(config: &Config) -> Findings {
     if let Some(Err(error)) = config.proxy.as_ref().map(Proxy::check) {
         errors.push(Problem::new(Location::file(&config.file), "proxy_password_file", error.to_string()));
     }
-    if let Some(database) = streams::database(config) {
+    if let Some(database) = home::database(config) {
         errors.extend(check_cell(config, &database));
     } else if has_state_dir {
         for (key, checked) in [("stream_key_file", check_stream_key(config)), ("state_dir", check_store(config))] {
@@ -110,7 +110,7 @@ fn is_store_in(config: &Config, bundle: &Bundle) -> bool {
 fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
     let has_database = config.stream_store.is_some();
     let text = bundle.sections().find_map(|section| {
-        let reason = streams::store_mismatch(&section.store_at(&config.node)?, has_database)?;
+        let reason = home::store_mismatch(&section.store_at(&config.node)?, has_database)?;
         Some(format!("streams of '{}': {reason}", section.tenant))
     })?;
     Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "stream_store", text) })
@@ -120,7 +120,7 @@ fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
 fn check_state_dir(dir: &Path) -> Result<(), StartError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
     may_create_in(existing).map_err(|source| StartError::StateDir { dir: dir.to_owned(), source })?;
-    Ok(state::check(dir)?)
+    Ok(state_dir::check(dir)?)
 }
 
 fn check_ready_file(config: &Config) -> Result<(), StartError> {
@@ -131,7 +131,7 @@ fn check_ready_file(config: &Config) -> Result<(), StartError> {
 
 /// Checks the files of a cell's broker. `glocal stream init` also checks the database.
 fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
-    let key_file = streams::key_file(config);
+    let key_file = home::key_file(config);
     let advice = "copy it from another broker of the cell, or run 'glocal stream init' for a new cell";
     let key = match Keys::read(&key_file) {
         Ok(Some(_)) => None,
@@ -142,15 +142,16 @@ fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
         ("stream_store_password_file", database.password().err().map(|error| error.report())),
         ("stream_key_file", key),
     ];
-    let of_tls = config.stream_store.as_ref().and_then(|store| {
-        streams::database_tls(store, streams::Leniency::default(), &glocal_store::Wording::CELL).err()
-    });
+    let of_tls = config
+        .stream_store
+        .as_ref()
+        .and_then(|store| home::database_tls(store, home::Leniency::default(), &glocal_store::Wording::CELL).err());
     let found = of_tls.into_iter().chain(found.into_iter().filter_map(|(key, text)| Some((key, text?))));
     found.map(|(key, text)| Problem::new(Location::file(&config.file), key, text)).collect()
 }
 
 fn check_stream_key(config: &Config) -> Result<(), String> {
-    let store = streams::store(config);
+    let store = home::store(config);
     let Some(file) = store.inspect_key().map_err(|error| error.report())? else { return Ok(()) };
     may_create(config, file)
         .map_err(|error| format!("the key file {} is missing, and cannot be created: {error}", file.display()))
@@ -161,7 +162,7 @@ fn check_stream_key(config: &Config) -> Result<(), String> {
 fn check_store(config: &Config) -> Result<(), String> {
     const RESTORE: &str =
         "move it away with streams.log and streams.values, and restore backups with 'glocal stream import'";
-    let file = config.state_dir.join(state::STORE_FILE);
+    let file = config.state_dir.join(state_dir::STORE_FILE);
     let name = file.display();
     match file.metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use glocal_config::{Config, EdgeConfig, EdgeMode, Location, Note, Problem, TenantSet};
 use glocal_core::access::bundle::{Bundle, EdgeEntry, EdgeTraffic};
 use glocal_core::limits::{EDGE_BYTES_DEFAULT, EDGE_LANE_BYTES_MAX};
 use glocal_core::mesh::stated_path::{StatedEnd, StatedPath};
 use glocal_core::name::{Label, NodeId};
-
-use crate::config::{Config, EdgeConfig, EdgeMode, Location, Note, Problem, TenantSet};
 
 /// Completes the edges of the configuration from the bundle. Moves edges that the bundle does not contain for this node
 /// to [`Config::unknown_edges`], until the bundle contains them or the configuration removes them.
@@ -181,8 +180,8 @@ mod tests {
     use glocal_core::access::identity::KeyId;
 
     use super::*;
-    use crate::config::compile;
     use crate::fixtures;
+    use glocal_config::compile;
 
     const REGION: &str = "regionname=ra\nagentname=n\nis_region=true\n";
 

@@ -3,11 +3,11 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use glocal_config::{Config, Location, Problem};
 use glocal_core::access::bundle::BundleError;
+use glocal_net::sockets;
 
-use crate::config::{Config, Location, Problem};
-use crate::net::sockets;
-use crate::os::state::StateError;
+use crate::state_dir::StateError;
 use crate::trust::{self, BundleFileError, CredentialError, TrustError};
 
 /// Reason why a node does not start.

@@ -3,11 +3,11 @@
 //! Such a file is normal: one broker, the *re-signer*, renews bundles, and neighbours pass on newer ones. It counts as
 //! refused only if the operator expects contents from it that are not in force.
 
+use glocal_config::Config;
 use glocal_core::access::bundle::{Holding, Standing};
 use glocal_core::time::UnixTime;
 
-use crate::config::Config;
-use crate::reloader::{BundleRefusal, Refused};
+use crate::context::reloader::{BundleRefusal, Refused};
 use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bundle_file};
 
 /// Returns the refusal of a file that is older than the bundle in force, and has contents that are not in force.

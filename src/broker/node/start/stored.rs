@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use glocal_config::Config;
 use glocal_core::access::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
 use glocal_core::time::{Time, UnixTime};
 use glocal_files::SECRET;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use super::older_file::{is_only_old, read_superseded, refusal_of_older, unreadable};
-use crate::config::Config;
-use crate::reloader::{BundleRefusal, Refused, Reloader};
+use crate::context::reloader::{BundleRefusal, Refused, Reloader};
 use crate::trust::{
     BundleFile, BundleFileError, BundleLoadError, Roots, check_signer, first_signers, read_bundle_file, successors,
 };

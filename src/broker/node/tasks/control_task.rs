@@ -12,13 +12,14 @@ use glocal_core::keys::TenantKey;
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use glocal_engine::driver::{Command, Driver, FOLLOW_MS, Outcome};
+use glocal_os::clock::Clock;
+use glocal_protocol::routes::KnownEdge;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::control_queue::{ControlQueue, Inspection, Job, KnownEdge, Request};
+use super::stream_subjects::Unwritten;
+use crate::control_queue::{ControlQueue, Inspection, Job, Request};
 use crate::limits::CONTROL_ROUND_MICROS;
-use crate::os::clock::Clock;
-use crate::tasks::stream_subjects::Unwritten;
 
 /// Time that the control task works for one tenant before it goes on to the next one, in microseconds.
 const CONTROL_TURN_MICROS: u64 = 200;
@@ -65,7 +66,7 @@ pub(crate) async fn run(
                 settled = true;
                 control.driver.apply(Command::EndStartup);
             }
-            _ = sweep.tick() => control.driver.tick(clock.now(), crate::os::state::unix_ms()),
+            _ = sweep.tick() => control.driver.tick(clock.now(), glocal_os::clock::unix_ms()),
             _ = follow.tick() => control.driver.follow(clock.now()),
             is_open = queue.wait(&mut next) => if !is_open {
                 return;

@@ -14,9 +14,10 @@
 use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;
 use glocal_engine::driver::{Change, Command, NewIncarnation};
+use glocal_os::clock;
 
 use crate::context::Context;
-use crate::os::state;
+use crate::state_dir;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
 /// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock,
@@ -38,7 +39,7 @@ pub(crate) async fn watch(context: Context) {
         incarnations.leave(reports.over);
         incarnations.refuse(reports.refused);
         let now = context.clock.now();
-        let until = match incarnations.next(context.shared.incarnation(), state::unix_ms(), now) {
+        let until = match incarnations.next(context.shared.incarnation(), clock::unix_ms(), now) {
             NextIncarnation::Stay => now.plus_millis(LOOK_MS),
             NextIncarnation::Wait(until) => until,
             NextIncarnation::Begin(incarnation) => {
@@ -93,14 +94,14 @@ async fn begin_and_report(context: &Context, incarnation: u64, later: u64) {
 #[derive(Debug, thiserror::Error)]
 enum BeginError {
     #[error(transparent)]
-    State(#[from] state::StateError),
+    State(#[from] state_dir::StateError),
     #[error(transparent)]
     Key(#[from] crate::trust::LinkKeyError),
 }
 
 async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     tracing::info!(incarnation, "this broker starts a new incarnation: its bridges reconnect");
-    state::store_incarnation(&context.config().state_dir, incarnation)?;
+    state_dir::store_incarnation(&context.config().state_dir, incarnation)?;
     let live = context.trust.clone();
     let admit = admit_by(move || live.now());
     let trust = context.trust();

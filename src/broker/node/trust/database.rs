@@ -7,6 +7,7 @@ use glocal_core::access::identity::certificate_facts;
 use glocal_core::access::pem;
 use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
 use glocal_pki::pinned;
 use glocal_store::Wording;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -19,7 +20,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use super::credential::{Flaw, check_dates, own_chain, private_key, read_file, roots_from_pem};
 use super::provider::{provider, signature_algorithms};
 use super::signing::check_private;
-use super::{CredentialError, Roots, unix_now};
+use super::{CredentialError, Roots};
 
 /// Deviations from the TLS of a cell, which has the default.
 #[derive(Clone, Copy, Debug, Default)]

@@ -14,10 +14,9 @@ use glocal_core::outcome::ClientNames;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::{Time, UnixTime};
 use glocal_engine::shared::Shared;
+use glocal_os::clock::Clock;
+use glocal_protocol::certificates::{EndingCertificates, EndingClient};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-
-use crate::os::clock::Clock;
 
 /// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices
 /// connect once a day.
@@ -27,28 +26,6 @@ const ENDING_MEMORY_SECONDS: u64 = 25 * 3_600;
 const ENDING_REMEMBERED_MAX: usize = 1_024;
 /// Maximum number of these clients that a report names for one tenant.
 const ENDING_NAMES_MAX: usize = 20;
-
-/// The clients of one tenant whose certificates end soon.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct EndingCertificates {
-    /// Tenant id.
-    pub tenant: String,
-    /// Number of open connections with such a certificate.
-    pub connections: usize,
-    /// Number of clients that have one of these connections, or had one within the last day.
-    pub clients: usize,
-    /// The clients whose certificates end first.
-    pub first: Vec<EndingClient>,
-}
-
-/// A client whose certificate ends soon.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EndingClient {
-    /// End of the certificate, or of a CA above it, in seconds since 1970.
-    pub expires: i64,
-    /// `<region>/<name>`, or the first digits of the fingerprint of a certificate that lacks one of them.
-    pub agent: String,
-}
 
 /// Clients whose certificates need attention, for some tenants.
 #[derive(Debug, Default)]
@@ -250,20 +227,5 @@ impl Seen {
 
     fn is_current(&self, now: Time) -> bool {
         now < self.remembered_until && !self.is_replaced
-    }
-}
-
-impl EndingCertificates {
-    /// Returns the first names and the next step, in words.
-    #[must_use]
-    pub fn text(&self) -> String {
-        /// Number of clients that the text names.
-        const NAMED: usize = 5;
-        let named =
-            self.first.iter().take(NAMED).map(|client| format!("{} at {}", client.agent, UnixTime(client.expires)));
-        let named = Vec::from_iter(named).join(", ");
-        let more = self.clients.checked_sub(NAMED).filter(|more| *more > 0);
-        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
-        format!("{named}{more}; renew each certificate, and let its program load the new file")
     }
 }

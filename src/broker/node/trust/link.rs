@@ -4,9 +4,10 @@
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use glocal_core::mesh::topology::{LinkCertifier, LinkCrypto, LinkKey, PublicKey, Signature};
 use glocal_core::name::{Label, NodeId};
+use glocal_os::clock::unix_now;
 use rustls_pki_types::CertificateDer;
 
-use super::{NodeIdentity, Usage, unix_now};
+use super::{NodeIdentity, Usage};
 
 /// Function that verifies a chain with the current trust epoch, and returns the broker to which it belongs.
 pub(crate) type Admit = Box<dyn Fn(&[CertificateDer<'_>], Usage) -> Option<NodeId> + Send>;

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use glocal_core::count::Counter;
 use glocal_core::deny::Deny;
 use glocal_core::quota::rate::LineLimit;
+use glocal_os::clock::Clock;
 use rustls::{AlertDescription, CertificateError, OtherError};
-
-use crate::os::clock::Clock;
 
 /// Log lines per second and node about refused certificates and connections. All are counted.
 const REFUSAL_LOGS_PER_SECOND: u32 = 50;

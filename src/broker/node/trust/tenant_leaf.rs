@@ -7,12 +7,15 @@
 
 use std::sync::Arc;
 
+use glocal_config::TenantCertificate;
 use glocal_core::access::bundle::{Bundle, Connection};
 use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::limits::TENANTS_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
+use glocal_os::live::Live;
 use hashbrown::HashMap;
 use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -20,9 +23,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
 
 use super::credential::Flaw;
-use super::{CredentialError, NodeIdentity, Trust, Usage, unix_now};
-use crate::config::TenantCertificate;
-use crate::os::live::Live;
+use super::{CredentialError, NodeIdentity, Trust, Usage};
 
 /// Reads a configured certificate. It must belong to this node and to the configured tenant. The bundle is checked when
 /// the certificate is used.

@@ -7,6 +7,8 @@ use glocal_core::access::bundle::{Bundle, EdgeEntry, Head, IssuerEntry, NodeEntr
 use glocal_core::access::identity::KeyId;
 use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
+use glocal_os::live::Live;
 use glocal_pki::{key_id, sha256};
 use glocal_wire::bundle::{Envelope, encode_head, encode_section};
 use rcgen::{
@@ -15,14 +17,12 @@ use rcgen::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-pub(crate) use crate::fixtures::{label, node, tenant};
-
-use super::NamedPem;
 use super::credential::roots_from_pem;
 use super::refusal::refuse;
 use super::signed::read_bundle;
-use super::{BundleFile, BundleFileError, NodeIdentity, Roots, Trust, TrustOptions, unix_now};
-use crate::os::live::Live;
+use super::{BundleFile, BundleFileError, NamedPem, NodeIdentity, Roots, Trust, TrustOptions};
+
+pub(crate) use crate::fixtures::{label, node, tenant};
 
 fn date(at: UnixTime) -> std::time::SystemTime {
     std::time::UNIX_EPOCH + Duration::from_secs(at.0.try_into().unwrap())

@@ -1,5 +1,6 @@
 use glocal_core::access::bundle::{IssuerEntry, Revocation, Section};
 use glocal_core::access::identity::leaf_name;
+use glocal_os::clock::unix_now;
 use rcgen::{CertifiedIssuer, DnType, KeyPair};
 
 use super::credential::roots_from_pem;

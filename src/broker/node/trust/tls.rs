@@ -20,6 +20,10 @@ use glocal_core::limits::{
     BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, SEND_WINDOW_BYTES_BASE, SESSION_PING_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
+use glocal_net::congestion::{Controllers, PathControllers};
+use glocal_net::read_ahead::RECORD_CIPHER_BYTES;
+use glocal_net::tunnel::TUNNEL_PACKET_BYTES_MAX;
+use glocal_os::live::Live;
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::{MtuDiscoveryConfig, TransportConfig, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
@@ -30,17 +34,15 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ConfigBuilder, WantsVerifier};
 
 use super::database::DatabaseVerifier;
-pub use super::provider::provider;
 use super::provider::provider_with_tls12;
 use super::verifier::{Expected, PeerVerifier};
 use super::{NodeIdentity, ServerCertificates, Trust};
 use crate::limits::{
-    BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, MQTT_RECORD_BYTES_DEFAULT,
-    NATIVE_SEND_WINDOW_BYTES_MIN, NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SESSION_PINGS_MAX,
-    TUNNEL_PACKET_BYTES_MAX,
+    BRIDGE_IDLE_MS_MAX, BRIDGE_STREAM_WINDOW_BYTES, BRIDGE_WINDOW_BYTES, NATIVE_SEND_WINDOW_BYTES_MIN,
+    NATIVE_WINDOW_BYTES, NATIVE_WINDOW_BYTES_MIN, SESSION_PINGS_MAX,
 };
-use crate::net::congestion::{Controllers, PathControllers};
-use crate::os::live::Live;
+
+pub use super::provider::provider;
 
 /// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
 const INCOMING_BYTES_MAX: u64 = 64 * 1024;
@@ -62,9 +64,6 @@ pub const ALPN_BRIDGE: &[u8] = b"glocal-bridge/1";
 pub const ALPN_TUNNEL: &[u8] = b"glocal-tunnel/1";
 /// Server name for dialling bridges, which the API of QUIC requires. It is neither sent nor compared.
 pub const BRIDGE_SERVER_NAME: &str = "bridge.glocal";
-
-/// Bytes that encryption adds to a record, at most: the nonce and the tag of AES-GCM in TLS 1.2.
-pub(crate) const RECORD_CIPHER_BYTES: usize = 24;
 
 /// Reason why a configuration cannot be created. Only a provider without support for TLS 1.3 or QUIC causes this.
 #[derive(Debug, thiserror::Error)]
@@ -128,24 +127,6 @@ pub(crate) fn mqtt_server_config(
     config.require_ems = oldest != OldestTls::V12WithoutEms;
     // The limit of rustls includes the header of a record, but not the bytes that encryption adds.
     config.max_fragment_size = Some(record_bytes - RECORD_CIPHER_BYTES);
-    Ok(Arc::new(config))
-}
-
-/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA,
-/// also with RSA.
-///
-/// # Errors
-/// An error if the provider lacks a version of TLS.
-pub fn proxy_server_config(certified: rustls::sign::CertifiedKey) -> Result<Arc<rustls::ServerConfig>, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13, &TLS12])?;
-    let mut config =
-        builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
-    config.max_fragment_size = Some(MQTT_RECORD_BYTES_DEFAULT - RECORD_CIPHER_BYTES);
-    // Without resumption, a device may lack the extended master secret.
-    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    config.max_early_data_size = 0;
     Ok(Arc::new(config))
 }
 

@@ -10,6 +10,8 @@ use glocal_core::access::identity::{Principal, leaf_name};
 use glocal_core::deny::Deny;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
+use glocal_os::live::Live;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -18,8 +20,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use super::provider::signature_algorithms;
 use super::refusal::refuse;
-use super::{Trust, Usage, unix_now};
-use crate::os::live::Live;
+use super::{Trust, Usage};
 
 /// Verifier for the peers of one kind of connection. It uses the current trust epoch.
 #[derive(Debug)]

@@ -15,13 +15,13 @@ use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::name::SiteName;
 use glocal_core::tenant::Tenant;
 use glocal_core::usage::{Calendar, Day, Ending, Figure, Heading, Record, RecordError, Row};
+use glocal_os::clock::unix_now;
+use glocal_os::random::rand_u64;
 use glocal_stream::home::Survey;
 use parking_lot::Mutex;
 
 use super::Shelf;
 use crate::context::Context;
-use crate::os::random::rand_u64;
-use crate::trust::unix_now;
 
 /// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of
 /// the record.

@@ -26,3 +26,6 @@ pub const MQTT_HANDSHAKE_MS_MAX: u64 = 60_000;
 /// Time after a subscription in which a store gives it the retained values that brokers without a store send, in
 /// milliseconds. Such a broker may not know the subscription yet, and then sends it no live copy.
 pub const MQTT_NEW_SUBSCRIPTION_MS: u64 = 10_000;
+
+/// Largest TLS record for a device by default, in bytes. Many have no larger buffer, and do not say so.
+pub const MQTT_RECORD_BYTES_DEFAULT: usize = 4 * 1024;

@@ -13,7 +13,7 @@ use glocal_enroll::folder::{CERTIFICATE, KEY, device_options, is_marked_as_devic
 use glocal_enroll::{Chain, Controller, EnrollError, Renewal, api, renew_if_due, renew_if_needed};
 use glocal_fabric::apply::now;
 use glocal_fabric::words::some;
-use glocal_node::os::proxies::Trouble;
+use glocal_protocol::proxies::Trouble;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

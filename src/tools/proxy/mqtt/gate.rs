@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use glocal_core::limits::MQTT_HANDSHAKE_MS_MAX;
 use glocal_core::text::printable;
-use glocal_node::net::handshakes::{HandshakeSlot, Handshakes};
-use glocal_node::net::websocket::{self, Caller, Frames, Service};
-use glocal_node::os::clock::Clock;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::websocket::{self, Caller, Frames, Service};
+use glocal_os::clock::Clock;
 use glocal_wire::mqtt::{Code, split_login, version_of};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use glocal_node::os::proxies::Trouble;
+use glocal_protocol::proxies::Trouble;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use zeroize::Zeroizing;

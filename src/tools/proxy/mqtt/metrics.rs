@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use glocal_core::limits::OPS_REQUEST_MS_MAX;
-use glocal_node::net::handshakes::Handshakes;
-use glocal_node::os::clock::Clock;
+use glocal_net::handshakes::Handshakes;
+use glocal_os::clock::Clock;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};

@@ -1,6 +1,6 @@
 //! Decides which web pages may open a WebSocket. Programs send an `Origin`, too, and need no entry in the list.
 
-use glocal_node::net::websocket::Caller;
+use glocal_net::websocket::Caller;
 
 /// Entry of the list that admits every page.
 const ANY: &str = "*";

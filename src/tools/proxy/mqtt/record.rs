@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
 use glocal_files::Draft;
-use glocal_node::os::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_of};
+use glocal_protocol::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_of};
 
 use super::{Parts, Proxy, Settings};
 use crate::ProxyError;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use glocal_core::limits::PROBLEM_LASTING_MS;
-use glocal_node::os::proxies::Trouble;
+use glocal_protocol::proxies::Trouble;
 use parking_lot::Mutex;
 
 use crate::Tell;

@@ -14,8 +14,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::files::read_existing;
 use glocal_fabric::pki;
-use glocal_node::os::proxies::Trouble;
-use glocal_node::trust::tls::proxy_server_config;
+use glocal_protocol::proxies::Trouble;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
@@ -25,6 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use super::warning;
 use super::watch::Watch;
 use crate::error::explain;
+use crate::server_config::proxy_server_config;
 use crate::{ProxyError, Tell};
 
 /// Time before its end from which the proxy warns. Automatic renewals come earlier.

@@ -95,7 +95,7 @@ async fn attach_own(
 
 fn state(global: &Local, tenant: &str) -> Option<&'static str> {
     let key = global.0.context().shared.tenant(tenant).unwrap().key();
-    global.edge(EDGE).tenants().get(&key).map(glocal_node::edges::status::ConnectionState::code)
+    global.edge(EDGE).tenants().get(&key).map(glocal_node::context::edges::status::ConnectionState::code)
 }
 
 async fn is_up(global: &Local, tenant: &str) {

@@ -147,7 +147,7 @@ fn every_entry_point_has_its_row() {
             .collect::<BTreeSet<_>>(),
         set(&operations)
     );
-    assert_eq!(words("src/broker/node/ops/protocol/request.rs", "(Some(\"", '"'), set(REQUESTS));
+    assert_eq!(words("src/broker/protocol/request.rs", "(Some(\"", '"'), set(REQUESTS));
     assert_eq!(words("src/broker/node/ops/http.rs", ".route(\"", '"'), set(PAGES));
     let machines: BTreeSet<String> = crate::tidy::sources_of("src/logic/engine/")
         .iter()

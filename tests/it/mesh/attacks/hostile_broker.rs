@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use glocal_client::Subscription;
 use glocal_core::limits::BRIDGE_REFUSALS_MAX;
 use glocal_core::name::Class;
-use glocal_node::edges::status::Failure;
+use glocal_node::context::edges::status::Failure;
 use glocal_wire::control::{AllowedSet, Control, Ping, Presence, Subscribe};
 
 use crate::support::bridge::{

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use glocal_client::Publish;
+use glocal_config::Config;
 use glocal_core::access::identity::leaf_name;
 use glocal_core::limits::INCARNATION_AHEAD_MS_MAX;
 use glocal_core::mesh::topology::{Consent, LinkCrypto, LinkMessage, LinkRecord, LinkState, LinkStatement, Observer};
 use glocal_core::name::Class;
 use glocal_engine::shared::link_state::to_wire;
-use glocal_node::config::Config;
-use glocal_node::edges::status::Failure;
-use glocal_node::os::state::unix_ms;
+use glocal_node::context::edges::status::Failure;
 use glocal_node::trust::{NodeLinkCrypto, admit_by};
+use glocal_os::clock::unix_ms;
 use glocal_wire::control::{Control, EdgeExclusion, Presence};
 
 use crate::fixtures::{label, node};

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use glocal_client::Publish;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::edges::status::{ConnectionState, Failure};
+use glocal_node::context::edges::status::{ConnectionState, Failure};
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A};
@@ -229,7 +229,7 @@ fn a_certificate_of_another_tenant_or_node_is_named_before_the_start() {
     let lines = "[[edges.certificates]]\ntenant = \"tenantA\"\ncertificate = \"a.pem\"\nkey = \"a.key\"\n";
     fabric.dedicate(REGION_A, EDGE, lines);
     let start = || {
-        let loaded = glocal_node::config::Config::load(&fabric.config(REGION_A), &[], []).unwrap();
+        let loaded = glocal_config::Config::load(&fabric.config(REGION_A), &[], []).unwrap();
         let error = glocal_node::prepare(loaded.config).unwrap_err();
         let source = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
         format!("{error}: {source}")

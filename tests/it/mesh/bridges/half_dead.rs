@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use glocal_core::limits::{DEAD_MS_MIN, SILENT_MS_MIN};
 use glocal_core::name::Class;
 use glocal_engine::limits::PATH_DEAD_MS_MIN;
-use glocal_node::edges::status::Failure;
+use glocal_node::context::edges::status::Failure;
 use glocal_wire::control::FEATURE_PATH_PROBE;
 
 use crate::support::bridge::{Hostile, Manner, Opening, everything};

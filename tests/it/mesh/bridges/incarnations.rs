@@ -9,7 +9,7 @@ use glocal_client::{Event, Publish, Published, Scheme, Subscription};
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
 use glocal_fabric::testing::{Forge, Oddity};
-use glocal_node::edges::status::Failure;
+use glocal_node::context::edges::status::Failure;
 use glocal_wire::control::Control;
 
 use crate::fixtures::{label, tenant};
@@ -386,7 +386,7 @@ async fn a_broker_with_disk_and_clock_set_back_exceeds_its_later_incarnation() {
     let fabric = Fabric::new();
     let state = fabric.node_dir(REGION_A).join("state");
     std::fs::create_dir_all(&state).unwrap();
-    std::fs::write(state.join("incarnation"), (glocal_node::os::state::unix_ms() + AHEAD_MS).to_string()).unwrap();
+    std::fs::write(state.join("incarnation"), (glocal_os::clock::unix_ms() + AHEAD_MS).to_string()).unwrap();
     let mesh = Mesh::start(&fabric).await;
     let known = mesh.a.0.context().shared.incarnation();
     mesh.global.knows_way_to(&mesh.a, "tenantA").await;

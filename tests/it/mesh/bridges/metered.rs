@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use glocal_node::edges::status::Failure;
+use glocal_node::context::edges::status::Failure;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B};

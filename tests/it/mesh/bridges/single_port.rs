@@ -128,7 +128,7 @@ async fn a_broker_holds_few_tunnels_and_their_memory_is_counted() {
 /// All connections come from one address, as from behind one proxy.
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_and_slow_hellos_lock_out_nobody_at_their_address() {
-    glocal_node::os::descriptors::raise_limit();
+    glocal_os::descriptors::raise_limit();
     let fabric = Fabric::new();
     let (hub, at) = start(&fabric, GLOBAL).await;
     let mut crowd = Vec::new();

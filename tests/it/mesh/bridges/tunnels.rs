@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use glocal_node::edges::status::{ConnectionState, Failure, Transport};
+use glocal_node::context::edges::status::{ConnectionState, Failure, Transport};
 use rustls_pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

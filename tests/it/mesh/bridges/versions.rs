@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use glocal_node::edges::status::Failure;
+use glocal_node::context::edges::status::Failure;
 use glocal_wire::control::RETIRED_PROBE_KIND;
 
 use crate::support::bridge::{Hostile, Manner, Opening};

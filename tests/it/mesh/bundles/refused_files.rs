@@ -8,10 +8,10 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use glocal_client::Publish;
+use glocal_config::Config;
 use glocal_core::access::identity::leaf_name;
 use glocal_core::name::Class;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::config::Config;
 use glocal_node::start::check_files;
 use rustls_pki_types::CertificateDer;
 

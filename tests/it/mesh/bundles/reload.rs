@@ -14,7 +14,8 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::{apply, now};
 use glocal_fabric::pki::LeafKind;
-use glocal_node::reload::{Report, awaited};
+use glocal_node::reload::awaited;
+use glocal_protocol::bundle::ReloadReport;
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B, http};
@@ -343,7 +344,7 @@ async fn a_restart_uses_the_received_bundle_and_not_the_older_file() {
 }
 
 /// Checks the changes that a reload reports. It reports none if the node has noticed the new file before.
-fn reports(report: &Report, changes: &[&str]) {
+fn reports(report: &ReloadReport, changes: &[&str]) {
     assert!(report.is_whole() && (report.changed.is_empty() || report.changed == changes), "{report:?}");
 }
 

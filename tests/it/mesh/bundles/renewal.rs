@@ -11,7 +11,7 @@ use glocal_client::{Publish, Subscription};
 use glocal_core::name::Class;
 use glocal_core::time::UnixTime;
 use glocal_fabric::pki::LeafKind;
-use glocal_node::trust::unix_now;
+use glocal_os::clock::unix_now;
 use rustls_pki_types::CertificateDer;
 
 use crate::support::fabric::{Credential, Fabric};

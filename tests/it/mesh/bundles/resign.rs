@@ -7,11 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use glocal_client::Scheme;
+use glocal_config::Config;
 use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::key_files::open_ca;
 use glocal_fabric::pki;
-use glocal_node::config::Config;
 use glocal_wire::bundle::{Envelope, decode_head};
 
 use crate::fixtures::label;

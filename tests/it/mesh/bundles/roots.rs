@@ -4,10 +4,10 @@
 
 use std::path::PathBuf;
 
+use glocal_config::Config;
 use glocal_core::limits::BUNDLE_VERSION_STEP as STEP;
 use glocal_fabric::apply::now;
 use glocal_fabric::pki::{self, Ca};
-use glocal_node::config::Config;
 use glocal_wire::bundle::{EarlierSections, Envelope};
 
 use crate::fixtures::label;

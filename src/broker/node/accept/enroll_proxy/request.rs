@@ -6,7 +6,7 @@ use glocal_core::name::HostPort;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::controller::enroll_proxy::Outcome;
+use crate::context::controller::enroll_proxy::Outcome;
 
 /// Largest head of a request, in bytes. That of curl has about 120.
 const HEAD_BYTES_MAX: usize = 4 * 1024;

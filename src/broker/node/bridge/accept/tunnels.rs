@@ -7,19 +7,20 @@ use std::time::Duration;
 use glocal_core::deny::Deny;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::NodeId;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::tunnel::{self, Tunnel};
+use glocal_os::clock::unix_now;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use super::super::carrier::Carrier;
 use super::{count_failure, identify, refuse_certificate, take};
+use crate::bridge::carrier::Carrier;
 use crate::context::Context;
-use crate::edges::status::Transport;
-use crate::edges::tunnels::Counted;
+use crate::context::edges::status::Transport;
+use crate::context::edges::tunnels::Counted;
 use crate::limits::{BRIDGE_HANDSHAKES_MAX, QUIC_HANDSHAKE_BYTES};
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::tunnel::{self, Tunnel};
+use crate::trust::Usage;
 use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
-use crate::trust::{Usage, unix_now};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use glocal_core::name::NodeId;
 use glocal_wire::control::{BridgeError, TenantAttach};
 
-use super::super::carrier::Carrier;
-use super::super::control_stream::ControlStream;
-use super::super::ended::{Ended, close};
 use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, serve};
+use crate::bridge::carrier::Carrier;
+use crate::bridge::control_stream::ControlStream;
+use crate::bridge::ended::{Ended, close};
 use crate::context::Context;
-use crate::edges::attach::{Admission, AttachRefusal, DialId};
-use crate::edges::status::Failure;
+use crate::context::edges::attach::{Admission, AttachRefusal, DialId};
+use crate::context::edges::status::Failure;
 use crate::trust::PeerChain;
 
 /// Attaches a connection of the broker `peer` to the bridge that its first frame names, and runs it until it ends.
@@ -59,7 +59,7 @@ async fn refuse(
 
 /// Finds the bridge that the frame names. It must be up, dedicated, and dialled by the peer.
 fn find_bridge(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Bridge, AttachRefusal> {
-    let is_meant = |status: &&Arc<crate::edges::status::EdgeStatus>| {
+    let is_meant = |status: &&Arc<crate::context::edges::status::EdgeStatus>| {
         status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
     };
     let status = context.edges.list().iter().find(is_meant).cloned().ok_or(AttachRefusal::NoBridge)?;

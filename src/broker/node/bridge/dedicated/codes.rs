@@ -12,10 +12,10 @@ use glocal_core::text::hex;
 use glocal_engine::bridge::handshake::Mac;
 use glocal_engine::shared::link::Link;
 
-use super::super::allowed::{self, EXPORTER_LABEL, code_of, exported_key, own_macs};
-use super::super::ended::Ended;
+use crate::bridge::allowed::{self, EXPORTER_LABEL, code_of, exported_key, own_macs};
+use crate::bridge::ended::Ended;
 use crate::context::Context;
-use crate::edges::attach::AttachPoint;
+use crate::context::edges::attach::AttachPoint;
 
 /// Label of the key that proves that a tenant's connection belongs to a bridge.
 const PROOF_LABEL: &[u8] = b"EXPORTER-glocal-tenant-connection";

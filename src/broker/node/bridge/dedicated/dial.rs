@@ -9,23 +9,24 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::TenantId;
 use glocal_engine::bridge::redial::Redial;
+use glocal_net::quic_driver::Runtime;
+use glocal_net::sockets::endpoint;
+use glocal_os::clock::unix_now;
+use glocal_os::random::rand_u64;
 use glocal_wire::control::{Control, TenantAttach};
 use tokio_util::sync::CancellationToken;
 
-use super::super::carrier::Carrier;
-use super::super::control_stream::ControlStream;
-use super::super::dial::{connect_udp, tunnel};
-use super::super::ended::{Ended, close};
 use super::codes;
 use super::serve::{Attached, Bridge, check_certificate, note, serve};
-use crate::edges::attach::AttachRefusal;
-use crate::edges::status::Failure;
-use crate::net::quic_driver::Runtime;
-use crate::net::sockets::endpoint;
-use crate::os::random::rand_u64;
+use crate::bridge::carrier::Carrier;
+use crate::bridge::control_stream::ControlStream;
+use crate::bridge::dial::{connect_udp, tunnel};
+use crate::bridge::ended::{Ended, close};
+use crate::context::edges::attach::AttachRefusal;
+use crate::context::edges::status::Failure;
+use crate::trust::PeerChain;
 use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
-use crate::trust::{PeerChain, unix_now};
 
 /// Number of the next dial of this kind since the start of the node.
 static NUMBERS: AtomicU64 = AtomicU64::new(1);

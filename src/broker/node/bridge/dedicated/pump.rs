@@ -7,11 +7,11 @@
 
 use glocal_engine::bridge::lane_writer::{Due, LaneWriter};
 use glocal_engine::shared::link::{EdgeLanes, Link};
+use glocal_os::fine_timer::FineTimer;
 
-use super::super::writer::{self, SWEEP};
+use crate::bridge::writer::{self, SWEEP};
 use crate::context::Context;
-use crate::edges::attach::queues::TenantQueues;
-use crate::os::fine_timer::FineTimer;
+use crate::context::edges::attach::queues::TenantQueues;
 
 /// Moves frames from the lanes to the tenants' connections, in the scheduler's order. Never returns.
 pub(in super::super) async fn run(

@@ -8,22 +8,23 @@ use glocal_core::keys::TenantKey;
 use glocal_core::name::TenantId;
 use glocal_engine::bridge::lane_reader::{Carries, Incoming};
 use glocal_engine::shared::link::Link;
+use glocal_net::congestion::Window;
+use glocal_os::clock::unix_now;
 use glocal_wire::control::{Control, FEATURE_WIDE_STREAMS, TenantAttached};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::super::carrier::Carrier;
-use super::super::control_stream::{ControlStream, RECHECK_MS, due};
-use super::super::ended::{Ended, close, closed, refined};
-use super::super::path::Path;
-use super::super::reader;
-use super::super::writer::without_window;
+use crate::bridge::carrier::Carrier;
+use crate::bridge::control_stream::{ControlStream, RECHECK_MS, due};
+use crate::bridge::ended::{Ended, close, closed, refined};
+use crate::bridge::path::Path;
+use crate::bridge::reader;
+use crate::bridge::writer::without_window;
 use crate::context::Context;
-use crate::edges::attach::queues::{TenantQueues, Writes};
-use crate::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
-use crate::edges::status::{ConnectionState, EdgeStatus, Failure};
-use crate::net::congestion::Window;
-use crate::trust::{PeerChain, Usage, unix_now};
+use crate::context::edges::attach::queues::{TenantQueues, Writes};
+use crate::context::edges::attach::{Admission, AttachPoint, AttachRefusal, Event};
+use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
+use crate::trust::{PeerChain, Usage};
 
 /// Connection that was attached, from either side.
 pub(super) struct Attached {

@@ -6,22 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use glocal_config::EdgeConfig;
 use glocal_core::limits::{DIAL_HEAD_START_MS, DIAL_MS_MAX};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::HostPort;
+use glocal_net::sockets::{beyond_loopback, family_mismatch};
+use glocal_os::clock::unix_now;
 
-use super::super::carrier::Carrier;
-use super::super::ended::{Ended, failure_of};
-use super::super::race::{race, udp_first};
-use super::super::{Candidate, Dialled};
 use super::{connect_udp, tunnel};
-use crate::config::EdgeConfig;
+use crate::bridge::carrier::Carrier;
+use crate::bridge::ended::{Ended, failure_of};
+use crate::bridge::race::{race, udp_first};
+use crate::bridge::{Candidate, Dialled};
 use crate::context::Context;
-use crate::edges::status::{EdgeStatus, Failure};
-use crate::net::sockets::{beyond_loopback, family_mismatch};
+use crate::context::edges::status::{EdgeStatus, Failure};
 use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{BRIDGE_SERVER_NAME, bridge_client_config};
-use crate::trust::{PeerChain, Usage, unix_now};
+use crate::trust::{PeerChain, Usage};
 
 /// Number of the next dial. The peer keeps the later of two bridges from one incarnation.
 static DIALS: AtomicU64 = AtomicU64::new(1);

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_client::dial;
+use glocal_config::Config;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_core::name::{HostPort, NodeId};
+use glocal_net::tunnel::{Ends, Tunnel, prepare};
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::super::carrier::Carrier;
-use super::super::ended::{Ended, NO_TUNNELS, of_handshake};
-use crate::config::Config;
+use crate::bridge::carrier::Carrier;
+use crate::bridge::ended::{Ended, NO_TUNNELS, of_handshake};
 use crate::context::Context;
-use crate::edges::status::{Failure, Transport};
-use crate::edges::tunnels::Counted;
-use crate::net::tunnel::{Ends, Tunnel, prepare};
+use crate::context::edges::status::{Failure, Transport};
+use crate::context::edges::tunnels::Counted;
 use crate::trust::tls::pace::{self, Timers, Way};
 use crate::trust::tls::{self, ALPN_TUNNEL};
 

@@ -1,10 +1,12 @@
 //! Answers a question of the controller's operator, if this broker's own configuration allows it. A site may belong to
 //! another organisation, so nothing in the plan or the bundle can give that consent.
 
+use glocal_protocol::remote::Query;
+use glocal_protocol::{Refusal, RefusalCode, Request, encode};
+
 use super::report;
 use crate::context::Context;
-use crate::controller::questions::{ANSWER_BYTES_MAX, Query};
-use crate::ops::protocol::{Refusal, RefusalCode, Request, encode};
+use crate::context::controller::questions::ANSWER_BYTES_MAX;
 
 /// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` for a question of a later
 /// release.

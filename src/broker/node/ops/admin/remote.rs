@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use glocal_core::name::NodeId;
 use glocal_core::time::Time;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::remote::{Progress, Remote};
+use glocal_protocol::{Refusal, RefusalCode};
 
 use crate::context::Context;
-use crate::controller::brokers::{BrokerState, BrokerStatus};
-use crate::controller::questions::Stage;
-use crate::ops::protocol::remote::{Progress, Remote};
-use crate::ops::protocol::{Refusal, RefusalCode};
+use crate::context::controller::questions::Stage;
 
 /// First release that answers questions.
 const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
@@ -114,8 +114,8 @@ fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::brokers::Brokers;
-    use crate::controller::health::Health;
+    use crate::context::controller::brokers::Brokers;
+    use glocal_protocol::health::Health;
 
     #[test]
     fn a_silent_broker_is_unreachable_and_an_earlier_release_too_old() {

@@ -1,11 +1,16 @@
 //! Carries out operators' commands on stored streams, such as export, import, check and key rotation.
-//! [`crate::ops::protocol::streams`] has their types.
+//! [`glocal_protocol::streams`] has their types.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use glocal_core::name::{SiteName, TenantId};
+use glocal_os::user;
+use glocal_protocol::streams::{
+    Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
+};
+use glocal_protocol::{Refusal, encode};
 use glocal_store::{EncryptedStore, Import, ImportTarget, Inspection, Keys, StoreError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
@@ -14,14 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::audit;
 use crate::context::Context;
+use crate::context::home::served_store;
 use crate::ops::backup;
-use crate::ops::protocol::streams::{
-    Action, Checked, Command, Confirmed, Done, Exported, Finding, HandedOver, Interim, TenantCount,
-};
-use crate::ops::protocol::{Refusal, encode};
-use crate::os::state::STORE_FILE;
-use crate::os::user;
-use crate::streams::served_store;
+use crate::state_dir::STORE_FILE;
 
 /// Longest time that an export or import waits for the operator's command to take or give bytes, in milliseconds.
 const EXPORT_STALL_MS_MAX: u64 = 60_000;

@@ -21,11 +21,11 @@ use glocal_engine::inquiry::{Asker, Question, Rank};
 use glocal_engine::session::client::Effects;
 use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::inquiries::{Inquiry, QueueKey};
+use glocal_protocol::{Refusal, RefusalCode, encode, parse_question};
 use tokio::sync::Semaphore;
 
 use super::{Job, disconnect, own_site};
 use crate::context::Context;
-use crate::ops::protocol::{Refusal, RefusalCode, encode, parse_question};
 
 /// Pause after each inquiry of a queue, in milliseconds. It limits the rate to 20 per second.
 const INQUIRY_PAUSE_MS: u64 = 50;

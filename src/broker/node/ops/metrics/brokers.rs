@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use glocal_os::clock::unix_now;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::health::Kind;
+use glocal_protocol::last_backup::LastBackup;
+use glocal_protocol::problems::Level;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{NodeCollector, Samples, gauges, one};
-use crate::controller::brokers::{BrokerState, BrokerStatus};
-use crate::controller::health::Kind;
-use crate::ops::protocol::problems::Level;
-use crate::os::last_backup::LastBackup;
-use crate::trust::unix_now;
 
 impl NodeCollector {
     pub(super) fn problems(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

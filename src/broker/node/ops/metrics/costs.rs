@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use glocal_protocol::routes::KnownEdge;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{Samples, gauges};
-use crate::control_queue::KnownEdge;
 
 pub(super) fn encode(edges: &[KnownEdge], e: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let [mut costs, mut additions, mut losses] = [const { Samples::new() }; 3];

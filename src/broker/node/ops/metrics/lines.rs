@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use glocal_protocol::edges::{Line, LineShare};
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{Samples, gauges};
 use crate::context::Context;
-use crate::ops::protocol::edges::{Line, LineShare};
 use crate::ops::reports::lines;
 
 pub(super) fn encode(context: &Context, e: &mut DescriptorEncoder<'_>) -> fmt::Result {

@@ -4,11 +4,11 @@
 use std::fmt;
 
 use glocal_core::name::SiteName;
+use glocal_protocol::status::SiteOutlook;
 use glocal_stream::keeper::{CopyState, CopySums};
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::{NodeCollector, Samples, gauges, happened, one};
-use crate::ops::protocol::status::SiteOutlook;
 
 impl NodeCollector {
     /// Adds the sums of each tenant's copies, by the store of their origins. They fall when a copy is deleted, so none

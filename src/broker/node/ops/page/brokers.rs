@@ -1,10 +1,10 @@
 //! Builds the web page's table of the other brokers. Only the *controller*, to which they report, has rows.
 
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::controller::brokers::{BrokerState, BrokerStatus};
 
 /// Returns the table.
 pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {

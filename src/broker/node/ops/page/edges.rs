@@ -8,17 +8,17 @@ use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::name::Label;
 use glocal_core::tenant::Tenants;
+use glocal_protocol::problems::Level;
+use glocal_protocol::routes::KnownEdge;
 use serde_json::{Value, json};
 
 use super::highlight;
 use super::table::{self, Cell, Column, Query};
 use super::tenants::{Rate, name};
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::edges::status::{ConnectionState, Transport};
+use crate::context::edges::status::{ConnectionState, Transport};
 use crate::ops::problems::facts::Mesh;
 use crate::ops::problems::look::Look;
-use crate::ops::protocol::problems::Level;
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.

@@ -8,10 +8,10 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use glocal_http::check_plain_head;
 
 use crate::context::Context;
-use crate::net::check_plain_head;
-use crate::page_keys::NoAccess;
+use crate::context::page_keys::NoAccess;
 
 /// The page may load only its own files, and may not turn any text into markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

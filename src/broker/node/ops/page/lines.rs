@@ -1,10 +1,10 @@
 //! Builds the dashboard's table of each tenant's share of this broker's line.
 
+use glocal_protocol::edges::LineShare;
 use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::ops::protocol::edges::LineShare;
 use crate::ops::reports::lines;
 
 struct Row {

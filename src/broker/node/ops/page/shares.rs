@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use glocal_core::mesh::edge::Edge;
+use glocal_protocol::edges::Share;
 use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::ops::protocol::edges::Share;
 use crate::ops::reports::shares;
 
 struct Row {

@@ -1,5 +1,6 @@
 //! Builds the response to `/page/state`: everything that the operators' web page shows at one time.
 
+use glocal_protocol::status::Outlook;
 use serde_json::{Value, json};
 
 use super::sampler::{Sampler, Samples};
@@ -8,7 +9,6 @@ use super::{brokers, devices, edges, lines, queues, sessions, shares, streams, t
 use crate::context::Context;
 use crate::ops::problems::Findings;
 use crate::ops::problems::look::edges::reachable;
-use crate::ops::protocol::status::Outlook;
 
 /// Number of problems that the page lists, and of notes. It counts the others.
 const PAGE_PROBLEMS_MAX: usize = 40;

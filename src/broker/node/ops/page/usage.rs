@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::time::Time;
 use glocal_core::usage::{By, Day};
+use glocal_os::clock::unix_now;
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
-use crate::trust::unix_now;
 use crate::usage::{Question, ReportRow, report};
 
 /// The rows of the last report, and the time until which they are used. A report can take seconds.

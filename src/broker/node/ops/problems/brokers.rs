@@ -4,16 +4,15 @@
 //! A broker's own words appear only in a cause and under its own name, never in a command.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use glocal_core::outcome::ClientNames;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::health::{self, Reason};
+use glocal_protocol::problems::builder::{Step, counted};
+use glocal_protocol::problems::{Level, Problem, Summary};
 
 use super::facts::{Facts, Standing};
 use super::mesh::explain;
-use super::problem::{Level, Problem, Step, counted};
-use crate::controller::brokers::{BrokerState, BrokerStatus};
-use crate::controller::health::{self, Reason};
-use crate::ops::protocol::problems::Summary;
 
 /// Reported problems that share one entry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -144,58 +143,39 @@ fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [
     Problem { brokers: names.names, ..Problem::new(level, reason, title, cause, step) }
 }
 
-impl Summary {
-    /// Returns the summary of a controller with these problems.
-    pub(super) fn of(facts: &Facts, problems: &[Problem]) -> Option<Self> {
-        if facts.standing != Standing::Controller || facts.is_for_one_tenant {
-            return None;
-        }
-        let mut summary = Self { brokers: 1 + facts.brokers.len(), ..Self::default() };
-        let own = problems.iter().filter(|problem| problem.brokers.is_empty());
-        *summary.count_of(own.map(|problem| problem.level).min()) += 1;
-        for of in &facts.brokers {
-            let count = match of.state {
-                _ if of.is_away() && of.problems.iter().any(|problem| problem.critical) => &mut summary.critical,
-                _ if of.is_away() => &mut summary.away,
-                BrokerState::Ok | BrokerState::Problems => {
-                    summary.count_of(of.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
-                }
-                BrokerState::Silent => &mut summary.silent,
-                BrokerState::CutOff => &mut summary.cut_off,
-                BrokerState::Awaited => &mut summary.awaited,
-                BrokerState::NoReport
-                | BrokerState::NeverCalled
-                | BrokerState::NotJoined
-                | BrokerState::Revoked
-                | BrokerState::Unknown => &mut summary.unwatched,
-            };
-            *count += 1;
-        }
-        Some(summary)
+/// Returns the summary of a controller with these problems.
+pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> {
+    if facts.standing != Standing::Controller || facts.is_for_one_tenant {
+        return None;
     }
-
-    const fn count_of(&mut self, worst: Option<Level>) -> &mut usize {
-        match worst {
-            Some(Level::Critical) => &mut self.critical,
-            Some(Level::Warning) => &mut self.warning,
-            Some(Level::Note) | None => &mut self.ok,
-        }
+    let mut summary = Summary { brokers: 1 + facts.brokers.len(), ..Summary::default() };
+    let own = problems.iter().filter(|problem| problem.brokers.is_empty());
+    *count_of(&mut summary, own.map(|problem| problem.level).min()) += 1;
+    for of in &facts.brokers {
+        let count = match of.state {
+            _ if of.is_away() && of.problems.iter().any(|problem| problem.critical) => &mut summary.critical,
+            _ if of.is_away() => &mut summary.away,
+            BrokerState::Ok | BrokerState::Problems => {
+                count_of(&mut summary, of.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
+            }
+            BrokerState::Silent => &mut summary.silent,
+            BrokerState::CutOff => &mut summary.cut_off,
+            BrokerState::Awaited => &mut summary.awaited,
+            BrokerState::NoReport
+            | BrokerState::NeverCalled
+            | BrokerState::NotJoined
+            | BrokerState::Revoked
+            | BrokerState::Unknown => &mut summary.unwatched,
+        };
+        *count += 1;
     }
+    Some(summary)
 }
 
-/// Shows for example `101 brokers: 93 ok, 7 silent, 1 critical`.
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {} ok", counted(self.brokers as u64, "broker"), self.ok)?;
-        let others = [
-            (self.silent, "silent"),
-            (self.cut_off, "cut off"),
-            (self.critical, "critical"),
-            (self.warning, "with warnings"),
-            (self.away, "away"),
-            (self.awaited, "awaited"),
-            (self.unwatched, "not watched"),
-        ];
-        others.into_iter().filter(|(count, _)| *count > 0).try_for_each(|(count, state)| write!(f, ", {count} {state}"))
+const fn count_of(summary: &mut Summary, worst: Option<Level>) -> &mut usize {
+    match worst {
+        Some(Level::Critical) => &mut summary.critical,
+        Some(Level::Warning) => &mut summary.warning,
+        Some(Level::Note) | None => &mut summary.ok,
     }
 }

@@ -2,11 +2,12 @@
 //! while one has stopped, acknowledged readings pile up at its site.
 
 use glocal_core::name::SiteName;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::counted;
+use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::{CopyReport, CopyState, Gap};
 
 use super::facts::{Facts, Owner, Standing};
-use super::problem::{Level, Problem, counted};
-use crate::controller::health::Reason;
 
 /// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
 const STALLED_MS: u64 = 60_000;

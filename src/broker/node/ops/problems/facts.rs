@@ -8,21 +8,21 @@ use glocal_core::name::SiteName;
 use glocal_core::outcome::{ClientNames, FailingPublisher};
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::health::Reason;
+use glocal_protocol::last_backup::LastBackup;
+use glocal_protocol::problems::builder::Step;
+use glocal_protocol::routes::KnownEdge;
+use glocal_protocol::status::{BundleStatus, Cell, Drain, Outlook};
 use glocal_stream::home::Survey;
 
-use super::problem::Step;
-use crate::control_queue::KnownEdge;
-use crate::controller::brokers::{BrokerState, BrokerStatus};
-use crate::controller::clock::Skew;
-use crate::controller::health::Reason;
-use crate::edges::status::Failure;
+use crate::context::controller::clock::Skew;
+use crate::context::edges::status::Failure;
+use crate::context::problems::absences::Grace;
+use crate::context::problems::incidents::IncidentKind;
 use crate::limits::PROBLEM_CONNECTING_MS;
-use crate::ops::protocol::status::{BundleStatus, Cell, Drain, Outlook};
-use crate::os::last_backup::LastBackup;
-use crate::os::restored_clock::RestoredClock;
+use crate::state_dir::restored_clock::RestoredClock;
 use crate::trust::ending::Certificates;
-use crate::watch::absences::Grace;
-use crate::watch::incidents::IncidentKind;
 
 /// State of one broker at one time.
 #[derive(Debug, Default)]

@@ -5,11 +5,12 @@
 use glocal_core::jetstream::forward::{Cause, Note};
 use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
 use glocal_core::text::shell_word;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{Step, counted};
+use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::{ForwardReport, Queue};
 
 use super::facts::{Facts, Owner};
-use super::problem::{Level, Problem, Step, counted};
-use crate::controller::health::Reason;
 
 struct Forward<'f> {
     owner: &'f Owner,

@@ -2,11 +2,11 @@
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::BitRate;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::{Level, Problem};
 
 use super::facts::{Facts, OwnEdge};
 use super::mesh::level_of_congestion;
-use super::problem::{Level, Problem};
-use crate::controller::health::Reason;
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     unstated(facts).into_iter().chain(ignored(facts))

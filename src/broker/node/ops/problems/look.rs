@@ -17,21 +17,22 @@ use glocal_core::name::TenantId;
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::text::shell_word;
 use glocal_core::time::Time;
+use glocal_os::clock::unix_now;
+use glocal_protocol::brokers::BrokerStatus;
+use glocal_protocol::last_backup::LastBackup;
+use glocal_protocol::routes::KnownEdge;
+use glocal_protocol::status::{BundleStatus, Outlook};
 
 use super::facts::{Facts, Load, Log, Mesh, OwnCertificate, Standing, TenantLoad, Use};
 use super::{Findings, find};
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::controller::brokers::BrokerStatus;
+use crate::context::home::HomeRefusal;
+use crate::context::problems::absences::Grace;
 use crate::limits::PROBLEM_LOOK_MS_MAX;
 use crate::ops::outlook::outlook;
-use crate::ops::protocol::status::{BundleStatus, Outlook};
-use crate::os::last_backup::LastBackup;
-use crate::os::restored_clock::RestoredClock;
 use crate::reload::awaited;
-use crate::streams::HomeRefusal;
-use crate::trust::{Trust, unix_now};
-use crate::watch::absences::Grace;
+use crate::state_dir::restored_clock::RestoredClock;
+use crate::trust::Trust;
 
 /// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the
 /// request.

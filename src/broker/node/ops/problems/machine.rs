@@ -1,8 +1,10 @@
 //! Finds problems of the broker's machine: its clock, its backups, and store files that have disappeared.
 
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{Step, counted};
+use glocal_protocol::problems::{Level, Problem};
+
 use super::facts::Facts;
-use super::problem::{Level, Problem, Step, counted};
-use crate::controller::health::Reason;
 
 const DAY_S: u64 = 86_400;
 /// Age above which a backup is old, in days. A daily backup may fail once. The alert `GlocalBackupOld` has the same

@@ -5,13 +5,14 @@
 
 use glocal_core::limits::{PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
+use glocal_protocol::brokers::BrokerState;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{Step, counted};
+use glocal_protocol::problems::{Level, Problem};
+use glocal_protocol::routes::KnownEdge;
 
 use super::facts::{Facts, Outage, OwnEdge, SlowPath, Standing};
-use super::problem::{Level, Problem, Step, counted};
-use crate::control_queue::KnownEdge;
-use crate::controller::brokers::BrokerState;
-use crate::controller::health::Reason;
-use crate::edges::status::Failure;
+use crate::context::edges::status::Failure;
 use crate::limits::PROBLEM_CONNECTING_MS;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {

@@ -2,14 +2,14 @@
 //! the broker until that restarts. Such a broker tells nothing about its refusals.
 
 use glocal_core::time::UnixTime;
+use glocal_os::clock::unix_now;
+use glocal_protocol::health::Reason;
+use glocal_protocol::status::{EdgeSummary, Status, WaitingCopy};
 
 use super::copies::stopped;
 use super::facts::{Facts, Mesh, Outage, OwnCertificate, OwnEdge, Remark, Standing, Store};
-use crate::controller::health::Reason;
-use crate::edges::status::Failure;
-use crate::ops::protocol::status::{EdgeSummary, Status, WaitingCopy};
+use crate::context::edges::status::Failure;
 use crate::trust::ending::Certificates;
-use crate::trust::unix_now;
 
 pub(super) fn facts(status: &Status) -> Facts {
     let certificate =

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::problem::Problem;
+use glocal_protocol::problems::Problem;
 
 /// Returns the problems in their order.
 pub(super) fn fair(problems: Vec<Problem>) -> Vec<Problem> {

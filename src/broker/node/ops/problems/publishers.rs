@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use glocal_core::deny::Escaped;
 use glocal_core::outcome::{ClientNames, FailingPublisher};
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::Step;
+use glocal_protocol::problems::{Level, Problem};
 use glocal_wire::mqtt::names::topic_into;
 
 use super::facts::{Facts, Publishers};
-use super::problem::{Level, Problem, Step};
-use crate::controller::health::Reason;
 
 /// Maximum number of topics that one problem quotes.
 const EXAMPLES_MAX: usize = 3;

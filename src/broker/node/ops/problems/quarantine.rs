@@ -1,11 +1,12 @@
 //! Reports the streams that have set replicated messages aside. Nothing is lost or held up, so this is only a warning.
 
 use glocal_core::text::shell_word;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::counted;
+use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::QuarantineReport;
 
 use super::facts::{Facts, Owner};
-use super::problem::{Level, Problem, counted};
-use crate::controller::health::Reason;
 
 /// Number of sites that a problem names.
 const SITES_NAMED_MAX: usize = 3;

@@ -1,12 +1,13 @@
 //! Finds problems in the work that the store has lately refused for lack of room.
 
 use glocal_core::outcome::Room;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{Step, naming};
+use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::RefusalReport;
 
 use super::facts::{Facts, Owner};
-use super::problem::{Level, Problem, Step, naming};
-use crate::controller::health::Reason;
-use crate::streams::shortages::Shortage;
+use crate::context::home::shortages::Shortage;
 
 /// Returns the remedy for a full quota. A purge at a site would delete the messages that the home lacks.
 pub(super) const fn quota_remedy(owner: &Owner) -> &'static str {

@@ -1,10 +1,10 @@
 //! Gives a severity, a headline and a command to the problems for which a part of the broker has words of its own.
 
 use glocal_core::text::shell_word;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::{Level, Problem};
 
 use super::facts::{Facts, Remark};
-use super::problem::{Level, Problem};
-use crate::controller::health::Reason;
 
 pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     facts.remarks.iter().map(|remark| describe(facts, remark))

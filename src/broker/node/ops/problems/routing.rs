@@ -3,12 +3,13 @@
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::time::UnixTime;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::counted;
+use glocal_protocol::problems::{Level, Problem};
+use glocal_protocol::routes::KnownEdge;
+use glocal_protocol::status::Drain;
 
 use super::facts::{Facts, MeteredRoute, MissingPath, Standing};
-use super::problem::{Level, Problem, counted};
-use crate::control_queue::KnownEdge;
-use crate::controller::health::Reason;
-use crate::ops::protocol::status::Drain;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let routing = &facts.mesh.routing;

@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::outcome::Room;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::counted;
+use glocal_protocol::problems::{Level, Problem};
+use glocal_protocol::status::SiteOutlook;
 use glocal_stream::keeper::{Queue, QueueState, Storage};
 
 use super::facts::{Facts, Owner, Use};
-use super::problem::{Level, Problem, counted};
 use super::refusals::quota_remedy;
-use crate::controller::health::Reason;
+use crate::context::problems::absences::DATABASE;
 use crate::limits::PROBLEM_LOOK_MS_MAX;
-use crate::ops::protocol::status::SiteOutlook;
-use crate::watch::absences::DATABASE;
 
 /// Remaining time from which a quota or a disk is a problem, in seconds.
 const SOON_S: u64 = 24 * 60 * 60;

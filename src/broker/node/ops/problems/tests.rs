@@ -10,16 +10,15 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{Class, SiteName};
 use glocal_core::outcome::{ClientNames, Room};
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::health::{HEALTH_PROBLEMS_MAX, Reason};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::{Backlog, CopyReport, CopyState, Queue, QueueState, RefusalReport};
 
 use super::facts::{Incident, Outage, OwnEdge, Owner, Remark, SlowPath, Standing};
 use super::*;
-use crate::controller::brokers::{BrokerState, BrokerStatus};
-use crate::controller::health::Reason;
-use crate::edges::status::Failure;
-use crate::limits::HEALTH_PROBLEMS_MAX;
-use crate::watch::incidents::IncidentKind;
+use crate::context::edges::status::Failure;
+use crate::context::problems::incidents::IncidentKind;
 
 const ACME: TenantKey = TenantKey(0);
 const BETA: TenantKey = TenantKey(1);

@@ -4,12 +4,13 @@ use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::deny::Deny;
 use glocal_core::name::Class;
 use glocal_core::outcome::{ClientNames, Outcome};
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{counted, naming};
+use glocal_protocol::problems::{Level, Problem};
 
 use super::facts::{Facts, Incident, TenantLoad};
-use super::problem::{Level, Problem, counted, naming};
-use crate::controller::health::Reason;
-use crate::watch::absences::DATABASE;
-use crate::watch::incidents::IncidentKind;
+use crate::context::problems::absences::DATABASE;
+use crate::context::problems::incidents::IncidentKind;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();

@@ -3,11 +3,14 @@
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::shell_word;
 use glocal_core::time::UnixTime;
+use glocal_protocol::bundle::AwaitedSection;
+use glocal_protocol::certificates::EndingCertificates;
+use glocal_protocol::health::Reason;
+use glocal_protocol::problems::builder::{Step, counted};
+use glocal_protocol::problems::{Level, Problem};
+use glocal_protocol::status::BundleStatus;
 
 use super::facts::{Facts, OwnCertificate, Standing};
-use super::problem::{Level, Problem, Step, counted};
-use crate::controller::health::Reason;
-use crate::ops::protocol::status::{AwaitedSection, BundleStatus, EndingCertificates};
 
 /// Remaining validity below which the end of the broker's certificate or of the bundle is critical, in seconds. Both
 /// stop every client.

@@ -9,12 +9,12 @@ use glocal_core::name::{Class, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_engine::shared::link::Link;
+use glocal_protocol::edges::{Allowed, Connection, Disabled, Edge, Edges, Lane, Loss, Window};
+use glocal_protocol::routes::KnownEdge;
 
 use super::{bridge, names, permitted, shares};
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::edges::status::{ConnectionState, EdgeStatus};
-use crate::ops::protocol::edges::{Allowed, Connection, Disabled, Edge, Edges, Lane, Loss, Window};
+use crate::context::edges::status::{ConnectionState, EdgeStatus};
 
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
     let known = context.control.inspect().await.edges;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use glocal_core::keys::TenantKey;
 use glocal_core::queue::sched::Direction;
 use glocal_engine::shared::lines::LineLoad;
+use glocal_protocol::edges::{Line, LineShare};
 
 use super::shares::IDLE_TENANTS_MAX;
 use crate::context::Context;
-use crate::ops::protocol::edges::{Line, LineShare};
 
 /// Returns the directions that have a stated rate. With `only`, the result has nothing about any other tenant.
 pub(in crate::ops) fn lines(context: &Context, only: Option<TenantKey>) -> Vec<Line> {

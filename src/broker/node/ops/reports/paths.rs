@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use glocal_core::tenant::Tenant;
 use glocal_engine::inquiry::reach::{Edges, cuts, unconnected};
+use glocal_protocol::edges::Unreachable;
+use glocal_protocol::routes::KnownEdge;
 
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::ops::protocol::edges::Unreachable;
 
 /// Returns the brokers behind confined regions. Plans often split tenants on purpose, so edges that are missing or
 /// lack the tenant count only if the user has named it.

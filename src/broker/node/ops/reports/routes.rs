@@ -6,10 +6,10 @@ use std::sync::Arc;
 use glocal_core::name::NodeId;
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
+use glocal_protocol::routes::{Route, Routes, TenantRoutes};
 
 use super::permitted;
 use crate::context::Context;
-use crate::ops::protocol::routes::{Route, Routes, TenantRoutes};
 
 pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
     let edges = context.control.inspect().await.edges;

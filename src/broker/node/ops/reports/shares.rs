@@ -3,9 +3,9 @@
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::Edge;
 use glocal_engine::shared::link::TenantLoad;
+use glocal_protocol::edges::Share;
 
 use crate::context::Context;
-use crate::ops::protocol::edges::Share;
 
 /// Number of tenants up to which an edge or a line also lists the idle ones. More would hide the busy ones.
 pub(super) const IDLE_TENANTS_MAX: usize = 16;

@@ -9,17 +9,17 @@ use glocal_core::name::{Class, SiteName, TenantId};
 use glocal_core::policy::{Administer, Permit};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::hex;
+use glocal_protocol::edges::Bridge;
+use glocal_protocol::health::Reason;
+use glocal_protocol::status::{
+    BundleStatus, ClassCounts, EdgeSummary, Revoked, Scope, Status, TenantStatus, WaitingCopy,
+};
 use glocal_stream::keeper::{CopyReport, CopyState, Receiver};
 
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
-use crate::controller::health::Reason;
 use crate::ops::problems::facts::{Owner, Store};
 use crate::ops::problems::look::{Look, Patience, look};
-use crate::ops::protocol::edges::Bridge;
-use crate::ops::protocol::status::{
-    BundleStatus, ClassCounts, EdgeSummary, Revoked, Scope, Status, TenantStatus, WaitingCopy,
-};
 
 /// Maximum number of problems in a broker's status. It counts the others.
 const STATUS_PROBLEMS_MAX: usize = 1_000;

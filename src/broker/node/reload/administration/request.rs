@@ -8,15 +8,15 @@ use glocal_core::access::identity::Principal;
 use glocal_core::limits::TENANT_PART_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::quota::rate::TokenBucket;
+use glocal_os::clock::unix_now;
 use glocal_wire::bundle::{SignedRequest, encode_answer};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::controller::enrolment::Records;
+use crate::context::controller::enrolment::Records;
+use crate::context::reloader::resigner::Waiting;
 use crate::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
-use crate::reloader::resigner::Waiting;
-use crate::trust::unix_now;
 
 const NO_CONTROLLER: &str = "the controller is not running; try again later";
 

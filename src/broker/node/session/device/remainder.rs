@@ -19,8 +19,8 @@ use glocal_engine::session::client::Effects;
 use glocal_engine::session::machine::Machine as _;
 use glocal_engine::session::mqtt::{DisconnectKind, MqttSession};
 
-use crate::clients::parking::Ticket;
 use crate::context::Context;
+use crate::context::clients::parking::Ticket;
 use crate::effects::{self, Caller};
 use crate::limits::MQTT_PARKED_RESERVED_BYTES;
 use crate::session::alarms::Alarms;

@@ -17,6 +17,8 @@ use glocal_core::quota::memory::Owner;
 use glocal_core::quota::rate::Admission;
 use glocal_engine::session::machine::Machine as _;
 use glocal_http::Host;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_net::read_ahead::Transport;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -25,8 +27,6 @@ use tokio_rustls::TlsAcceptor;
 use super::{accept, native, tls_handshake};
 use crate::context::Context;
 use crate::limits::HTTP_RESERVED_BYTES;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::net::read_ahead::Transport;
 use crate::session;
 use crate::trust::tls::{ALPN_HTTP, TlsError, http_server_config};
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use glocal_core::limits::MQTT_HANDSHAKE_MS_MAX;
 use glocal_engine::session::mqtt::MqttSession;
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_os::random::rand_u64;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -14,8 +16,6 @@ use tokio_rustls::TlsAcceptor;
 use self::small_records::SmallRecords;
 use super::{ConnectionSource, accept, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::os::random::rand_u64;
 use crate::session::device;
 use crate::trust::tls::{OldestTls, TlsError, mqtt_server_config};
 

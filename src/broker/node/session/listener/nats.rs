@@ -11,6 +11,8 @@ use bytes::BytesMut;
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
+use glocal_net::handshakes::{HandshakeSlot, Handshakes};
+use glocal_os::random::rand_u64;
 use glocal_wire::nats::{Refusal, ServerInfo};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -19,8 +21,6 @@ use tokio_rustls::TlsAcceptor;
 use super::carrier::{Carrier, with_connect_urls};
 use super::{TlsStream, accept, completed, nats_ws, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::{HandshakeSlot, Handshakes};
-use crate::os::random::rand_u64;
 use crate::session;
 use crate::trust::PeerChain;
 

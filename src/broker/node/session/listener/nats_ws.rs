@@ -11,15 +11,15 @@ use glocal_core::access::identity::Principal;
 use glocal_core::deny::Escaped;
 use glocal_core::limits::HANDSHAKE_MS_MAX;
 use glocal_engine::session::nats::{Listening, NatsSession, info};
+use glocal_net::handshakes::HandshakeSlot;
+use glocal_net::websocket::{self, Frames, Service};
+use glocal_os::random::rand_u64;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use super::carrier::{Carrier, with_connect_urls};
 use super::{completed, tls_handshake};
 use crate::context::Context;
-use crate::net::handshakes::HandshakeSlot;
-use crate::net::websocket::{self, Frames, Service};
-use crate::os::random::rand_u64;
 use crate::session;
 
 const NATS: Service = Service { name: "NATS", subprotocols: &[] };

@@ -285,7 +285,7 @@ async fn bridge_up(server: quinn::ServerConfig, client: quinn::ClientConfig) -> 
     let dialled = async {
         let connection = dialler.connect_with(client, address, BRIDGE_SERVER_NAME).unwrap().await.ok()?;
         let byte = connection.accept_uni().await.ok()?.read_to_end(1).await.ok()?;
-        assert!(crate::net::congestion::Window::of(&connection).is_some(), "a bridge's window follows its path");
+        assert!(glocal_net::congestion::Window::of(&connection).is_some(), "a bridge's window follows its path");
         connection.close(0u32.into(), b"");
         Some(byte == b"x")
     };

@@ -15,10 +15,10 @@ use glocal_core::limits::{
 };
 use glocal_core::mesh::edge::Pace;
 use glocal_core::mesh::stated_path::{PACKETS_PER_RARE_ACK, RARE_ACK_DELAY_MICROS};
+use glocal_os::random::rand_u64;
 use quinn::{AckFrequencyConfig, ConnectionId, TransportConfig};
 
 use super::{TlsError, bridge_transport, tunnel_transport};
-use crate::os::random::rand_u64;
 
 /// Beginnings of the connection id. Eight random bytes follow.
 const CALM_MARK: &[u8] = b"calmedg1";

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use glocal_core::access::bundle::GracePeriods;
+use glocal_os::clock::unix_now;
+use glocal_protocol::brokers::BrokerState;
+use glocal_protocol::routes::KnownEdge;
 
 use super::edges::{lost, reachable};
 use crate::context::Context;
-use crate::control_queue::KnownEdge;
-use crate::controller::brokers::BrokerState;
-use crate::os::absence_file;
-use crate::trust::unix_now;
-use crate::watch::absences::{Absences, DATABASE, Grace};
+use crate::context::problems::absences::{Absences, DATABASE, Grace};
+use crate::state_dir::absence_file;
 
 /// Interval at which a broker reads its own link state for absences. An alarm can be late by this much.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);

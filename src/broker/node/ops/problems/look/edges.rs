@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use glocal_config::EdgeConfig;
 use glocal_core::mesh::reachability::Graph;
 use glocal_core::mesh::stated_path::StatedPath;
 use glocal_core::text::BitRate;
+use glocal_protocol::routes::KnownEdge;
 
-use super::super::facts::{Mesh, Outage, OwnEdge};
 use super::View;
-use crate::config::EdgeConfig;
-use crate::control_queue::KnownEdge;
-use crate::edges::status::{ConnectionState, EdgeStatus};
+use crate::context::edges::status::{ConnectionState, EdgeStatus};
+use crate::ops::problems::facts::{Mesh, Outage, OwnEdge};
 
 pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
     let context = view.context;

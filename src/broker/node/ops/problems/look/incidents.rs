@@ -7,9 +7,9 @@ use glocal_core::outcome::ClientNames;
 use glocal_core::tenant::Tenant;
 use glocal_engine::inquiry::usage::is_client;
 
-use super::super::facts::{Incident, Store};
 use super::View;
-use crate::watch::incidents::{Events, IncidentKind, Incidents};
+use crate::context::problems::incidents::{Events, IncidentKind, Incidents};
+use crate::ops::problems::facts::{Incident, Store};
 
 pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
     let recent = {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use glocal_core::limits::RELIABLE_WAIT_MS_MAX;
 use glocal_core::mesh::paths::{Path, cheapest_from};
 use glocal_core::tenant::Tenant;
+use glocal_protocol::routes::KnownEdge;
 
-use super::super::facts::SlowPath;
 use super::View;
-use crate::control_queue::KnownEdge;
+use crate::ops::problems::facts::SlowPath;
 
 /// Maximum number of slow paths in one look. Each costs a search of the mesh.
 const SLOW_PATHS_MAX: usize = 32;

@@ -5,18 +5,18 @@ use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::shell_word;
+use glocal_net::tunnel::congestion_advice;
+use glocal_protocol::health::Reason;
+use glocal_protocol::last_backup::LastBackup;
+use glocal_protocol::proxies;
 use glocal_stream::keeper::{Gap, Receiver};
 
-use super::super::facts::{Remark, Store};
 use super::View;
-use crate::controller::enrolment;
-use crate::controller::health::Reason;
-use crate::net::tunnel::congestion_advice;
-use crate::os::last_backup::LastBackup;
-use crate::os::proxies;
-use crate::streams::HomeRefusal;
-use crate::streams::recent::Count;
-use crate::streams::shortages::Shortage;
+use crate::context::controller::enrolment;
+use crate::context::home::HomeRefusal;
+use crate::context::home::recent::Count;
+use crate::context::home::shortages::Shortage;
+use crate::ops::problems::facts::{Remark, Store};
 
 /// Maximum number of a proxy's problems in a broker's status, and of characters in each.
 const PROXY_PROBLEMS_MAX: (usize, usize) = (8, 400);

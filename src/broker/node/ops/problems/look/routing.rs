@@ -11,12 +11,12 @@ use glocal_core::mesh::reachability::{Graph, brokers_of, edges_of};
 use glocal_core::name::NodeId;
 use glocal_core::tenant::Tenant;
 use glocal_engine::inquiry::reach::{Cut, Edges, cuts};
+use glocal_protocol::routes::KnownEdge;
+use glocal_protocol::status::Drain;
 
-use super::super::facts::{MeteredRoute, MissingPath, Routing};
 use super::View;
-use crate::control_queue::KnownEdge;
 use crate::limits::PROBLEM_CONNECTING_MS;
-use crate::ops::protocol::status::Drain;
+use crate::ops::problems::facts::{MeteredRoute, MissingPath, Routing};
 
 /// Maximum number of tenants whose paths one look explains. Each costs a search of the mesh.
 const EXPLAINED_TENANTS_MAX: usize = 32;

@@ -2,13 +2,13 @@
 
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
+use glocal_protocol::status::{Cell, Outlook};
 use glocal_store::{CellStatus, Role};
 
-use super::super::copies::origin;
-use super::super::facts::{Mesh, Owner, Store};
 use super::View;
-use crate::ops::protocol::status::{Cell, Outlook};
-use crate::streams::recent::Count;
+use crate::context::home::recent::Count;
+use crate::ops::problems::copies::origin;
+use crate::ops::problems::facts::{Mesh, Owner, Store};
 
 pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Option<Outlook>) -> Store {
     let watch = &view.context.ops.watch;

@@ -64,7 +64,7 @@ fn failed_commits_are_critical_when_the_period_of_the_database_is_over() {
     let mut facts = running(Standing::Alone);
     facts.incidents.push(Incident::new(IncidentKind::FailedCommits, 1, 0));
     assert_eq!(levels(&facts), [(Level::Critical, Reason::CommitsFailed)]);
-    facts.grace.away.insert(crate::watch::absences::DATABASE.to_owned(), 30);
+    facts.grace.away.insert(crate::context::problems::absences::DATABASE.to_owned(), 30);
     assert_eq!(levels(&facts), [(Level::Warning, Reason::CommitsFailed)]);
 }
 

@@ -8,11 +8,10 @@ use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use glocal_net::read_ahead::{RECORD_CIPHER_BYTES, Transport};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::read_ahead::Transport;
 use crate::session::listener::TlsStream;
-use crate::trust::tls::RECORD_CIPHER_BYTES;
 
 /// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for
 /// each byte.

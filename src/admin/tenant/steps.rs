@@ -1,0 +1,326 @@
+//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the requests that
+//! lead from one to the other. It does no I/O, and checks nothing that the home checks, see [`crate::rehearsal`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use glocal_client::{BucketInfo, ConsumerConfig, Retention, StreamConfig};
+use glocal_fabric::words::some;
+use glocal_settings::Problem;
+use serde_json::{Value, json};
+
+use crate::bucket_settings::{Bucket, updated};
+use crate::declared::{Consumer, Declared, Entry};
+use crate::stream_settings::{
+    Given, Reader, collide, consumer_defaults, covers, dead_letter_stream, explain_outside, grows_unseen, own_subjects,
+};
+use crate::table::{Keys, Settings};
+use crate::{quota, site_mark};
+
+/// What the home has.
+#[derive(Debug, Default)]
+pub struct Held {
+    /// Streams by name.
+    pub streams: BTreeMap<String, StreamConfig>,
+    /// Buckets by the names of their streams.
+    pub buckets: BTreeMap<String, BucketInfo>,
+    /// Consumers by stream and name.
+    pub consumers: BTreeMap<(String, String), ConsumerConfig>,
+    /// Answer to `USAGE`.
+    pub usage: Value,
+}
+
+/// One request of the JetStream API.
+#[derive(Debug)]
+pub struct Step {
+    /// Its subject after `$JS.API.`.
+    pub request: String,
+    /// Its payload.
+    pub body: Value,
+    /// Kind and name of the thing that it changes.
+    pub title: String,
+    /// Place of its table in the file.
+    pub place: Problem,
+    /// Differences, in the form of `glocal tenant diff`.
+    pub lines: Vec<String>,
+    /// Changes that can delete messages, or leave some unstored.
+    pub losses: Vec<String>,
+}
+
+/// The steps of a file.
+#[derive(Debug, Default)]
+pub struct Steps {
+    /// The requests, in the order of the file.
+    pub steps: Vec<Step>,
+    /// Streams of the file that are at every site afterwards.
+    pub marked: Vec<String>,
+    /// Streams that get new origins of their own.
+    pub copies: Vec<String>,
+    /// Stores that the origins of the changed streams name.
+    pub stores: BTreeSet<String>,
+    /// Effects that the author may not expect.
+    pub warnings: Vec<String>,
+    /// Tables for which there is no request.
+    pub mistakes: Vec<Problem>,
+    /// All streams afterwards.
+    pub streams: BTreeMap<String, StreamConfig>,
+    /// All consumers afterwards, by stream and name.
+    pub consumers: BTreeMap<(String, String), ConsumerConfig>,
+}
+
+impl Held {
+    /// Returns true if the home knows sets of changes.
+    pub fn takes_sets(&self) -> bool {
+        self.usage.get("changes") == Some(&Value::Bool(true))
+    }
+}
+
+impl Steps {
+    /// Computes the steps from the state of the home to that of the file.
+    pub fn between(held: &Held, declared: &Declared) -> Self {
+        let mut steps = Self { streams: held.streams.clone(), consumers: held.consumers.clone(), ..Self::default() };
+        declared.streams.iter().for_each(|entry| steps.add_stream(held, entry));
+        declared.buckets.iter().for_each(|entry| steps.add_bucket(held, entry));
+        declared.consumers.iter().for_each(|entry| steps.add_consumer(held, entry));
+        declared.streams.iter().for_each(|entry| steps.warn_of_unread(held, declared, &entry.name));
+        if !declared.is_empty() {
+            steps.warnings.extend(quota::warning(&held.usage, steps.streams.values()));
+        }
+        steps
+    }
+
+    fn add_stream(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Given>) {
+        let old = held.streams.get(name);
+        let mut config = old.cloned().unwrap_or_else(|| settings.defaults(name));
+        settings.apply(&mut config, true);
+        // A copy that now takes publishes gets the subjects of a new stream.
+        let is_copy = config.mirror.is_some() || !(config.sources.is_empty() || site_mark::is_marked(&config));
+        if config.subjects.is_empty() && !is_copy {
+            config = config.subjects(Given::default().defaults(name).subjects).allow_msg_schedules(true);
+        }
+        settings.limits.follow_age(old, &mut config);
+
+        let title = format!("stream {name}");
+        let lines = differences(&title, old.map(Given::keys), &Given::keys(&config));
+        if !lines.is_empty() && grows_unseen(&config) {
+            let risk = "has no limit, and at the tenant's quota all streams and buckets refuse messages";
+            self.warnings.push(format!("{title} {risk}; set max_bytes"));
+        }
+        if settings.copies() && old.is_none_or(|old| (&old.sources, &old.mirror) != (&config.sources, &config.mirror)) {
+            self.copies.push(name.clone());
+        }
+        let losses = old.map(|old| stream_losses(old, &config)).unwrap_or_default();
+        self.put_stream(config, title, place, lines, losses);
+    }
+
+    fn add_bucket(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Bucket>) {
+        let Bucket { kind, config: given, at_sites: mark } = settings;
+        let stream = held.streams.get(&kind.stream(name));
+        let old = held.buckets.get(&kind.stream(name)).map(|info| &info.config);
+        if old.is_none() && stream.is_some() {
+            return self.refuse(place, format!("the stream {} exists, and is no bucket", kind.stream(name)));
+        }
+        let mut config = match given.stream_config(*kind, name, stream) {
+            Ok(config) => config,
+            Err(error) => return self.refuse(place, error.to_string()),
+        };
+        let was_marked = stream.is_some_and(site_mark::is_marked);
+        let is_marked = mark.unwrap_or(was_marked);
+        site_mark::set_mark(&mut config, is_marked);
+
+        let after = updated(&old.cloned().unwrap_or_default(), given);
+        let losses = old.map(|old| {
+            lower_limits([
+                ("ttl", is_lowered(old.ttl, after.ttl)),
+                ("max_bytes", is_lowered(old.max_bytes, after.max_bytes)),
+                ("history", is_lowered(old.history, after.history)),
+            ])
+        });
+        let keys = |config, is_marked| Bucket::keys(&Bucket { kind: *kind, config, at_sites: Some(is_marked) });
+        let title = format!("bucket {name}");
+        let lines = differences(&title, old.map(|old| keys(old.clone(), was_marked)), &keys(after, is_marked));
+        self.put_stream(config, title, place, lines, losses.unwrap_or_default());
+    }
+
+    fn put_stream(
+        &mut self,
+        config: StreamConfig,
+        title: String,
+        place: &Problem,
+        lines: Vec<String>,
+        losses: Vec<String>,
+    ) {
+        let name = config.name.clone();
+        self.marked.extend(site_mark::is_marked(&config).then(|| name.clone()));
+        if lines.is_empty() {
+            return;
+        }
+        let origins = config.sources.iter().chain(&config.mirror);
+        self.stores.extend(origins.filter_map(|origin| origin.site_name()).map(str::to_owned));
+        let body = json!(config);
+        let action = if self.streams.insert(name.clone(), config).is_some() { "UPDATE" } else { "CREATE" };
+        self.push(Step {
+            request: format!("STREAM.{action}.{name}"),
+            body,
+            title,
+            place: place.clone(),
+            lines,
+            losses,
+        });
+    }
+
+    fn add_consumer(&mut self, held: &Held, entry: &Entry<Consumer>) {
+        let Entry { name, settings: Consumer { stream, reader }, place } = entry;
+        let Some(of) = self.streams.get(stream).cloned() else {
+            return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
+        };
+        let old = held.consumers.get(&(stream.clone(), name.clone()));
+        // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so
+        // another one is a slip.
+        let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
+        let slip = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&of, filter));
+        match slip.filter(|_| site_mark::is_marked(&of)) {
+            Some(slip) if old.is_none() => return self.refuse(place, slip),
+            slip => self.warnings.extend(slip),
+        }
+        let mut defaults = consumer_defaults(&of, name);
+        if let Some(dead) = dead_letter_stream(&of, old) {
+            if !self.streams.contains_key(&dead) {
+                let config = StreamConfig::new(&dead).subjects([&dead]);
+                let title = format!("stream {dead}");
+                let lines = differences(&title, None, &Given::keys(&config));
+                self.put_stream(config, title, place, lines, Vec::new());
+            }
+            defaults = defaults.dead_letter(dead);
+        }
+        let config = match old {
+            Some(old) if reader.filter.is_empty() => reader.apply(following(old, &of, held.takes_sets())),
+            Some(old) => reader.apply(old.clone()),
+            None => reader.apply(defaults),
+        };
+
+        let title = format!("consumer {stream}/{name}");
+        let lines = differences(&title, old.map(Reader::keys), &Reader::keys(&config));
+        // Such a stream deletes the messages that no consumer wants any more.
+        let narrows = of.retention == Retention::Interest && old.is_some_and(|old| !reads_all(&config, old.filters()));
+        let losses =
+            Vec::from_iter(narrows.then(|| "other subjects can delete the messages that wait for it".to_owned()));
+        let action = if old.is_some() { "update" } else { "create" };
+        let body = json!({ "stream_name": stream, "config": config, "action": action });
+        self.consumers.insert((stream.clone(), name.clone()), config);
+        if !lines.is_empty() {
+            let request = format!("CONSUMER.CREATE.{stream}.{name}");
+            self.push(Step { request, body, title, place: place.clone(), lines, losses });
+        }
+    }
+
+    /// Warns of the subjects of a queue that no worker gets, and of the consumers that miss the new subjects of a log.
+    fn warn_of_unread(&mut self, held: &Held, declared: &Declared, stream: &str) {
+        let Some(config) = self.streams.get(stream) else { return };
+        let consumers = || self.consumers.iter().filter(|((of, _), _)| of == stream).map(|(_, consumer)| consumer);
+        if config.retention == Retention::WorkQueue {
+            let is_unread = |subject: &&String| consumers().all(|consumer| misses(consumer, subject));
+            let unread = some(own_subjects(config).filter(is_unread));
+            if !unread.is_empty() && consumers().next().is_some() {
+                self.warnings.push(format!("no consumer of the queue {stream} takes the jobs of {unread}"));
+            }
+            return;
+        }
+        let Some(old) = held.streams.get(stream) else { return };
+        let added = || own_subjects(config).filter(|subject| !old.subjects.contains(subject));
+        let is_declared =
+            |name: &str| declared.consumers.iter().any(|one| one.settings.stream == stream && one.name == name);
+        let others = consumers().filter(|consumer| !consumer.durable_name.is_empty() && !is_declared(&consumer.name));
+        let behind = some(others.filter(|consumer| added().any(|one| misses(consumer, one))).map(|one| &one.name));
+        if !behind.is_empty() {
+            self.warnings.push(format!(
+                "these consumers of {stream} are not in the file, and keep their own subjects: {behind}"
+            ));
+        }
+    }
+
+    fn push(&mut self, step: Step) {
+        let losses = step.losses.iter().map(|loss| format!("{}: {loss}", step.title)).collect();
+        self.steps.push(Step { losses, ..step });
+    }
+
+    fn refuse(&mut self, place: &Problem, text: String) {
+        self.mistakes.push(Problem::new(place.place.clone(), place.path.clone(), text));
+    }
+}
+
+/// Returns a consumer that reads all subjects of its stream, as a new one without subjects of its own does. With
+/// `keeps_former`, it also keeps the subjects that the stream has lost, because their messages may still wait.
+fn following(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
+    // The source that a former `at_sites` has left brings no other subjects.
+    let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");
+    if stream.subjects.is_empty() || !stream.sources.iter().all(is_namesake) {
+        return old.clone().filter_subjects(Vec::<String>::new());
+    }
+    let wanted = || own_subjects(stream).map(String::as_str);
+    let former: Vec<_> =
+        old.filters().filter(|filter| !stream.subjects.iter().any(|one| collide(one, filter))).collect();
+    if reads_all(old, wanted()) && (keeps_former || former.is_empty()) {
+        return old.clone();
+    }
+    old.clone().filter_subjects(wanted().chain(former.into_iter().filter(|_| keeps_former)))
+}
+
+/// Returns true if a consumer gets all messages of these subjects.
+pub fn reads_all<'s>(consumer: &ConsumerConfig, mut subjects: impl Iterator<Item = &'s str>) -> bool {
+    consumer.filters().next().is_none() || subjects.all(|subject| consumer.filters().any(|one| covers(one, subject)))
+}
+
+/// Returns true if a consumer gets no message of a subject.
+fn misses(consumer: &ConsumerConfig, subject: &str) -> bool {
+    consumer.filters().next().is_some() && !consumer.filters().any(|filter| collide(filter, subject))
+}
+
+/// Returns the lines of a table's keys that have a value.
+pub fn lines(keys: &Keys) -> impl Iterator<Item = String> {
+    keys.iter().filter_map(|(key, value)| Some(format!("{key} = {}", value.as_ref()?)))
+}
+
+/// Returns one line for a new thing, or one for each key that differs.
+fn differences(title: &str, old: Option<Keys>, new: &Keys) -> Vec<String> {
+    let Some(old) = old else {
+        let settings = lines(new).collect::<Vec<_>>().join(", ");
+        return vec![if settings.is_empty() { format!("+ {title}") } else { format!("+ {title}: {settings}") }];
+    };
+    let changed = old.iter().zip(new).filter(|(old, new)| old != new);
+    let lines = changed.map(|((key, from), (_, to))| {
+        let [from, to] = [from, to].map(|value| value.as_deref().unwrap_or("not set"));
+        format!("~ {title}: {key}: {from} -> {to}")
+    });
+    lines.collect()
+}
+
+/// Returns true if a limit is new or lower. Zero stands for none.
+fn is_lowered<T: Copy + Default + Ord>(old: Option<T>, new: Option<T>) -> bool {
+    let [old, new] = [old, new].map(|limit| limit.filter(|limit| *limit != T::default()));
+    new.is_some_and(|new| old.is_none_or(|old| new < old))
+}
+
+fn lower_limits(limits: [(&str, bool); 3]) -> Vec<String> {
+    limits
+        .into_iter()
+        .filter(|(_, is_lowered)| *is_lowered)
+        .map(|(key, _)| format!("a lower {key} can delete messages"))
+        .collect()
+}
+
+fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
+    let mut losses = lower_limits([
+        ("max_age", is_lowered(old.max_age, new.max_age)),
+        ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
+        ("max_messages", is_lowered(old.max_msgs, new.max_msgs)),
+    ]);
+    let removed = old.subjects.iter().filter(|subject| !new.subjects.iter().any(|one| covers(one, subject)));
+    losses.extend(removed.map(|subject| format!("'{subject}' is no longer stored in it")));
+    let sources: BTreeSet<_> = new.sources.iter().map(ToString::to_string).collect();
+    let ended = old.sources.iter().filter(|source| !sources.contains(&source.to_string()));
+    losses.extend(ended.map(|source| format!("{source} is no longer collected")));
+    losses
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! Limits of settings, each with its unit and its reason.
+
+/// Lowest configurable memory of a node, or of one tenant on it, in bytes: a few full lanes.
+pub const MEMORY_BYTES_MIN: usize = 16 * 1024 * 1024;
+
+/// Greatest `bridge_grace_ms`. With it, the broker's own check still ends a silent bridge before QUIC's idle
+/// timeout does.
+pub const BRIDGE_GRACE_MS_MAX: u64 = 8_000;
+
+/// Memory of an embedded store, as a multiple of its cache. The rest is for the memtables, a checkpoint, and running
+/// commits and reads.
+pub const STORE_CACHES: usize = 2;

@@ -1,0 +1,69 @@
+//! Memory limits of a node, from the configuration and from the memory of the machine.
+
+use std::path::Path;
+
+use glocal_core::limits::{MEMORY_BYTES_DEFAULT, STORE_CACHE_BYTES};
+use glocal_core::quota::memory::MemoryBounds;
+
+use super::Config;
+use super::limits::{MEMORY_BYTES_MIN, STORE_CACHES};
+
+mod cgroup;
+
+/// Divisor of a node's memory: its store takes at most that part.
+const STORE_NODE_PARTS: usize = 8;
+/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are
+/// finished.
+const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Returns the limits for a configuration.
+pub fn bounds(config: &Config) -> MemoryBounds {
+    let node_bytes = config.memory_bytes.unwrap_or_else(|| of_machine(machine_bytes()));
+    let by_half = MemoryBounds::of_node(node_bytes);
+    MemoryBounds { tenant_bytes: config.tenant_memory_bytes.unwrap_or(by_half.tenant_bytes), ..by_half }
+}
+
+/// Returns the memory of the open store for a configuration.
+pub fn store_bytes(config: &Config) -> usize {
+    let most = if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_CACHES * STORE_CACHE_BYTES };
+    (bounds(config).node_bytes / STORE_NODE_PARTS).min(most)
+}
+
+/// Returns a quarter of the machine's memory.
+fn of_machine(bytes: Option<u64>) -> usize {
+    let quarter = bytes.and_then(|bytes| usize::try_from(bytes / 4).ok());
+    quarter.map_or(MEMORY_BYTES_DEFAULT, |quarter| quarter.max(MEMORY_BYTES_MIN))
+}
+
+/// Returns the machine's memory, or the limit of the control group if that is lower. Returns `None` if both are
+/// unknown.
+fn machine_bytes() -> Option<u64> {
+    let read = |path: &str| std::fs::read_to_string(Path::new(path)).ok();
+    let machine = read("/proc/meminfo").and_then(|text| mem_total(&text));
+    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    let mounts = read("/proc/self/mountinfo").unwrap_or_default();
+    machine.into_iter().chain(cgroup::memory_limit(&groups, &mounts, |file| std::fs::read_to_string(file).ok())).min()
+}
+
+/// Returns the total memory in `/proc/meminfo` (proc(5)), in bytes.
+fn mem_total(text: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = rest.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quarter_of_the_machine_is_for_sessions() {
+        let text = "MemTotal:       16303428 kB\nMemFree:         1024 kB\n";
+        assert_eq!(mem_total(text), Some(16_303_428 * 1024));
+        assert_eq!(mem_total("MemFree: 12 kB\n"), None);
+        assert_eq!(mem_total("MemTotal: much\n"), None);
+        assert_eq!(of_machine(Some(8 << 30)), 2 << 30);
+        assert_eq!(of_machine(Some(1 << 20)), MEMORY_BYTES_MIN);
+        assert_eq!(of_machine(None), MEMORY_BYTES_DEFAULT);
+    }
+}

@@ -1,0 +1,139 @@
+//! Busy polling of client connections: after a response, a session may poll briefly for the next request instead of
+//! sleeping, which lowers latency. This module schedules these polls, and limits how many sessions poll at once.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Context as TaskContext;
+
+use glocal_core::count::Counter;
+use glocal_core::quota::busy_poll::{BusyPoll, Outcome};
+use glocal_os::clock::Clock;
+
+/// Maximum number of sessions that a node polls at the same time. Each one delays the polls of all others.
+const BUSY_POLL_SESSIONS_MAX: usize = 4;
+
+/// State of busy polling that all sessions of a node share.
+#[derive(Debug, Default)]
+pub struct BusyPolls {
+    sessions: AtomicUsize,
+    /// Number of times that the client sent input while its session was polled.
+    pub hits: Counter,
+    /// Number of times without input.
+    pub misses: Counter,
+}
+
+impl BusyPolls {
+    fn enter(&self) -> bool {
+        let more = |now: usize| (now < BUSY_POLL_SESSIONS_MAX).then_some(now + 1);
+        self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    }
+
+    fn leave(&self) {
+        self.sessions.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Busy polling of one session.
+#[derive(Debug)]
+pub(crate) struct Polling {
+    dialogue: BusyPoll,
+    window_micros: u64,
+    all: Arc<BusyPolls>,
+}
+
+impl Polling {
+    pub(crate) fn new(all: Arc<BusyPolls>) -> Self {
+        Self { dialogue: BusyPoll::default(), window_micros: 0, all }
+    }
+
+    /// Sets the maximum time to poll in microseconds; 0 disables polling.
+    pub(crate) const fn set_window(&mut self, micros: u64) {
+        self.window_micros = micros;
+    }
+
+    /// Notes that data was written to the client.
+    pub(crate) fn on_written(&mut self, clock: Clock) {
+        if self.window_micros > 0 && self.dialogue.on_written(self.window_micros, clock.now()) && self.all.enter() {
+            self.dialogue.begin();
+        }
+    }
+
+    /// Notes that data was read.
+    pub(crate) fn on_read(&mut self, clock: Clock) {
+        if (self.window_micros > 0 || self.dialogue.polls())
+            && let Some(outcome) = self.dialogue.on_read(clock.now())
+        {
+            self.ended(outcome);
+        }
+    }
+
+    /// Requests another poll of the task when there is nothing to read, as long as busy polling is worthwhile. The
+    /// worker first runs its other tasks and checks its sockets.
+    pub(crate) fn on_nothing(&mut self, cx: &mut TaskContext<'_>, clock: Clock) {
+        if !self.dialogue.polls() {
+            return;
+        }
+        match self.dialogue.look(clock.now()) {
+            Some(outcome) => self.ended(outcome),
+            // The first poll of `yield_now` schedules the task again. The future is then dropped.
+            None => drop(pin!(tokio::task::yield_now()).poll(cx)),
+        }
+    }
+
+    fn ended(&self, outcome: Outcome) {
+        match outcome {
+            Outcome::Hit => self.all.hits.add(1),
+            Outcome::Miss => self.all.misses.add(1),
+        }
+        self.all.leave();
+    }
+}
+
+impl Drop for Polling {
+    fn drop(&mut self) {
+        if self.dialogue.polls() {
+            self.all.leave();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a session whose client always answers at once, in the state after the last write.
+    fn quick(all: &Arc<BusyPolls>, clock: Clock) -> Polling {
+        let mut polling = Polling::new(Arc::clone(all));
+        polling.set_window(1_000_000);
+        for _ in 0..3 {
+            polling.on_read(clock);
+            polling.on_written(clock);
+        }
+        polling
+    }
+
+    #[test]
+    fn no_more_sessions_are_polled_for_than_there_are_slots_and_a_slot_is_given_back() {
+        let all = Arc::new(BusyPolls::default());
+        let clock = Clock::start();
+        let now = || all.sessions.load(Ordering::Relaxed);
+        let mut polled: Vec<_> = (0..BUSY_POLL_SESSIONS_MAX).map(|_| quick(&all, clock)).collect();
+        assert_eq!(now(), BUSY_POLL_SESSIONS_MAX);
+        let mut late = quick(&all, clock);
+        assert!(!late.dialogue.polls(), "there is no slot for it");
+        // Input in time, an end during polling, and input after polling was disabled: each frees the slot once.
+        polled[0].on_read(clock);
+        assert_eq!((now(), all.hits.value()), (BUSY_POLL_SESSIONS_MAX - 1, 1));
+        drop(polled.pop());
+        polled[1].set_window(0);
+        polled[1].on_read(clock);
+        polled[1].on_written(clock);
+        assert_eq!((now(), all.hits.value(), all.misses.value()), (BUSY_POLL_SESSIONS_MAX - 3, 2, 0));
+        late.on_read(clock);
+        late.on_written(clock);
+        assert!(late.dialogue.polls());
+        drop((polled, late));
+        assert_eq!(now(), 0);
+    }
+}

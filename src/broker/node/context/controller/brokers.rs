@@ -1,0 +1,280 @@
+//! Tracks the last call and the last health report of every other broker at the *controller*, the broker that manages
+//! the fabric. At any other broker, the list is empty.
+//!
+//! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory
+//! says which brokers have called before. They send their reports again, or count as silent.
+
+use std::collections::BTreeMap;
+
+use glocal_core::limits::METERED_CALL_SECONDS;
+use glocal_core::name::NodeId;
+use glocal_core::time::Time;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::health::{Health, Problem, Reason};
+use parking_lot::Mutex;
+
+use super::clock::Skew;
+use crate::limits::BROKER_SILENT_SECONDS;
+
+/// The brokers of the plan, without the controller.
+#[derive(Debug, Default)]
+pub struct Brokers(Mutex<BTreeMap<NodeId, Known>>);
+
+#[derive(Debug)]
+struct Known {
+    /// State according to the controller's directory alone.
+    planned: BrokerState,
+    /// Start of its last call since the controller's start.
+    called: Option<Time>,
+    /// Last time at which the mesh reached it, if it rests between its calls because it has a metered edge.
+    reached: Option<Time>,
+    /// True if its last call has promised reports.
+    sends_reports: bool,
+    /// True if the plan has a path to it, but none works.
+    is_lost: bool,
+    /// Seconds for which a grace period still covers its present or last outage.
+    grace_left_s: Option<u64>,
+    /// Time that it has for its first report, in seconds.
+    report_grace_s: u32,
+    /// Start of its first call since the controller's start.
+    first_called: Option<Time>,
+    /// Clock skew that it has stated in a call since its last report.
+    skew: Option<Skew>,
+    /// Its last report, with the time of arrival.
+    health: Option<(Time, Health)>,
+}
+
+impl Brokers {
+    /// Replaces the list of brokers. Each has its state by the directory: [`BrokerState::Awaited`] if it has ever
+    /// called.
+    pub fn follow_plan(&self, planned: Vec<(NodeId, BrokerState)>) {
+        let mut all = self.0.lock();
+        let mut before = std::mem::take(&mut *all);
+        for (node, planned) in planned {
+            let earlier = before.remove(&node).filter(|_| planned != BrokerState::Revoked);
+            all.insert(node, Known { planned, ..earlier.unwrap_or(Known::NEW) });
+        }
+    }
+
+    /// Notes a call of a running broker that the bundle admits. One that sends no reports may have gone back to an
+    /// older release.
+    pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
+        let mut all = self.0.lock();
+        let known = all.entry(node.clone()).or_insert(Known::NEW);
+        known.called = Some(now);
+        known.first_called.get_or_insert(now);
+        known.reached = None;
+        known.sends_reports = sends_reports;
+        known.health.take_if(|_| !sends_reports);
+    }
+
+    /// Notes that a broker *rests* after its present call: it suspends its long polling, because it has a metered edge.
+    pub fn note_rest(&self, node: &NodeId, now: Time) {
+        if let Some(known) = self.0.lock().get_mut(node) {
+            known.reached = Some(now);
+        }
+    }
+
+    /// Notes the brokers that the mesh reaches. For those that rest, this counts as a call until the next one is due.
+    pub fn note_reached(&self, is_reached: impl Fn(&NodeId) -> bool, now: Time) {
+        for (node, known) in self.0.lock().iter_mut() {
+            let rests = known.called.is_some_and(|called| now < called.plus_millis(METERED_CALL_SECONDS * 1000));
+            if let Some(reached) = known.reached.as_mut().filter(|_| rests && is_reached(node)) {
+                *reached = now;
+            }
+        }
+    }
+
+    /// Notes the brokers to which the plan has a path, but none that works.
+    pub(crate) fn note_lost(&self, is_lost: impl Fn(&str) -> bool) {
+        for (node, known) in self.0.lock().iter_mut() {
+            known.is_lost = is_lost(&node.to_string());
+        }
+    }
+
+    /// Notes the remaining grace of each broker's outage, and the fabric's period, which also covers the wait for a
+    /// first report.
+    pub(crate) fn note_grace(&self, left_s: impl Fn(&str) -> Option<u64>, fabric_s: u32) {
+        for (node, known) in self.0.lock().iter_mut() {
+            known.grace_left_s = left_s(&node.to_string());
+            known.report_grace_s = fabric_s;
+        }
+    }
+
+    /// Notes the clock skew in a broker's call. A report needs a new handshake, which can fail because of that very
+    /// skew.
+    pub fn note_skew(&self, node: &NodeId, skew: Option<Skew>) {
+        if let Some(known) = self.0.lock().get_mut(node) {
+            known.skew = skew;
+        }
+    }
+
+    /// Notes the report of a broker that the bundle admits.
+    pub fn note_health(&self, node: NodeId, health: Health, now: Time) {
+        let health = Some((now, health.bounded()));
+        let mut all = self.0.lock();
+        let known = all.entry(node).or_insert(Known::NEW);
+        known.health = health;
+        known.skew = None;
+    }
+
+    /// Returns the state of one broker. If it rests, the result also has the seconds until its next call.
+    pub(crate) fn find(&self, node: &NodeId, now: Time) -> Option<(BrokerStatus, Option<u64>)> {
+        let all = self.0.lock();
+        let known = all.get(node)?;
+        let rested_s = known.reached.and(known.called).map(|called| now.micros_since(called) / 1_000_000);
+        Some((known.status(node, now), rested_s.map(|rested_s| METERED_CALL_SECONDS.saturating_sub(rested_s))))
+    }
+
+    /// Returns all brokers, by name.
+    pub fn list(&self, now: Time) -> Vec<BrokerStatus> {
+        self.0.lock().iter().map(|(node, known)| known.status(node, now)).collect()
+    }
+}
+
+impl Known {
+    const NEW: Self = Self {
+        planned: BrokerState::Awaited,
+        called: None,
+        reached: None,
+        sends_reports: false,
+        is_lost: false,
+        grace_left_s: None,
+        report_grace_s: 0,
+        first_called: None,
+        skew: None,
+        health: None,
+    };
+
+    fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
+        let since = |time: Time| now.micros_since(time) / 1_000_000;
+        let is_expected = self.called.is_some() || self.planned == BrokerState::Awaited;
+        // The clock begins at the controller's start.
+        let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
+        let health = self.health.as_ref().map(|(_, health)| health);
+        let problems = self.problems(is_late);
+        let state = match health {
+            _ if is_expected && is_late => BrokerState::Silent,
+            _ if self.is_lost && is_expected => BrokerState::CutOff,
+            Some(_) if problems.is_empty() => BrokerState::Ok,
+            Some(_) => BrokerState::Problems,
+            None if self.sends_reports => BrokerState::Awaited,
+            None if self.called.is_some() => BrokerState::NoReport,
+            None => self.planned,
+        };
+        let report_left_s = u64::from(self.report_grace_s).saturating_sub(since(self.first_called.unwrap_or_default()));
+        let grace_left_s = match state {
+            BrokerState::Silent | BrokerState::CutOff => self.grace_left_s,
+            BrokerState::Awaited => self.grace_left_s.or((report_left_s > 0).then_some(report_left_s)),
+            _ => None,
+        };
+        let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
+        BrokerStatus {
+            broker: node.to_string(),
+            state,
+            grace_left_s,
+            last_call_s: self.called.map(since),
+            release: health.map(|health| health.release),
+            backup_age_s: self.health.as_ref().and_then(backup_age),
+            problems,
+            omitted: health.map_or(0, |health| health.omitted),
+        }
+    }
+
+    /// Returns the problems of its last report, corrected by what the controller has learnt since.
+    fn problems(&self, is_silent: bool) -> Vec<Problem> {
+        let mut problems = self.health.as_ref().map(|(_, health)| health.problems.clone()).unwrap_or_default();
+        if self.grace_left_s.is_some() {
+            for problem in &mut problems {
+                // A broker before release 0.10.0 has no grace period for its own outage.
+                let is_outage = matches!(problem.reason, Reason::EdgeDown | Reason::HomeCutOff);
+                // These events are critical for a minute, and an absent broker cannot report their end.
+                let is_event = matches!(problem.reason, Reason::Dropped | Reason::Refused | Reason::ConnectionsRefused);
+                problem.critical &= !(is_outage || (is_event && is_silent));
+            }
+            problems.sort_by_key(|problem| !problem.critical);
+        }
+        let reason = Reason::ClockSkew;
+        if let Some(skew) = self.skew.filter(|_| problems.iter().all(|problem| problem.reason != reason)) {
+            problems.push(Problem {
+                kind: reason.kind(),
+                critical: false,
+                text: skew.to_string(),
+                reason,
+                tenant: None,
+            });
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Time {
+        Time::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn only_a_broker_that_has_called_before_becomes_silent() {
+        let nodes = ["a/1", "a/2", "a/3", "a/4"].map(|name| NodeId::parse(name).unwrap());
+        let brokers = Brokers::default();
+        let follow = |states: [BrokerState; 4]| brokers.follow_plan(nodes.iter().cloned().zip(states).collect());
+        let states = |seconds| brokers.list(at(seconds)).iter().map(|one| one.state.code()).collect::<Vec<_>>();
+        follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::NotJoined, BrokerState::Awaited]);
+        brokers.note_call(&nodes[2], false, at(50));
+        brokers.note_call(&nodes[3], true, at(50));
+        brokers.note_health(nodes[3].clone(), Health { backup_age_s: Some(7), ..Health::default() }, at(50));
+        assert_eq!(states(BROKER_SILENT_SECONDS - 1), ["awaited", "never-called", "no-report", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS), ["silent", "never-called", "no-report", "ok"]);
+        assert_eq!(states(BROKER_SILENT_SECONDS + 50), ["silent", "never-called", "silent", "silent"]);
+        assert_eq!(brokers.list(at(60))[3].backup_age_s, Some(17));
+        brokers.note_lost(|_| true);
+        assert_eq!(states(60), ["cut-off", "never-called", "cut-off", "cut-off"]);
+        brokers.note_lost(|_| false);
+
+        follow([BrokerState::Awaited, BrokerState::NeverCalled, BrokerState::Revoked, BrokerState::Awaited]);
+        brokers.note_call(&nodes[3], false, at(999));
+        assert_eq!(states(999), ["silent", "never-called", "revoked", "no-report"]);
+    }
+
+    #[test]
+    fn a_grace_period_covers_a_reported_outage_but_no_reported_loss() {
+        let node = NodeId::parse("ship/b1").unwrap();
+        let critical =
+            |reason: Reason| Problem { kind: reason.kind(), critical: true, text: String::new(), reason, tenant: None };
+        let problems = [Reason::HomeCutOff, Reason::Dropped, Reason::QueueDrops].map(critical).to_vec();
+        let brokers = Brokers::default();
+        brokers.note_call(&node, true, at(0));
+        brokers.note_health(node, Health { problems, ..Health::default() }, at(0));
+        let alarms = |seconds| {
+            let problems = brokers.list(at(seconds)).remove(0).problems;
+            Vec::from_iter(problems.iter().filter(|problem| problem.critical).map(|problem| problem.reason))
+        };
+        assert_eq!(alarms(1).len(), 3);
+        brokers.note_grace(|_| Some(9), 60);
+        assert_eq!(alarms(1), [Reason::Dropped, Reason::QueueDrops]);
+        assert_eq!(alarms(BROKER_SILENT_SECONDS), [Reason::QueueDrops]);
+    }
+
+    #[test]
+    fn a_broker_that_rests_is_silent_only_if_the_mesh_loses_it_or_its_next_call_is_missing() {
+        let node = NodeId::parse("ship/b1").unwrap();
+        let silent_after = |rests: bool, lost_at: u64| {
+            let brokers = Brokers::default();
+            brokers.note_call(&node, true, Time(0));
+            if rests {
+                brokers.note_rest(&node, Time(0));
+            }
+            (1..).find(|second| {
+                let now = Time::from_millis(second * 1000);
+                brokers.note_reached(|_| *second < lost_at, now);
+                brokers.list(now)[0].state == BrokerState::Silent
+            })
+        };
+        assert_eq!(silent_after(false, u64::MAX), Some(BROKER_SILENT_SECONDS));
+        assert_eq!(silent_after(true, 501), Some(500 + BROKER_SILENT_SECONDS));
+        assert_eq!(silent_after(true, u64::MAX), Some(METERED_CALL_SECONDS - 1 + BROKER_SILENT_SECONDS));
+    }
+}

@@ -1,0 +1,274 @@
+//! Handle through which other tasks reach this broker's stream store, and the task that serves it.
+
+mod endings;
+pub(crate) mod growth;
+pub(crate) mod left_streams;
+pub mod missing_streams;
+pub(crate) mod recent;
+pub(crate) mod shortages;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use glocal_config::limits::STORE_CACHES;
+use glocal_config::{Config, StreamStore, memory};
+use glocal_core::access::bundle::{Section, Store};
+use glocal_core::count::Counter;
+use glocal_core::keys::TenantKey;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_core::quota::memory::Aside;
+use glocal_engine::inquiry::stored::Order;
+use glocal_engine::inquiry::usage::Query;
+use glocal_engine::shared::Shared;
+use glocal_store::{Database, Local, Wording};
+use glocal_stream::home::{Faults, Survey};
+use glocal_stream::keeper::{SessionsReport, Totals};
+use glocal_stream::store::report;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use self::endings::Endings;
+use self::growth::Growth;
+use self::left_streams::{LeftStreams, is_store_of};
+use self::missing_streams::MissingStreams;
+use crate::limits::{ADMIN_REQUESTS_MAX, HOME_START_MS_MAX};
+use crate::trust::Trust;
+use crate::trust::database::{DatabaseVerifier, client_identity};
+use crate::trust::tls::database_client_config;
+
+pub use glocal_store::Keys;
+
+pub use crate::trust::database::Leniency;
+
+/// Handle of the home's task.
+#[derive(Debug)]
+pub struct Streams {
+    store: Arc<Local>,
+    pub(crate) missing: MissingStreams,
+    pub(crate) left: LeftStreams,
+    pub(crate) growth: Mutex<Growth>,
+    pub(crate) endings: Endings,
+    store_bytes: usize,
+    requests: mpsc::Sender<Request>,
+    /// Commits that have succeeded.
+    pub(crate) commits: Counter,
+    /// Commits that have failed, or whose outcome is unknown.
+    pub(crate) failed_commits: Counter,
+    /// Times that the store has fallen behind.
+    pub(crate) late_checkpoints: Counter,
+    /// Usage at the last request that the task has answered.
+    pub(crate) figures: Mutex<Figures>,
+}
+
+/// Sums over all tenants of the home.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) totals: Totals,
+    pub(crate) faults: Faults,
+}
+
+/// Reason why the home does not serve streams. It is shown as one line for operators.
+#[derive(Clone, Debug)]
+pub(crate) struct HomeRefusal {
+    /// Tenant of the streams, or `None` if the reason concerns the whole cell.
+    pub(crate) tenant: Option<TenantId>,
+    pub(crate) reason: String,
+}
+
+impl fmt::Display for HomeRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.tenant {
+            Some(tenant) => write!(f, "streams of '{tenant}': {}", self.reason),
+            None => f.write_str(&self.reason),
+        }
+    }
+}
+
+/// Size of the stored messages of each open tenant whose site this broker is; `None` while its rows are not read.
+pub(crate) type SiteBytes = BTreeMap<TenantKey, Option<u64>>;
+
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// Answered when the subjects of all stored streams have their subscriptions.
+    Started(oneshot::Sender<()>),
+    Reopen(TenantKey, oneshot::Sender<()>),
+    /// Answered when [`Streams::figures`] is up to date.
+    Figures(oneshot::Sender<()>),
+    Refusals(oneshot::Sender<Vec<HomeRefusal>>),
+    SiteBytes(oneshot::Sender<Option<SiteBytes>>),
+    /// Asks for the first MQTT sessions of a tenant.
+    Sessions(TenantKey, Query, oneshot::Sender<Option<SessionsReport>>),
+    /// Ends MQTT sessions. The answer goes to [`Streams::endings`].
+    End(Order),
+    /// Answered after the next step of this survey.
+    Survey(Survey, oneshot::Sender<Option<Survey>>),
+}
+
+impl Streams {
+    /// Returns the handle, and the requests for the home's task. It does not open the store.
+    pub(crate) fn new(config: &Config) -> (Arc<Self>, mpsc::Receiver<Request>) {
+        let store = Arc::new(store(config));
+        let (requests, received) = mpsc::channel(ADMIN_REQUESTS_MAX);
+        let streams = Self {
+            store,
+            missing: MissingStreams::load(&config.state_dir),
+            left: LeftStreams::default(),
+            growth: Mutex::default(),
+            endings: Endings::default(),
+            store_bytes: memory::store_bytes(config),
+            requests,
+            commits: Counter::default(),
+            failed_commits: Counter::default(),
+            late_checkpoints: Counter::default(),
+            figures: Mutex::default(),
+        };
+        (Arc::new(streams), received)
+    }
+
+    /// Returns the store. After a change of a tenant's rows, call [`Self::reopen`].
+    pub const fn store(&self) -> &Arc<Local> {
+        &self.store
+    }
+
+    /// Returns a line for each sign that stored messages are missing. With `only`, no line concerns another tenant.
+    pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<String> {
+        let of_tenants =
+            self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_store_of(trust, tenant));
+        let of_store = if only.is_none() { self.store.warnings() } else { Vec::new() };
+        of_tenants.into_iter().chain(of_store).collect()
+    }
+
+    /// Returns true if the store is the database of a cell.
+    pub(crate) fn has_database(&self) -> bool {
+        *self.store.role().borrow() != glocal_store::Role::Embedded
+    }
+
+    /// Sets the memory of the open store aside.
+    pub(crate) fn set_aside(&self, shared: &Shared) -> Aside {
+        shared.tenants().memory().set_aside(self.store_bytes)
+    }
+
+    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the
+    /// tenant's streams have their subscriptions, or after [`HOME_START_MS_MAX`].
+    pub async fn reopen(&self, tenant: TenantKey) {
+        self.ask(|done| Request::Reopen(tenant, done)).await;
+    }
+
+    /// Waits until the subjects of all stored streams have their subscriptions, at most [`HOME_START_MS_MAX`].
+    pub(crate) async fn started(&self) {
+        self.ask(Request::Started).await;
+    }
+
+    /// Returns the usage of all tenants together. If the task does not answer in time, it is the last known one.
+    pub(crate) async fn figures(&self) -> Figures {
+        self.ask(Request::Figures).await;
+        *self.figures.lock()
+    }
+
+    /// Returns the reasons why streams are not available.
+    pub(crate) async fn refusals(&self) -> Vec<HomeRefusal> {
+        self.ask(Request::Refusals).await
+    }
+
+    /// Returns the usage of the sites here, or `None` if the task does not answer in time.
+    pub(crate) async fn site_bytes(&self) -> Option<SiteBytes> {
+        self.ask(Request::SiteBytes).await
+    }
+
+    /// Returns the storage and the backlog of the open tenants, or `None` if the task does not answer in time.
+    pub(crate) async fn survey(&self) -> Option<Survey> {
+        let mut survey = Survey::default();
+        while !survey.is_complete() {
+            survey = self.ask(|done| Request::Survey(survey, done)).await?;
+        }
+        Some(survey)
+    }
+
+    /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in
+    /// time.
+    pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
+        self.ask(|done| Request::Sessions(tenant, query, done)).await
+    }
+
+    /// Passes an order to the task. The order is dropped if the task has ended.
+    pub(crate) async fn end_sessions(&self, order: Order) {
+        _ = self.requests.send(Request::End(order)).await;
+    }
+
+    async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
+        let (done, answer) = oneshot::channel();
+        let answer = async {
+            self.requests.send(request(done)).await.ok()?;
+            answer.await.ok()
+        };
+        tokio::time::timeout(Duration::from_millis(HOME_START_MS_MAX), answer).await.ok().flatten().unwrap_or_default()
+    }
+}
+
+/// Returns the store of a configuration, without I/O.
+pub(crate) fn store(config: &Config) -> Local {
+    let memory_bytes = memory::store_bytes(config);
+    match database(config) {
+        Some(database) => Local::in_cell(database, config.node.to_string(), &key_file(config), memory_bytes),
+        None => Local::with_cache(&config.state_dir, &key_file(config), memory_bytes / STORE_CACHES),
+    }
+}
+
+/// Returns the path of the master key.
+#[must_use]
+pub fn key_file(config: &Config) -> PathBuf {
+    config.stream_key_file.clone().unwrap_or_else(|| config.state_dir.join("stream-key"))
+}
+
+/// Returns the database of the broker's cell, if it has one, without I/O.
+#[must_use]
+pub fn database(config: &Config) -> Option<Database> {
+    config.stream_store.clone().map(|store| database_with(store, Leniency::default(), &Wording::CELL))
+}
+
+/// Returns the means to connect to a database, without I/O. Their errors name the settings with this wording.
+#[must_use]
+pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static Wording) -> Database {
+    let (url, password_file) = (store.url.clone(), store.password_file.clone());
+    let tls = move || database_tls(&store, leniency, wording).map_err(|(key, text)| format!("{key}: {text}"));
+    Database { url, password_file, tls: Arc::new(tls), wording }
+}
+
+/// Reads the files for TLS to the database. An error has the key of its file.
+pub(crate) fn database_tls(
+    store: &StreamStore,
+    leniency: Leniency,
+    wording: &'static Wording,
+) -> Result<rustls::ClientConfig, (&'static str, String)> {
+    let verifier =
+        DatabaseVerifier::load(&store.ca, leniency, wording).map_err(|error| (wording.ca, report(&error)))?;
+    let files = store.client_certificate.as_deref().zip(store.client_key_file.as_deref());
+    let identity = files.map(|(certificate, key)| client_identity(certificate, key)).transpose().map_err(|error| {
+        let key = if error.is_of_key() { wording.key_file } else { wording.certificate };
+        (key, report(&error))
+    })?;
+    database_client_config(verifier, identity).map_err(|error| (wording.url, report(&error)))
+}
+
+/// Returns the home or site of a tenant that a broker with or without a database serves.
+pub(crate) fn served_store<'s>(section: &'s Section, node: &NodeId, has_database: bool) -> Option<Store<'s>> {
+    section.store_at(node).filter(|store| store_mismatch(store, has_database).is_none())
+}
+
+/// Returns the reason if a broker with or without a database cannot serve a home or site that names it.
+pub(crate) fn store_mismatch(store: &Store<'_>, has_database: bool) -> Option<&'static str> {
+    let reason = if store.site.is_some() {
+        "the plan names this broker as a site, but it has stream_store, and a site needs the embedded store; name another \
+         broker, or remove the key and restart it"
+    } else if has_database {
+        "the plan names this broker alone as the home, but it has stream_store and serves only a cell; write the home as a \
+         list, or remove the key"
+    } else {
+        "the plan lists this broker in a cell, but it has no stream_store; set the key and restart it, or remove it from \
+         the list"
+    };
+    (store.terms.home.is_cell() != has_database).then_some(reason)
+}

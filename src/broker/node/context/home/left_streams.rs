@@ -1,0 +1,57 @@
+//! Warns of orphaned streams: those still in this broker's store, although the signed rules no longer make it their
+//! tenant's *home* (main store) or *site* (further store).
+//!
+//! Nothing deletes these streams, and nothing serves them. Those of a removed site may have messages that no other
+//! store has, so the operator is told until they are erased, closed for a move, or served again.
+
+use std::collections::BTreeSet;
+
+use glocal_core::name::TenantId;
+use glocal_os::live::Live;
+use glocal_store::Local;
+use parking_lot::Mutex;
+
+use crate::trust::Trust;
+
+/// The list of a running broker.
+#[derive(Debug, Default)]
+pub(crate) struct LeftStreams {
+    tenants: Mutex<BTreeSet<TenantId>>,
+    /// Lets one review run at a time, so that an older one cannot end last.
+    reviewing: tokio::sync::Mutex<()>,
+}
+
+impl LeftStreams {
+    /// Compares the store with the bundle, and logs the tenants that are new in the list.
+    pub(crate) async fn review(&self, store: &Local, trust: &Live<Trust>) {
+        let _turn = self.reviewing.lock().await;
+        // A store that does not open has its own reports.
+        let Ok(stored) = store.unclosed_tenants().await else { return };
+        let trust = trust.now();
+        let left: BTreeSet<_> = stored.into_iter().filter(|tenant| !is_store_of(&trust, tenant)).collect();
+        let mut known = self.tenants.lock();
+        let mut new = left.difference(&known);
+        if let Some(first) = new.next() {
+            tracing::warn!(tenants = 1 + new.count(), "{}", warning(first));
+        }
+        *known = left;
+    }
+
+    /// Returns each tenant with its line. With `only`, no line concerns another one.
+    pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<(TenantId, String)> {
+        let is_shown = |tenant: &&TenantId| only.is_none_or(|only| only == *tenant) && !is_store_of(trust, tenant);
+        self.tenants.lock().iter().filter(is_shown).map(|tenant| (tenant.clone(), warning(tenant))).collect()
+    }
+}
+
+/// Returns true if the bundle names this broker as the home of a tenant, or as one of its sites.
+pub(super) fn is_store_of(trust: &Trust, tenant: &TenantId) -> bool {
+    trust.bundle().section(tenant.as_str()).is_some_and(|section| section.store_at(trust.node()).is_some())
+}
+
+fn warning(tenant: &TenantId) -> String {
+    format!(
+        "this broker still has streams of '{tenant}', but its bundle names it neither as their home nor as a site; if that is \
+         intended, save them with 'glocal stream export', and delete them with 'glocal stream erase'"
+    )
+}

@@ -1,0 +1,110 @@
+//! State of a running broker's reloads: the configuration and the bundle in force, the watched files, and the refused
+//! updates.
+//!
+//! The actions that change this state are in [`crate::reload`], because they need the whole context.
+
+mod files;
+mod pending;
+mod refusal;
+pub(crate) mod resigner;
+
+use std::sync::Arc;
+
+use glocal_config::Config;
+use glocal_core::access::bundle::{Holding, TenantChanges};
+use glocal_core::name::TenantId;
+use glocal_core::time::UnixTime;
+use glocal_engine::shared::Shared;
+use glocal_engine::shared::link::Link;
+use glocal_os::live::Live;
+use parking_lot::Mutex;
+
+use crate::trust::BundleSigner;
+
+pub(crate) use files::Files;
+pub use pending::Pending;
+pub use refusal::{BundleRefusal, BundleRefusals, Refused};
+pub use resigner::Resigner;
+
+/// Current bundle and configuration, with the state of their updates.
+#[derive(Debug)]
+pub struct Reloader {
+    /// An update holds this lock from its first check to its last effect.
+    pub(crate) held: tokio::sync::Mutex<Held>,
+    /// Copy of the current bundle for readers.
+    pub(crate) holding: Live<Holding>,
+    /// Values of `-D` at the start. Each reload applies them again.
+    pub(crate) overrides: Vec<(String, String)>,
+    resigner: Option<Resigner>,
+    /// Counters of refused updates.
+    pub refusals: BundleRefusals,
+    /// Updates that are tried again.
+    pub pending: Pending,
+    pub(crate) files: Arc<Mutex<Files>>,
+    /// Digest of the head in the bundle file, when the file was last accepted or at the start.
+    pub(crate) accepted_file: Mutex<Option<[u8; 32]>>,
+    pub(crate) tenant_changes: Mutex<TenantChanges>,
+}
+
+/// State that only the running update may use.
+#[derive(Debug)]
+pub(crate) struct Held {
+    /// Configuration as it was read, before its edges were completed from the bundle.
+    pub(crate) raw: Arc<Config>,
+    pub(crate) holding: Holding,
+    /// Links of all edges since the start, including retired ones. The index is the edge's key.
+    pub(crate) links: Vec<Arc<Link>>,
+    /// Epoch of the policy in force.
+    pub(crate) epoch: u64,
+    /// Time at which the next grant expires.
+    pub(crate) grant_end: Option<UnixTime>,
+    /// Epoch and version of the newest bundle of this fabric that was verified, even if it was refused.
+    pub(crate) newest_seen: (u64, u64),
+}
+
+impl Reloader {
+    /// Creates the reloader. The state in `files` must be older than the contents that were read.
+    pub(crate) fn new(
+        raw: Arc<Config>,
+        holding: Holding,
+        shared: &Shared,
+        files: Files,
+        signer: Option<BundleSigner>,
+    ) -> Self {
+        let held = Held {
+            raw,
+            holding: holding.clone(),
+            links: shared.links().iter().cloned().collect(),
+            epoch: shared.policy().epoch(),
+            grant_end: shared.tenants().next_grant_end(),
+            newest_seen: shared.bundle(),
+        };
+        Self {
+            held: tokio::sync::Mutex::new(held),
+            holding: Live::new(Arc::new(holding)),
+            overrides: Vec::new(),
+            resigner: signer.map(Resigner::new),
+            refusals: BundleRefusals::default(),
+            pending: Pending::default(),
+            files: Arc::new(Mutex::new(files)),
+            accepted_file: Mutex::default(),
+            tenant_changes: Mutex::default(),
+        }
+    }
+
+    /// Returns the current bundle with its sections.
+    pub fn holding(&self) -> Arc<Holding> {
+        self.holding.now()
+    }
+
+    /// Returns the signer of bundles, if one is configured.
+    pub const fn resigner(&self) -> Option<&Resigner> {
+        self.resigner.as_ref()
+    }
+
+    /// Returns the tenants with changes by their administrators that the bundle in force lacks.
+    pub fn undone_tenants(&self) -> Vec<TenantId> {
+        let holding = self.holding();
+        self.tenant_changes.lock().undone(holding.bundle()).cloned().collect()
+    }
+}

@@ -1,0 +1,217 @@
+//! Reasons why a broker has refused a *bundle*, the fabric's signed rules, or a *section*, one tenant's part of it.
+//! Each reason is counted, and logged at most once a minute.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use glocal_core::access::bundle::Standing;
+use glocal_core::count::Counter;
+use glocal_core::time::Time;
+use glocal_protocol::bundle::RefusedBundle;
+use parking_lot::Mutex;
+
+use crate::reasons::reasons;
+use crate::trust::{BundleFileError, HeadError, TrustError};
+
+reasons! {
+    /// Reason why a bundle or a section was refused.
+    pub enum BundleRefusal {
+        /// It is older than the current bundle.
+        Older = "older",
+        /// It belongs to another fabric.
+        Foreign = "foreign",
+        /// It has the version of the current bundle, but different contents.
+        Equivocation = "equivocation",
+        /// It has expired.
+        Expired = "expired",
+        /// It is older than the configured minimum version.
+        BelowMinimum = "below-minimum",
+        /// It is not signed by a bundle key of a configured root.
+        Signature = "signature",
+        /// It cannot be decoded, or its contents are invalid.
+        Malformed = "malformed",
+        /// It does not admit this node's certificate.
+        OwnCertificate = "own-certificate",
+        /// The edge may not carry this section, or the head does not list it.
+        Section = "section",
+        /// The number of tenants, brokers or edges since the start of the node exceeds a limit.
+        TooMany = "too-many",
+        /// The file could not be read.
+        File = "file",
+    }
+}
+
+impl BundleRefusal {
+    /// Returns false if the same bytes will always be refused.
+    pub(crate) const fn may_pass(self) -> bool {
+        !matches!(self, Self::Older | Self::Foreign | Self::Equivocation | Self::Expired | Self::BelowMinimum)
+    }
+
+    /// Returns the reason to refuse a head with this standing, or `None` if it is newer or the same.
+    pub(crate) const fn of_standing(standing: Standing) -> Option<Self> {
+        match standing {
+            Standing::Newer | Standing::Same => None,
+            Standing::Older => Some(Self::Older),
+            Standing::Equivocates => Some(Self::Equivocation),
+            Standing::Foreign => Some(Self::Foreign),
+        }
+    }
+
+    /// Converts an error of the verification.
+    pub(crate) fn of_file(error: &BundleFileError) -> Self {
+        match error {
+            BundleFileError::Unreadable(error) if error.kind() == ErrorKind::FileTooLarge => Self::Malformed,
+            BundleFileError::Unreadable(_) => Self::File,
+            BundleFileError::Codec(_)
+            | BundleFileError::Head(HeadError::Codec(_))
+            | BundleFileError::SectionDigest { .. }
+            | BundleFileError::Contents(_) => Self::Malformed,
+            BundleFileError::Head(_) | BundleFileError::UnlistedRoot => Self::Signature,
+            BundleFileError::BelowMinimum { .. } => Self::BelowMinimum,
+            BundleFileError::Expired(_) => Self::Expired,
+        }
+    }
+
+    /// Converts an error of a new trust epoch.
+    pub(crate) const fn of_trust(error: &TrustError) -> Self {
+        match error {
+            TrustError::NoCommonRoot => Self::Signature,
+            TrustError::OwnCertificate { .. } | TrustError::Anonymous { .. } | TrustError::Unchecked(_) => {
+                Self::OwnCertificate
+            }
+            TrustError::OtherFabric => Self::Foreign,
+            TrustError::OlderBundle { .. } => Self::Older,
+            TrustError::Equivocation { .. } => Self::Equivocation,
+        }
+    }
+}
+
+/// Refused bundle, section or configuration.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct Refused {
+    /// Reason under which it is counted.
+    pub reason: BundleRefusal,
+    /// Description of the error.
+    pub text: String,
+}
+
+impl Refused {
+    pub(crate) fn new(reason: BundleRefusal, error: impl std::fmt::Display) -> Self {
+        Self { reason, text: error.to_string() }
+    }
+}
+
+impl Refused {
+    /// Returns the form for reports. `from` names the source of the bundle.
+    pub(crate) fn report(&self, from: String) -> RefusedBundle {
+        RefusedBundle { from, reason: self.reason.code().to_owned(), detail: self.text.clone() }
+    }
+}
+
+/// Refusals that still matter. There is at most one for the file and one for each neighbour.
+#[derive(Debug, Default)]
+struct Open {
+    by_source: BTreeMap<String, RefusedBundle>,
+    /// Path of the bundle file.
+    file: String,
+}
+
+/// Minimum time between two log lines with the same reason, in milliseconds.
+const LOG_PAUSE_MS: u64 = 60_000;
+
+/// Counters of refusals by reason.
+#[derive(Debug, Default)]
+pub struct BundleRefusals {
+    counts: [Counter; BundleRefusal::ALL.len()],
+    logged: Mutex<[Option<Time>; BundleRefusal::ALL.len()]>,
+    open: Mutex<Open>,
+    /// Description of the last alarm. A file or a neighbour can offer the same bundle many times.
+    last_alarm: Mutex<Option<String>>,
+    /// Number of bundles that differ from the one in force, and have its version.
+    pub alarms: Counter,
+}
+
+impl BundleRefusals {
+    /// Counts a refusal, and keeps it for the status until its source supplies an update. `from` is a file or a peer.
+    pub(crate) fn record(&self, refused: &Refused, from: &str, now: Time) {
+        self.open.lock().by_source.insert(from.to_owned(), refused.report(from.to_owned()));
+        self.count_and_log(refused, from, now);
+    }
+
+    /// Counts a refusal. Logs it, unless the same reason was logged recently.
+    pub(crate) fn count_and_log(&self, refused: &Refused, from: &str, now: Time) {
+        let index = refused.reason as usize;
+        if let Some(counter) = self.counts.get(index) {
+            counter.add(1);
+        }
+        let is_alarm = refused.reason == BundleRefusal::Equivocation;
+        if is_alarm {
+            self.count_alarm(&refused.text);
+        }
+        let mut logged = self.logged.lock();
+        let Some(last) = logged.get_mut(index) else { return };
+        if last.is_some_and(|last| now < last.plus_millis(LOG_PAUSE_MS)) {
+            return;
+        }
+        *last = Some(now);
+        drop(logged);
+        let text = crate::log_text::sentence(&refused.text);
+        if is_alarm {
+            tracing::error!(
+                from,
+                reason = refused.reason.code(),
+                "bundle alarm: the same version was signed twice: \
+             {text}"
+            );
+        } else {
+            tracing::warn!(from, reason = refused.reason.code(), "bundle refused: {text}");
+        }
+    }
+
+    fn count_alarm(&self, text: &str) {
+        let last = self.last_alarm.lock().replace(text.to_owned());
+        if last.as_deref() != Some(text) {
+            self.alarms.add(1);
+        }
+    }
+
+    /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It
+    /// does not end that of the file, because a renewal does not bring the file's contents into force.
+    pub(crate) fn settle(&self, from: &str, is_newer: bool) {
+        let Open { by_source, file } = &mut *self.open.lock();
+        by_source.retain(|source, _| {
+            let is_settled = is_newer || source == from;
+            source == file || !is_settled
+        });
+    }
+
+    /// Notes that the bundle file was read. Its recorded refusal stays only if `is_refused` is true.
+    pub(crate) fn set_file(&self, path: &str, is_refused: bool) {
+        let Open { by_source, file } = &mut *self.open.lock();
+        if file != path {
+            by_source.remove(file);
+            path.clone_into(file);
+        }
+        if !is_refused {
+            by_source.remove(path);
+        }
+    }
+
+    /// Returns true if the bundle file is refused.
+    pub(crate) fn has_file(&self) -> bool {
+        let open = self.open.lock();
+        open.by_source.contains_key(&open.file)
+    }
+
+    /// Returns the refusals that still matter.
+    pub fn open(&self) -> Vec<RefusedBundle> {
+        self.open.lock().by_source.values().cloned().collect()
+    }
+
+    /// Returns the number of refusals with this reason.
+    #[must_use]
+    pub fn count(&self, reason: BundleRefusal) -> u64 {
+        self.counts.get(reason as usize).map_or(0, Counter::value)
+    }
+}

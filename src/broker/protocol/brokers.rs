@@ -1,0 +1,99 @@
+//! JSON types of the list of brokers in the status of a controller.
+
+use serde::{Deserialize, Serialize};
+
+use crate::health::Problem;
+
+/// State of a broker at its controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BrokerState {
+    /// It calls, and reports no problem.
+    Ok,
+    /// It calls, and reports problems.
+    Problems,
+    /// It has stopped calling.
+    Silent,
+    /// The mesh does not reach it, and it is not silent yet.
+    CutOff,
+    /// It calls, but sends no reports, as release 0.6.0 does.
+    NoReport,
+    /// Its first report since the controller's start is still to come.
+    Awaited,
+    /// It has not run yet, or has copied files and does not call.
+    NeverCalled,
+    /// Its token is not used yet.
+    NotJoined,
+    /// Its certificate is revoked.
+    Revoked,
+    /// A state of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// One broker, as its controller sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BrokerStatus {
+    /// Its name.
+    pub broker: String,
+    /// Its state.
+    pub state: BrokerState,
+    /// Remaining seconds of its grace period, while it is silent, cut off or awaited within that period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace_left_s: Option<u64>,
+    /// Seconds since the start of its last call; `null` without one since the controller's start.
+    pub last_call_s: Option<u64>,
+    /// Numbers of its release; `null` without a report.
+    pub release: Option<[u16; 3]>,
+    /// Seconds since its last backup; `null` without a backup or a report.
+    pub backup_age_s: Option<u64>,
+    /// Problems in its last report, the critical ones first.
+    pub problems: Vec<Problem>,
+    /// Number of problems that it has left out.
+    pub omitted: u32,
+}
+
+impl BrokerState {
+    /// Returns its word in JSON and in tables.
+    #[must_use]
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Problems => "problems",
+            Self::Silent => "silent",
+            Self::CutOff => "cut-off",
+            Self::NoReport => "no-report",
+            Self::Awaited => "awaited",
+            Self::NeverCalled => "never-called",
+            Self::NotJoined => "not-joined",
+            Self::Revoked => "revoked",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl BrokerStatus {
+    /// Returns true if it is silent, cut off or awaited within its grace period.
+    #[must_use]
+    pub const fn is_away(&self) -> bool {
+        self.grace_left_s.is_some()
+    }
+
+    /// Returns the word for its state in tables.
+    #[must_use]
+    pub const fn state_text(&self) -> &'static str {
+        if self.is_away() { "away" } else { self.state.code() }
+    }
+
+    /// Returns its release, such as `0.7.0`.
+    #[must_use]
+    pub fn release_text(&self) -> Option<String> {
+        self.release.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"))
+    }
+
+    /// Returns the number of its problems, with those that it has left out.
+    #[must_use]
+    pub fn problem_count(&self) -> u64 {
+        self.problems.len() as u64 + u64::from(self.omitted)
+    }
+}

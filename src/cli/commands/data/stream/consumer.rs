@@ -1,0 +1,134 @@
+//! `glocal stream seek` and `pause` move and pause a stream's consumer. This module also has the arguments with which
+//! commands select a consumer.
+
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use anyhow::anyhow;
+use glocal_client::ConsumerInfo;
+use glocal_core::text::shell_word;
+use glocal_settings::human::{CENTURY, duration_ns, show_period};
+use glocal_tenant::names::name;
+use serde_json::{Value, json};
+
+use crate::shared::streams::home::Home;
+use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::output::counted;
+
+/// Arguments that select a consumer.
+#[derive(Debug, clap::Args)]
+pub(super) struct Choice {
+    /// Name of the stream.
+    #[arg(value_parser = name)]
+    pub(super) stream: String,
+    /// Name of the consumer; needed only if the stream has several.
+    #[arg(short, long, value_name = "NAME", value_parser = name)]
+    consumer: Option<String>,
+}
+
+/// A consumer that exists.
+pub(super) struct Consumer {
+    pub(super) stream: String,
+    pub(super) name: String,
+    /// `<stream>/<name>`, for users.
+    pub(super) title: String,
+    pub(super) info: ConsumerInfo,
+}
+
+impl Choice {
+    /// Returns the named consumer, or the only one of the stream.
+    pub(super) async fn find(&self, home: &Home) -> anyhow::Result<Consumer> {
+        let stream = self.stream.clone();
+        let names = match &self.consumer {
+            Some(name) => vec![json!(name)],
+            None => home.list(&stream, &format!("CONSUMER.NAMES.{stream}"), "consumers").await?,
+        };
+        let name = match names.iter().filter_map(Value::as_str).collect::<Vec<_>>().as_slice() {
+            [one] => (*one).to_owned(),
+            [] => {
+                let word = shell_word(&stream);
+                let hint = format!(
+                    "'glocal stream get' reads without a consumer; to create one: \
+                     glocal stream create {word} --consumer NAME"
+                );
+                return Err(with_hint(anyhow!("stream {stream} has no consumer"), hint));
+            }
+            all => {
+                let message = format!("stream {stream} has several consumers: {}", all.join(", "));
+                return Err(usage(message, "choose one with --consumer"));
+            }
+        };
+        let title = format!("{stream}/{name}");
+        let info = home.repeat(&title, || home.streams.consumer_info(&stream, &name)).await?;
+        Ok(Consumer { stream, name, title, info })
+    }
+}
+
+/// Arguments of `glocal stream seek`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream seek events 1 --consumer audit    reads the whole log again
+  glocal stream seek orders                       goes back to the first unacknowledged message
+
+All leases of the consumer are cancelled.")]
+pub(super) struct Seek {
+    #[command(flatten)]
+    choice: Choice,
+    /// Sequence number of the next message; by default the first one that is not acknowledged.
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    sequence: Option<u64>,
+}
+
+/// Runs `glocal stream seek`.
+pub(super) async fn seek(home: &Home, args: Seek) -> anyhow::Result<ExitCode> {
+    let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
+    let info = home.repeat(&title, || home.streams.seek_consumer(&stream, &name, args.sequence)).await?;
+    let next = info.reset_seq.unwrap_or(0);
+    let pending = counted(info.num_pending, "message");
+    home.say(info.json(), &format!("{title} continues at message {next}, with {pending} pending"))
+}
+
+/// Arguments of `glocal stream pause`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream pause orders --for 10m
+  glocal stream pause orders              until you resume it
+  glocal stream pause orders --resume
+
+The stream still stores messages, and workers can still acknowledge theirs.")]
+pub(super) struct Pause {
+    #[command(flatten)]
+    choice: Choice,
+    /// Length of the pause, such as 10m.
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration_ns)]
+    length: Option<u64>,
+    /// Resumes the deliveries.
+    #[arg(long, conflicts_with = "length")]
+    resume: bool,
+}
+
+/// Runs `glocal stream pause`.
+pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> {
+    let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
+    let until = (!args.resume).then(|| SystemTime::now() + Duration::from_nanos(args.length.unwrap_or(CENTURY)));
+    let answer = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
+    // The end of a pause is a date, so the home finds it over if this machine's clock is behind.
+    let is_noticeable = args.length.is_some_and(|length| Duration::from_nanos(length) >= Duration::from_secs(10));
+    if is_noticeable && answer.pause_remaining.is_none() {
+        let error =
+            anyhow!("{title} is not paused, because the clock of {} is past the end of the pause", home.store());
+        return Err(with_hint(error, "correct the clock that is wrong, or pause without --for"));
+    }
+    home.say(answer.json(), &format!("{title} is {}", state(answer.pause_remaining)))
+}
+
+/// Describes a consumer by the rest of its pause.
+pub(super) fn state(pause: Option<Duration>) -> String {
+    match pause {
+        None => "active".to_owned(),
+        Some(rest) if rest > Duration::from_nanos(CENTURY / 2) => "paused".to_owned(),
+        Some(rest) => format!("paused for {}", show_period(rest)),
+    }
+}

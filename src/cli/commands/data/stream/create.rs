@@ -1,0 +1,341 @@
+//! `glocal stream create`: makes the missing parts of a stream or work queue. Repeating the command changes nothing.
+//!
+//! A queue takes three requests. If one fails, the command undoes the earlier ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use glocal_client::{ConsumerConfig, ConsumerInfo, ErrorKind, StreamConfig, StreamError};
+use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
+use glocal_tenant::names::name;
+use glocal_tenant::site_mark;
+use glocal_tenant::stream_settings::{Given, Limits, Reader, consumer_defaults, dead_letter_stream, grows_unseen};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::filters::warn_of_outside;
+use super::report::{origins, subjects};
+use crate::shared::messages::topic;
+use crate::shared::streams::at_sites;
+use crate::shared::streams::copies::{warn_of_ended, warn_of_origins};
+use crate::shared::streams::flags::Flags;
+use crate::shared::streams::home::Home;
+use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::output::complain;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal stream create orders --queue           a work queue on 'orders' and 'orders.>'
+  glocal stream create mails --queue --lease 1s,10s,1m   each delivery gets more time
+  glocal stream create events --max-age 7d      a log of the last week
+  glocal stream create events --consumer audit  adds a reader to this log
+  glocal stream create intake --sender          records who has written each message
+  glocal stream create events --max-age 30d --update   changes one setting
+  glocal stream create telemetry --topic '+/telemetry'   stores MQTT topics
+  glocal stream create readings --at-sites      each site stores its own, and the home collects them
+  glocal stream create readings --site plant    a log that the site keeps itself
+  glocal stream create readings --source readings@plant   collects it at the home
+  glocal stream create readings --source 'readings@*'   collects it from every site
+  glocal stream create hot --source 'readings@plant=readings.oven.>'
+  glocal stream create jobs --queue --no-consumer --site plant   a queue for a source to collect
+  glocal stream create plans --site plant --mirror plans@home
+
+A work queue deletes acknowledged messages, and refuses new ones when it is full. It comes with the
+consumer 'workers' and the stream '<STREAM>-dead' for dead letters. A full log deletes its oldest
+messages. Scheduled messages wait under '<STREAM>-scheduled.>'.
+
+Replication catches up automatically after an outage. The origin of a source or a mirror need not
+exist yet. An origin without '@SITE' is in the same store as the new stream. 'glocal stream info'
+shows the state of replication.";
+
+/// Arguments of `glocal stream create`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Name of the stream.
+    #[arg(value_parser = name)]
+    stream: String,
+    /// Changes the given settings if the stream or consumer exists.
+    #[arg(long)]
+    update: bool,
+    #[command(flatten)]
+    given: Flags<Given>,
+    /// With --queue: creates no consumer. A source can collect only the jobs that no consumer takes.
+    #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter-topic", "lease", "deliveries", "ordered", "sync"])]
+    no_consumer: bool,
+    #[command(flatten)]
+    sites: at_sites::Args,
+    #[command(flatten)]
+    reader: Flags<Reader>,
+}
+
+/// Stream or consumer that the command has dealt with.
+struct Part {
+    stream: String,
+    /// Answer of the home.
+    info: Value,
+    /// Line for the user.
+    line: String,
+    change: Change,
+}
+
+enum Change {
+    None,
+    Created,
+    /// The configuration before the update.
+    Updated(Box<StreamConfig>),
+    /// A consumer was created or updated. Workers may have used it since.
+    Consumer,
+}
+
+/// Runs the command.
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    topic::warn_of(args.given.0.subjects.iter().flatten(), "--topic");
+    topic::warn_of(&args.reader.0.filter, "--filter-topic");
+    args.sites.check(home).await?;
+    if args.given.0.quarantine_bytes > Some(0) {
+        super::quarantine::check_support(home).await?;
+    }
+    let mut parts = Vec::new();
+    if let Err(error) = make(home, &args, &mut parts).await {
+        for part in parts.iter().rev() {
+            if let Err(cause) = take_back(home, part).await {
+                complain("warning", &format!("{}, and that could not be taken back: {cause}", part.line));
+            }
+        }
+        return Err(error);
+    }
+    for part in parts {
+        home.say(&part.info, &part.line)?;
+    }
+    warn_of_outside(home, &args.stream, &args.reader.0.filter).await;
+    if args.given.0.copies() {
+        warn_of_origins(home, &args.stream).await;
+    }
+    args.sites.conclude(home, &args.stream, args.update).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Deletes a new stream, or restores the settings of an old one.
+async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
+    match change {
+        Change::None => {}
+        Change::Consumer => anyhow::bail!("workers may have used it"),
+        Change::Created => {
+            let state = home.repeat(stream, || home.streams.stream_info(stream)).await?.state;
+            anyhow::ensure!(state.messages == 0 && state.consumer_count == 0, "it is in use already");
+            home.repeat(stream, || home.streams.delete_stream(stream)).await?;
+        }
+        Change::Updated(config) => {
+            home.repeat(stream, || home.streams.update_stream(config)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the parts one after the other, and adds each to `parts`.
+async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+    let Args { stream, given: Flags(flags), reader: Flags(reader), .. } = args;
+    let limits = &flags.limits;
+    let mut given = Given { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
+    let mut defaults = given.defaults(stream);
+    let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
+    // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
+    let defers_limits = args.update && has_consumer;
+    if defers_limits {
+        limits.apply(&mut defaults);
+    } else {
+        given.limits = *limits;
+    }
+
+    let (part, config) = ensure_stream(home, defaults, &given, args.update).await?;
+    let has_new_subjects = match &part.change {
+        Change::Updated(old) => old.subjects != config.subjects,
+        change => matches!(change, Change::Created),
+    };
+    if has_new_subjects && !site_mark::is_marked(&config) {
+        warn_of_devices(home, &config).await;
+    }
+    parts.push(part);
+    if has_consumer {
+        make_consumer(home, args, &config, parts).await?;
+    }
+    if defers_limits {
+        let (limited, _) = ensure_stream(home, config, &Given { limits: *limits, ..Given::default() }, true).await?;
+        if let (Change::Updated(_), Some(first)) = (&limited.change, parts.first_mut()) {
+            *first = limited;
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's
+/// source from collecting the jobs.
+async fn needs_workers(home: &Home, args: &Args) -> bool {
+    if args.given.0.is_queue != Some(true) || args.no_consumer {
+        return false;
+    }
+    if home.info_if_told(&args.stream).await.is_none() {
+        return true;
+    }
+    // A source that collects a site's queue may not have created its consumer yet.
+    if args.update && home.site().is_some() {
+        return false;
+    }
+    let consumers = home.streams.list(&format!("CONSUMER.LIST.{}", args.stream), "consumers").await;
+    let is_of_copy = |consumer: &Value| consumer.pointer("/config/metadata/glocal.copy").is_some();
+    !consumers.is_ok_and(|consumers| consumers.iter().any(is_of_copy))
+}
+
+/// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
+async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
+    let Args { stream, reader: Flags(reader), .. } = args;
+    let mut defaults = consumer_defaults(config, reader.consumer.as_deref().unwrap_or("workers"));
+    let old = home.streams.consumer_info(stream, &defaults.name).await;
+    let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
+    if let Some(dead) = dead_letter_stream(config, old.as_ref().map(|old| &old.config)) {
+        let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &Given::default(), false).await?;
+        parts.push(part);
+        defaults = defaults.dead_letter(dead);
+    }
+    parts.push(ensure_consumer(home, args, old, defaults).await?);
+    Ok(())
+}
+
+/// Creates a stream, or compares the existing one with the given settings. Returns also its configuration.
+async fn ensure_stream(
+    home: &Home,
+    defaults: StreamConfig,
+    given: &Given,
+    may_update: bool,
+) -> anyhow::Result<(Part, StreamConfig)> {
+    let stream = defaults.name.clone();
+    let about = format!("stream {stream}");
+    let old = home.found(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
+    let mut config = old.as_ref().map_or(defaults, |info| info.config.clone());
+    given.apply(&mut config, home.site().is_none());
+    if let Some(old) = &old
+        && !needs_update(&about, &old.config, &config, may_update)?
+    {
+        return Ok((Part::unchanged(stream, &home.placed(&about), old.json()), config));
+    }
+    given.limits.fit_window(&mut config);
+
+    let (action, answer) = match old {
+        Some(_) => ("updated", home.streams.update_stream(&config).await),
+        None => ("created", home.streams.create_stream(&config).await),
+    };
+    let info = answer.map_err(|error| advised(home, &about, &config, error))?;
+    if info.state.consumer_count > 0 && old.as_ref().is_some_and(|old| old.config.subjects != config.subjects) {
+        complain(
+            "warning",
+            "consumers keep their filters; give them new subjects with --consumer, --filter and --update",
+        );
+    }
+    if let Some(old) = &old {
+        warn_of_ended(old, &info);
+    }
+    warn_of_ignored(&about, &info.config.metadata);
+    if grows_unseen(&info.config) && old.as_ref().is_none_or(|old| !grows_unseen(&old.config)) {
+        let risk = "collects without a limit, and at the tenant's quota all its streams and buckets refuse messages";
+        complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
+    }
+    let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
+    let change = old.map_or(Change::Created, |old| Change::Updated(Box::new(old.config)));
+    Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
+}
+
+/// Says where the messages of a stream come from.
+fn inputs(config: &StreamConfig) -> String {
+    let own = (!config.subjects.is_empty()).then(|| subjects(config.subjects.iter().map(String::as_str)));
+    let sources = Vec::from_iter(site_mark::own_sources(config).cloned());
+    let everywhere = site_mark::is_marked(config).then(|| "every site".to_owned());
+    let inputs = [
+        ("for", own),
+        ("from", origins(&sources)),
+        ("as a mirror of", origins(config.mirror.as_slice())),
+        ("at", everywhere),
+    ];
+    let inputs = inputs.into_iter().filter_map(|(word, input)| Some(format!("{word} {}", input?)));
+    inputs.collect::<Vec<_>>().join(", and ")
+}
+
+/// Creates a consumer, or compares the existing one with the given settings.
+async fn ensure_consumer(
+    home: &Home,
+    args: &Args,
+    old: Option<ConsumerInfo>,
+    defaults: ConsumerConfig,
+) -> anyhow::Result<Part> {
+    let stream = args.stream.clone();
+    let about = format!("consumer {}", defaults.name);
+    let config = args.reader.0.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
+    if let Some(old) = &old
+        && !needs_update(&about, &old.config, &config, args.update)?
+    {
+        return Ok(Part::unchanged(stream, &about, old.json()));
+    }
+
+    let (action, answer) = match old {
+        Some(_) => ("updated", home.streams.update_consumer(&stream, &config).await),
+        None => ("created", home.streams.create_consumer(&stream, &config).await),
+    };
+    let info = answer.map_err(|error| home.advised(&about, error))?;
+    warn_of_ignored(&about, &info.config.metadata);
+    let line = format!("{action} {about} for {}", subjects(info.config.filters()));
+    Ok(Part { stream, info: info.json().clone(), line, change: Change::Consumer })
+}
+
+/// Returns true if two configurations differ. Without `may_update`, that is an error, which names the settings.
+fn needs_update<C: Serialize>(about: &str, old: &C, new: &C, may_update: bool) -> anyhow::Result<bool> {
+    let (old, new) = (json!(old), json!(new));
+    let keys = [&old, &new].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
+    let changed: BTreeSet<&str> = keys.map(String::as_str).filter(|key| old.get(key) != new.get(key)).collect();
+    if changed.is_empty() || may_update {
+        return Ok(!changed.is_empty());
+    }
+    let error = anyhow!("{about} exists with other settings: {}", Vec::from_iter(changed).join(", "));
+    Err(with_hint(error, "add --update to change them, or choose another name"))
+}
+
+/// Warns of a stream of the home that the devices of a site cannot reach in a cut.
+async fn warn_of_devices(home: &Home, StreamConfig { name, subjects, .. }: &StreamConfig) {
+    if home.site().is_some() || subjects.is_empty() {
+        return;
+    }
+    let Some(site) = home.site_without_stream(subjects).await else { return };
+    let risk = "a cut refuses their messages, and in MQTT 3.1.1 all later ones wait";
+    let remedy = "with --at-sites --update, each site stores them, too";
+    complain("warning", &format!("if MQTT devices at the site {site} publish for stream {name}, {risk}; {remedy}"));
+}
+
+fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {
+    if let Some(ignored) = metadata.get("glocal.ignored") {
+        complain("warning", &format!("these settings of {about} do not apply as given: {}", ignored.escape_debug()));
+    }
+}
+
+/// Adds the next step to the refusal of a configuration. All invalid settings give the same kind of error, so this
+/// function finds out itself whether the duplicate window is the cause.
+fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) -> anyhow::Error {
+    let age = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
+    let allowed =
+        Duration::from_nanos(DUPLICATE_WINDOW_NS_MIN)..=age.min(Duration::from_nanos(DUPLICATE_WINDOW_NS_MAX));
+    let is_wrong = |window: Duration| !window.is_zero() && !allowed.is_empty() && !allowed.contains(&window);
+    let blames_window =
+        error.kind() == Some(ErrorKind::InvalidStreamConfig) && config.duplicate_window.is_some_and(is_wrong);
+    let error = home.advised(about, error);
+    if blames_window {
+        with_hint(error, "set --duplicate-window, from 100ms to --max-age and at most 24h")
+    } else {
+        error
+    }
+}
+
+impl Part {
+    fn unchanged(stream: String, about: &str, info: &Value) -> Self {
+        Self { stream, info: info.clone(), line: format!("{about} exists"), change: Change::None }
+    }
+}

@@ -1,0 +1,40 @@
+//! `glocal stream schedules`: lists the scheduled messages of a tenant.
+
+use std::process::ExitCode;
+
+use glocal_tenant::names::name;
+use serde_json::Value;
+
+use crate::shared::streams::home::Home;
+use crate::shared::streams::listing::print_list;
+use crate::shared::streams::schedule_list::list;
+use crate::shared::terminal::fields::cells;
+
+/// Arguments of `glocal stream schedules`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  glocal stream schedules                       those of all streams
+  glocal stream schedules orders --json | jq -r .target
+  glocal stream delete orders --message 7       cancels the schedule with this sequence
+
+A schedule belongs to its stream. It continues after its author is revoked, but publishes only while
+the rules allow the author to write to the target subject.")]
+pub(super) struct Args {
+    /// Name of the stream; all streams by default.
+    #[arg(value_parser = name)]
+    stream: Option<String>,
+    /// Lists only the schedules that are stored under subjects which match this filter.
+    #[arg(long, value_name = "FILTER", default_value = ">")]
+    subject: String,
+}
+
+/// Runs the command.
+pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
+    let schedules = list(home, args.stream, &args.subject).await?;
+    let row = |schedule: &Value| {
+        cells(schedule, &["stream", "seq", "subject", "schedule", "target", "created", "next", "author"])
+    };
+    let header = ["STREAM", "SEQUENCE", "SUBJECT", "SCHEDULE", "TARGET", "CREATED", "NEXT", "AUTHOR"];
+    print_list(home, &schedules, &header, row, "no schedules")
+}

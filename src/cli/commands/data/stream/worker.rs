@@ -1,0 +1,135 @@
+//! Pulls and acknowledges messages for `glocal stream pull`. It extends their *leases*, the deadlines for
+//! acknowledgements, while the output is blocked, and repeats acknowledgements across a restart of the store.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use glocal_client::{Acknowledgement, BatchSize, Pulled, RequestError, StreamError, Streams};
+use serde_json::Value;
+
+use super::consumer::Consumer;
+use crate::shared::streams::home::Home;
+use crate::shared::terminal::output::complain;
+
+/// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is
+/// harmless.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Size of the first pull, before the speed of the path is known.
+const FIRST_BATCH: usize = 8;
+/// Size of the largest pull: a second of small messages at 10 Mbit/s.
+pub(super) const BATCH_MAX: usize = 1_000;
+/// Least and greatest time that the messages of one pull should take to arrive.
+const PULL_DURATION_MIN: Duration = Duration::from_secs(2);
+const PULL_DURATION_MAX: Duration = Duration::from_secs(12);
+
+/// Worker of one consumer.
+pub(super) struct Worker<'w> {
+    home: &'w Home,
+    consumer: &'w Consumer,
+    /// True if the worker waits for a home that is away.
+    waits_for_home: bool,
+    /// Number of messages that arrive well within their lease.
+    timely: Cell<BatchSize>,
+    /// Time after which an acknowledgement is repeated. It follows the round-trip time.
+    patience: Cell<Duration>,
+}
+
+impl<'w> Worker<'w> {
+    pub(super) fn new(home: &'w Home, consumer: &'w Consumer, waits_for_home: bool) -> Self {
+        let duration = lease(consumer).map_or(PULL_DURATION_MAX, |lease| lease * 2 / 5);
+        let duration = duration.clamp(PULL_DURATION_MIN, PULL_DURATION_MAX);
+        let allowed = consumer.info.json().pointer("/config/max_batch").and_then(Value::as_u64);
+        let allowed = allowed.and_then(|max| usize::try_from(max).ok()).filter(|max| *max > 0);
+        let timely = BatchSize::new(FIRST_BATCH, allowed.unwrap_or(BATCH_MAX).min(BATCH_MAX), duration);
+        Self { home, consumer, waits_for_home, timely: Cell::new(timely), patience: Cell::new(PATIENCE) }
+    }
+
+    /// Works as [`Self::take`], but takes no more than the path carries well within a lease.
+    pub(super) async fn take_timely(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
+        let mut timely = self.timely.get();
+        let asked_at = Instant::now();
+        let batch = self.take(size.min(timely.messages()), wait).await?;
+        timely.note(batch.len(), asked_at.elapsed());
+        self.timely.set(timely);
+        Ok(batch)
+    }
+
+    /// Takes up to `size` messages. Returns none if the home is away, or has none within `wait`.
+    pub(super) async fn take(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
+        let mut batch = Vec::new();
+        let pulled = async {
+            let mut pull = self.home.streams.pull(&self.consumer.stream, &self.consumer.name, size, wait).await?;
+            while let Some(pulled) = pull.next().await? {
+                batch.push(pulled);
+            }
+            // An unanswered pull is a time-out. Only the store's answer shows that the consumer has no message.
+            if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
+        };
+        match self.home.with_spinner(pulled).await {
+            Ok(()) => self.home.note_answer(),
+            // Messages that have arrived are leased, so they are printed first. The next pull meets the error again.
+            Err(_) if !batch.is_empty() => {}
+            Err(error) => self.home.outlast(&self.consumer.title, error).await?,
+        }
+        Ok(batch)
+    }
+
+    /// Answers a delivery, and waits until the home has stored the answer.
+    pub(super) async fn answer(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> anyhow::Result<()> {
+        loop {
+            let patience = self.patience.get();
+            let streams = if self.waits_for_home { self.impatient() } else { self.home.streams.clone() };
+            let sent_at = Instant::now();
+            match streams.acknowledge(pulled, how).await {
+                Ok(()) => {
+                    self.set_patience(4 * sent_at.elapsed());
+                    self.home.note_answer();
+                    return Ok(());
+                }
+                Err(StreamError::Stale) if self.waits_for_home => {
+                    complain("warning", &format!("message {}: {}", pulled.seq, StreamError::Stale));
+                    return Ok(());
+                }
+                Err(error) => {
+                    if error == RequestError::Timeout.into() {
+                        self.set_patience(2 * patience);
+                    }
+                    self.home.outlast(&self.consumer.title, error).await?;
+                }
+            }
+        }
+    }
+
+    /// Prolongs the leases of the messages from the index `printed` on, until it is dropped.
+    pub(super) async fn prolong(&self, batch: &[Pulled], printed: &Cell<usize>) -> std::convert::Infallible {
+        let streams = self.impatient();
+        loop {
+            tokio::time::sleep(lease(self.consumer).unwrap_or_default() / 4).await;
+            let waiting = batch.iter().skip(printed.get());
+            // Errors are ignored here. If a lease has ended anyway, the final acknowledgement reports it.
+            join_all(waiting.map(|pulled| streams.acknowledge(pulled, Acknowledgement::InProgress))).await;
+        }
+    }
+
+    /// Returns messages that no reader has taken, so that other workers get them at once.
+    pub(super) async fn give_back(&self, unread: &[Pulled]) {
+        let streams = self.impatient();
+        // After a failure, the message returns at the end of its lease.
+        join_all(unread.iter().map(|pulled| streams.acknowledge(pulled, Acknowledgement::Retry(Duration::ZERO)))).await;
+    }
+
+    fn impatient(&self) -> Streams {
+        self.home.streams.with_timeout(self.patience.get())
+    }
+
+    fn set_patience(&self, patience: Duration) {
+        self.patience.set(patience.min(self.home.timeout).max(PATIENCE));
+    }
+}
+
+/// Returns the shortest time that a delivery is leased.
+fn lease(consumer: &Consumer) -> Option<Duration> {
+    let config = &consumer.info.config;
+    config.backoff.iter().copied().min().or(config.ack_wait)
+}

@@ -1,0 +1,11 @@
+//! Commands for the first hour.
+
+pub(crate) mod demo;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod publish;
+pub(crate) mod start;
+pub(crate) mod status;
+pub(crate) mod stop;
+pub(crate) mod subscribe;
+pub(crate) mod token;

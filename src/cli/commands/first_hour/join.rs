@@ -1,0 +1,168 @@
+//! `glocal join`: uses a token to enrol this machine in a fabric, as a broker or as a client.
+
+use std::process::ExitCode;
+
+use glocal_client::dial::Proxy;
+use glocal_devices::Forms;
+use glocal_enroll::{Applicant, Token};
+
+use crate::shared::connection::forms::FormArgs;
+use crate::shared::connection::http_proxy::ProxyArgs;
+use crate::shared::connection::retry::patiently;
+use crate::shared::connection::{context_store, keys};
+use crate::shared::machine::installation::DirArgs;
+use crate::shared::terminal::failure::usage;
+use crate::shared::terminal::output::complain;
+use crate::shared::terminal::runtime::block_on;
+
+mod agent;
+mod broker;
+mod checks;
+
+/// Largest input with a token, in bytes. The token may be part of a mail.
+const TOKEN_INPUT_BYTES_MAX: u64 = 64 * 1024;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal join glocal1,hq.example:32020,…           the line from 'glocal token create'
+  glocal join - < token.txt                        keeps the token out of the list of processes
+  glocal join TOKEN --name press --json | jq .cert
+  glocal join TOKEN --form pkcs12                  also writes key stores for Java
+  glocal join TOKEN --remote-status                a site whose status and log the hub may read
+  glocal join TOKEN --proxy http://ward@proxy.internal:3128 --proxy-password-file FILE
+
+A client's token gives a context, and PEM files for NATS libraries. A broker's token starts a
+broker: the service, if you are root and have the package, otherwise in the foreground or with
+--detach. The private key is made here, and never leaves this machine.
+It warns if renewals cannot reach the controller, or if a broker can reach a peer neither over UDP
+nor over TCP.
+HTTPS_PROXY and NO_PROXY are the defaults of --proxy and --no-proxy. The proxy is saved, and its
+password goes into a private file.
+You can repeat the command: after a failure it continues, and afterwards it only starts the broker.";
+
+/// Arguments of `glocal join`.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// The token, a text that contains it, or '-' to read that from standard input.
+    #[arg(allow_hyphen_values = true, value_parser = first_word)]
+    token: String,
+    /// Further words of the text. They cannot begin with a hyphen, because they would then include all later flags.
+    #[arg(hide = true)]
+    words: Vec<String>,
+    /// Name of a client's context; the client's name by default.
+    #[arg(long, value_name = "CONTEXT", value_parser = context_store::name)]
+    name: Option<String>,
+    #[command(flatten)]
+    forms: FormArgs,
+    #[command(flatten)]
+    installation: DirArgs,
+    /// Lets the hub's operator read this broker's status and log, which name the clients of all its tenants.
+    #[arg(long)]
+    remote_status: bool,
+    /// Only writes the files of a broker.
+    #[arg(long)]
+    no_start: bool,
+    /// Leaves a broker in the background, until 'glocal stop'. Its log is 'broker.log' in its directory.
+    #[arg(long, conflicts_with = "no_start")]
+    detach: bool,
+    /// Prints one JSON document.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    proxy: ProxyArgs,
+}
+
+impl std::fmt::Debug for Args {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Args").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Accepts a pasted item of a list, such as `- TOKEN`, but no misspelt flag.
+fn first_word(text: &str) -> Result<String, &'static str> {
+    let is_flag = text.starts_with('-') && text != "-" && !text.contains("glocal1");
+    if is_flag { Err("this is neither a flag nor a token") } else { Ok(text.to_owned()) }
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let text = [std::slice::from_ref(&args.token), &args.words].concat().join(" ");
+    let token = read_token(&text)?;
+    let id = token.secret.id();
+    let forms = args
+        .forms
+        .read()
+        .map_err(|error| usage(error.to_string(), "correct --password-file; the token is not used"))?;
+    // A machine that has joined needs no controller to start again.
+    if let Ok(installation) = args.installation.installation()
+        && broker::has_joined(&installation, &id)
+    {
+        refuse_for_broker(&forms)?;
+        return broker::start(&installation, &args, false, &[]);
+    }
+    if let Ok(keys) = keys::Keys::open()
+        && let Some(stored) = keys.find(&id, args.name.as_deref())?
+    {
+        refuse_for_client(&args)?;
+        return agent::show_again(&stored, &args, &forms);
+    }
+
+    let saved = || args.installation.installation().ok().as_ref().and_then(broker::saved_proxy);
+    let proxy = args.proxy.for_join(&token.controller, saved)?;
+    let applicant = block_on(patiently(|| Applicant::through(token.clone(), proxy.as_ref())))?;
+    if applicant.purpose().broker {
+        refuse_for_broker(&forms)?;
+        return broker::join(&applicant, &id, &args, proxy.as_ref());
+    }
+    refuse_for_client(&args)?;
+    agent::join(&applicant, &id, &args, &forms, proxy.as_ref())
+}
+
+fn refuse_for_client(args: &Args) -> anyhow::Result<()> {
+    if !args.remote_status {
+        return Ok(());
+    }
+    Err(usage("--remote-status is for brokers, and this is a client's token", "run the same command without it"))
+}
+
+fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {
+    if forms.is_empty() {
+        return Ok(());
+    }
+    Err(usage("--form is for clients, and this is a broker's token", "run the same command without --form"))
+}
+
+/// Returns a warning if the flags of the proxy have no effect, because the command does not change `file`.
+fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
+    if args.proxy.contradicts(saved) {
+        return Some(format!("--proxy is not saved, because {file} exists; set the key proxy there"));
+    }
+    if args.proxy.has_other_exceptions(saved) {
+        return Some(format!("--no-proxy is not saved, because {file} exists; set the key no_proxy there"));
+    }
+    let warning = format!(
+        "this password is not saved, because {file} exists; write it to the file that its proxy_password_file names"
+    );
+    (is_repeated && args.proxy.has_password()).then_some(warning)
+}
+
+/// Prints the warnings of the checks. The machine has joined, so they are no errors.
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        complain("warning", warning);
+    }
+}
+
+fn read_token(argument: &str) -> anyhow::Result<Token> {
+    let mut text = argument.to_owned();
+    if argument == "-" {
+        let bytes = glocal_files::read_start(&mut std::io::stdin(), TOKEN_INPUT_BYTES_MAX)?;
+        // A token is ASCII, so the encoding of the text around it need not be known.
+        let decoded = glocal_core::text::decode(&bytes);
+        text = decoded.map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), |decoded| decoded.text);
+    }
+    text.parse().map_err(|error: glocal_enroll::TokenError| {
+        usage(error.to_string(), "'glocal token create' prints a token; 'glocal join - < FILE' reads one from a file")
+    })
+}

@@ -1,0 +1,165 @@
+//! Checks the network paths that a machine needs after `glocal join`, and warns of blocked ones. The join itself has
+//! used only TCP to the token's address.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use glocal_client::dial::{self, DialError, Proxy};
+use glocal_client::{Address, Client, ConnectOptions, PemSource, Scheme};
+use glocal_core::name::HostPort;
+use glocal_enroll::Enrolled;
+use glocal_enroll::api::NodeFiles;
+use glocal_net::sockets::beyond_loopback;
+use tokio::net::{UdpSocket, lookup_host};
+use tokio::time::timeout;
+
+use crate::shared::connection::keys::Way;
+use crate::shared::terminal::output::complain;
+
+/// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
+const UDP_PATIENCE: Duration = Duration::from_secs(3);
+/// Interval at which a probe is sent again.
+const RESEND: Duration = Duration::from_millis(300);
+/// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server
+/// answers with its versions, and keeps no state (section 6.1).
+const PROBE_HEAD: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08glocal-d\x08glocal-s";
+/// Servers ignore smaller datagrams (RFC 9000 section 14.1).
+const PROBE_BYTES: usize = 1_200;
+
+const SITE_PROXY_ADVICE: &str = "A site's enrolment proxy carries no messages, so a client behind it needs a token for the \
+                                 site's own region";
+
+/// Returns a warning if a renewal would fail on this machine.
+pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
+    let error = enrolled.check_renewal().await.err()?;
+    Some(format!(
+        "this machine cannot renew its certificate, which ends at {}: {error}. Renewals dial the address in the certificate. If the \
+         port is forwarded, set enroll_address in the controller's plan, and join again with a new token",
+        enrolled.chain.ends()
+    ))
+}
+
+/// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's
+/// exceptions. Such a broker is inside the local network. Returns a warning for each one that is out of reach in both
+/// ways.
+pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
+    let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
+    let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
+    let unknown = addresses.filter(|address| Some(address) != controller.as_ref());
+    let given = &proxy.clone();
+    let checks = unknown.filter(|address| given.serves(address.host(), address.port())).map(|address| async move {
+        let error = dial::connect(address.host(), address.port(), Some(given)).await.err()?;
+        let is_inside = dial::connect(address.host(), address.port(), None).await.is_ok();
+        Some((address, error, is_inside))
+    });
+    let mut warnings = Vec::new();
+    for (address, error, is_inside) in join_all(checks).await.into_iter().flatten() {
+        if is_inside {
+            complain("note", &format!("the broker at {address} answers only without the proxy, so no_proxy names it"));
+            proxy = proxy.except(&address.to_string());
+        } else {
+            let is_forbidden = matches!(error, DialError::Forbidden { .. });
+            let advice = if is_forbidden { format!(". {SITE_PROXY_ADVICE}") } else { String::new() };
+            warnings.push(format!("the broker at {address} is out of reach: {error}{advice}"));
+        }
+    }
+    way.proxy = Some(proxy);
+    warnings
+}
+
+/// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's
+/// enrolment proxy accepts that target, so only a handshake shows it.
+pub(super) async fn session(way: &Way, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
+    let controller = enrolled.chain.controller()?;
+    let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
+    if way.brokers.servers != [controller.to_string()] {
+        return None;
+    }
+    let address = Address::new(Scheme::Tls, controller.host(), controller.port());
+    let options = ConnectOptions::new(vec![address], PemSource::Text(root.to_owned()))
+        .identity(PemSource::Text(enrolled.chain.to_pem()), PemSource::Text(key.to_owned()))
+        .proxy(proxy);
+    let error = Box::pin(Client::connect(options)).await.err()?;
+    Some(format!("the broker at {controller} is out of reach through the proxy: {error}. {SITE_PROXY_ADVICE}"))
+}
+
+/// Returns a warning for each edge whose peer is out of reach both over UDP and for a tunnel.
+pub(super) async fn edges(files: &NodeFiles, proxy: Option<&Proxy>) -> Vec<String> {
+    let names: BTreeSet<_> = files.addresses.keys().chain(files.tunnels.keys()).collect();
+    let checks = names.into_iter().map(|name| {
+        let [udp, tunnel] = [&files.addresses, &files.tunnels].map(|list| HostPort::parse(list.get(name)?).ok());
+        edge(name, files.settings.listen, udp, tunnel, proxy)
+    });
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+/// Tries the transports in the order of the broker.
+async fn edge(
+    name: &str,
+    listen: IpAddr,
+    udp: Option<HostPort>,
+    tunnel: Option<HostPort>,
+    proxy: Option<&Proxy>,
+) -> Option<String> {
+    let over_udp = async || match &udp {
+        Some(address) => udp_obstacle(listen, address).await,
+        None => Some("it has no address for UDP".to_owned()),
+    };
+    let over_tcp = async || {
+        let Some(address) = &tunnel else {
+            return Some("it has no tunnel over TCP, which needs single_port at the peer and in the plan".to_owned());
+        };
+        let error = dial::connect(address.host(), address.port(), proxy).await.err()?;
+        Some(format!("no tunnel to {address}: {error}"))
+    };
+    let (of_udp, of_tunnel) = if proxy.is_some() {
+        let of_tunnel = over_tcp().await?;
+        (over_udp().await?, of_tunnel)
+    } else {
+        let of_udp = over_udp().await?;
+        let Some(of_tunnel) = over_tcp().await else {
+            complain("note", &format!("edge '{name}' uses a tunnel over TCP: {of_udp}"));
+            return None;
+        };
+        (of_udp, of_tunnel)
+    };
+    Some(format!(
+        "edge '{name}' carries no messages yet: {of_udp}, and {of_tunnel}. Check that the peer runs, and that firewalls let one of the \
+         two pass; the broker keeps trying"
+    ))
+}
+
+async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
+    let (host, port) = (address.host(), address.port());
+    let targets: Vec<_> = lookup_host((host, port)).await.into_iter().flatten().collect();
+    if targets.is_empty() {
+        return Some(format!("this machine cannot resolve the host {host}"));
+    }
+    // A broker that listens on loopback cannot dial other machines. The probe would not show this, because it has a
+    // socket of its own.
+    let reasons: Option<Vec<_>> = targets.iter().map(|target| beyond_loopback(listen, target.ip())).collect();
+    if let Some(reason) = reasons.and_then(|reasons| reasons.into_iter().next()) {
+        return Some(format!("the token had no --host, so {reason}"));
+    }
+    let probes = select_ok(targets.into_iter().map(|target| Box::pin(probe(target))));
+    let has_answer = timeout(UDP_PATIENCE, probes).await.is_ok_and(|result| result.is_ok());
+    (!has_answer).then(|| format!("no answer from UDP port {port} of {host}"))
+}
+
+/// Waits until a server of QUIC answers.
+async fn probe(target: SocketAddr) -> std::io::Result<()> {
+    let own: SocketAddr =
+        if target.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
+    let socket = UdpSocket::bind(own).await?;
+    socket.connect(target).await?;
+    let mut packet = PROBE_HEAD.to_vec();
+    packet.resize(PROBE_BYTES, 0);
+    loop {
+        socket.send(&packet).await?;
+        if let Ok(answer) = timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
+            return answer.map(drop);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Prints the part of `glocal status` about backups. At the *controller*, which manages the fabric, it also prints the
+//! health of the other brokers.
+
+use glocal_fabric::words::some;
+use glocal_protocol::brokers::{BrokerState, BrokerStatus};
+use glocal_protocol::last_backup::LastBackup;
+
+use super::outlook::span;
+
+pub(super) const HEADER: &[&str] = &["BROKER", "STATE", "RELEASE", "LAST CALL", "LAST BACKUP", "PROBLEMS"];
+
+pub(super) fn backup_line(backup: &LastBackup) -> String {
+    let none = if backup.problem.is_some() { "not known" } else { "none" };
+    format!("last backup: {}", backup.age_s.map_or_else(|| none.to_owned(), ago))
+}
+
+/// Returns a line for each problem that a broker reports. The list of problems quotes only one of the brokers that
+/// report alike ones.
+pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
+    let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
+    of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))
+}
+
+/// Returns a line about the brokers that are within their grace periods. Those whose periods end first come first.
+pub(super) fn away_line(brokers: &[BrokerStatus]) -> Option<String> {
+    let mut away = Vec::from_iter(brokers.iter().filter_map(|of| Some((of.grace_left_s?, &of.broker))));
+    away.sort_unstable();
+    let names = some(away.iter().map(|(left_s, broker)| format!("{broker} ({} left)", span(*left_s))));
+    (!away.is_empty()).then(|| format!("away within the grace period: {names}"))
+}
+
+pub(super) fn row(of: &BrokerStatus) -> Vec<String> {
+    let if_reported = |text: String| if of.release.is_some() { text } else { "-".to_owned() };
+    vec![
+        of.broker.clone(),
+        of.state_text().to_owned(),
+        if_reported(of.release_text().unwrap_or_default()),
+        of.last_call_s.map_or_else(|| "-".to_owned(), ago),
+        if_reported(of.backup_age_s.map_or_else(|| "none".to_owned(), ago)),
+        if_reported(of.problem_count().to_string()),
+    ]
+}
+
+fn ago(seconds: u64) -> String {
+    format!("{} ago", span(seconds))
+}

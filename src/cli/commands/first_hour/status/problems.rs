@@ -1,0 +1,82 @@
+//! Prints a broker's list of problems, and gives the verdict of `glocal status --check`.
+
+use anyhow::anyhow;
+use glocal_node::ops::problems::{Findings, of_older};
+use glocal_protocol::health::Kind;
+use glocal_protocol::problems::{Level, Problem, Summary};
+use glocal_protocol::status::Status;
+
+use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::output::{self, counted};
+
+/// Maximum number of problems that get a line without `--all`. With the summary, they fit on one screen.
+const LINES: usize = 20;
+
+/// The problems of one broker, the worst first.
+pub(super) struct List {
+    problems: Vec<Problem>,
+    /// Number of further problems that the broker has left out.
+    omitted: usize,
+    pub(super) summary: Option<Summary>,
+    /// Release of a broker that has no list of its own.
+    older: Option<String>,
+}
+
+impl List {
+    pub(super) fn of(status: &Status) -> Self {
+        let Some(problems) = status.problems.clone() else {
+            let Findings { problems, summary, .. } = of_older(status);
+            return Self { problems, omitted: 0, summary, older: Some(status.version.clone()) };
+        };
+        Self { problems, omitted: status.problems_omitted.unwrap_or(0), summary: status.summary, older: None }
+    }
+
+    /// Returns a line for each of the worst problems, and one that counts the others.
+    pub(super) fn lines(&self, lists_all: bool) -> Vec<String> {
+        let mut lines: Vec<_> =
+            self.problems.iter().take(if lists_all { usize::MAX } else { LINES }).map(line).collect();
+        let more = self.problems.len() - lines.len() + self.omitted;
+        if more > 0 {
+            let flag = if lists_all { "--tenant shows those of one tenant" } else { "--all lists them" };
+            lines.push(format!("and {}; {flag}", counted(more, "more problem")));
+        }
+        lines
+    }
+
+    /// Returns the lines of the problems that can keep a new bundle from this broker.
+    pub(super) fn about_rules(&self) -> impl Iterator<Item = String> {
+        let is_about_rules = |problem: &&Problem| {
+            problem.brokers.is_empty() && matches!(problem.kind, Kind::Bundle | Kind::File | Kind::Enrolment)
+        };
+        self.problems.iter().filter(is_about_rules).map(line)
+    }
+
+    /// Fails if a problem is critical, or if the state of a broker is not known yet.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        if let Some(release) = &self.older {
+            output::note(&format!(
+                "this broker runs {release}, which does not judge its refusals; restart it to upgrade it"
+            ));
+        }
+        let critical = self.problems.iter().filter(|problem| problem.level == Level::Critical).count();
+        if critical > 0 {
+            let at_least = if critical == self.problems.len() && self.omitted > 0 { "at least " } else { "" };
+            let error = anyhow!("the check has found {at_least}{}", counted(critical, "critical problem"));
+            return Err(with_hint(
+                error,
+                "the most severe problem is listed first, and each problem names its next step",
+            ));
+        }
+        match self.summary.map_or(0, |summary| summary.awaited) {
+            0 => Ok(()),
+            awaited => {
+                let error = anyhow!("the controller awaits the first report of {}", counted(awaited, "broker"));
+                Err(with_hint(error, "check again in a few seconds"))
+            }
+        }
+    }
+}
+
+fn line(problem: &Problem) -> String {
+    format!("{}: {}", problem.level.code(), problem.text)
+}

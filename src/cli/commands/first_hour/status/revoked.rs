@@ -1,0 +1,90 @@
+//! `glocal status --revoked`: checks that a running broker revokes a certificate. Every doubt counts as "not revoked".
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use glocal_core::access::bundle::Revocation;
+use glocal_core::access::identity::{KeyId, LeafName, leaf_name};
+use glocal_core::name::Label;
+use glocal_core::text::hex;
+use glocal_core::time::UnixTime;
+use glocal_fabric::key_files::read_certificates;
+use glocal_fabric::own_ca;
+use glocal_protocol::Request;
+use glocal_protocol::bundle::RefusedBundle;
+use glocal_protocol::status::{Revoked, Scope, Status};
+use serde::Serialize;
+
+use super::problems::List;
+use crate::shared::machine::report::print_lines;
+use crate::shared::machine::socket::{Broker, DEADLINE};
+use crate::shared::terminal::failure::WithHint;
+use crate::shared::terminal::output::{self, escape};
+
+/// Output of `--json`.
+#[derive(Serialize)]
+struct Verdict<'s> {
+    revoked: bool,
+    node: &'s str,
+    bundle: BundleInForce<'s>,
+}
+
+#[derive(Serialize)]
+struct BundleInForce<'s> {
+    epoch: u64,
+    version: u64,
+    refused: &'s [RefusedBundle],
+}
+
+/// Asks the broker for its revocations, and compares them with the certificate in `file`.
+pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
+    let chain = read_certificates(file)?;
+    let name = escape(file.as_os_str().as_encoded_bytes());
+    let der = chain.first().with_context(|| format!("{name}: holds no certificate"))?;
+    let leaf = leaf_name(der).map_err(|deny| anyhow::anyhow!("{name}: {}", deny.text("")))?;
+    let issuer = own_ca::issuer_in(&chain, der)
+        .with_context(|| format!("{name}: lacks the certificate of its CA"))
+        .hint("append regions/<region>/ca.pem of the fabric directory, or the tenant's own CA, to the file")?;
+    let status: Status = broker.ask(&Request::Status(None), DEADLINE)?.report;
+    let bundle = &status.bundle;
+    let revocations = bundle.revocations.as_ref().context("this broker does not report its revocations");
+    let revocations = revocations
+        .hint("upgrade it, or run 'glocal pki verify --bundle' with bundle.glocal in its state directory")?;
+    let is_revoked = revocations.iter().any(|revocation| covers(revocation, &leaf, issuer));
+    let verdict = Verdict {
+        revoked: is_revoked,
+        node: &status.node,
+        bundle: BundleInForce { epoch: bundle.epoch, version: bundle.version, refused: &bundle.refused },
+    };
+    output::print(json, &serde_json::to_value(verdict)?, |out| {
+        let verdict = if is_revoked { "revoked" } else { "NOT revoked" };
+        print_lines(
+            out,
+            [format!("{name}: {verdict} at {}, bundle {}.{}", status.node, bundle.epoch, bundle.version)],
+        )?;
+        print_lines(out, List::of(&status).about_rules())?;
+        if bundle.awaited.iter().any(|section| section.tenant == leaf.tenant.as_str()) {
+            out.line(&format!("the new rules of {} have not arrived; copy this broker's bundle file", leaf.tenant))?;
+        }
+        Ok(())
+    })?;
+    Ok(if is_revoked { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns true if a revocation in a broker's status covers the leaf. One without a tenant is for brokers.
+fn covers(Revoked { tenant, scope }: &Revoked, leaf: &LeafName, issuer: KeyId) -> bool {
+    if !tenant.as_ref().map_or(leaf.node.is_some(), |tenant| tenant == leaf.tenant.as_str()) {
+        return false;
+    }
+    match scope {
+        Scope::Serial { issuer: revoked, serial } => *serial == hex(&leaf.serial) && *revoked == issuer.to_string(),
+        Scope::IssuedBefore { region, agent, before } => {
+            let (Ok(region), Ok(agent)) = (Label::parse(region), agent.as_deref().map(Label::parse).transpose()) else {
+                return false;
+            };
+            Revocation::IssuedBefore { region, agent, before: UnixTime(*before) }.covers(leaf, issuer)
+        }
+        Scope::Unknown {} => false,
+    }
+}

@@ -1,0 +1,124 @@
+//! Warns of the effects of new rules that their file does not show.
+
+use std::time::Duration;
+
+use glocal_client::ConnectOptions;
+use glocal_core::access::bundle::{AgentRule, Section, TenantPart, TenantRefusal};
+use glocal_core::access::identity::Principal;
+use glocal_core::name::NodeId;
+use glocal_enroll::Chain;
+use glocal_enroll::api::ClientInfo;
+use glocal_fabric::words::some;
+
+use crate::shared::control::desk::Desk;
+use crate::shared::control::rules::SCHEDULES_STAY;
+use crate::shared::terminal::failure::{rehint, with_hint};
+use crate::shared::terminal::output::{complain, note};
+
+pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
+    warn_of_one_access(&part.rules);
+    if part.revocations.iter().any(|one| !held.revocations.contains(one)) {
+        complain(
+            "warning",
+            "brokers cannot tell if a revocation hits a certificate; compare region and client with the output of \
+             'glocal pki show', including their letter case. A revocation cannot be taken back",
+        );
+        complain("note", SCHEDULES_STAY);
+    }
+}
+
+/// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it
+/// needs. The controller refuses other such rules by itself.
+pub(super) fn check_own_rights(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
+    let Some((own, refusal)) = lock_out(options, after).filter(|_| AgentRule::are_closed(&after.rules)) else {
+        return Ok(());
+    };
+    print_rules(&own);
+    Err(with_hint(
+        refusal.into(),
+        "nothing was changed; administrators need rules, too, so add the two above to the file",
+    ))
+}
+
+/// Tells an administrator how it gives itself rules, if a request about streams has failed because the rules in force
+/// keep it from the brokers.
+pub(super) async fn explain_lock_out<T>(
+    options: &ConnectOptions,
+    timeout: Duration,
+    result: anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let Err(error) = result else { return result };
+    // Only the controller's own port answers such an administrator.
+    let Ok(desk) = Desk::open(options.clone(), timeout).await else { return Err(error) };
+    let held = if desk.is_at_controller() { desk.ask(None).await.ok() } else { None };
+    let section = held.map(|held| Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part, 0));
+    desk.close().await;
+    let Some((own, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
+    print_rules(&own);
+    let hint = "you have no rules of your own yet. Run 'glocal tenant show > rules.toml', add the two rules above, and run \
+                'glocal tenant apply rules.toml'. Then repeat this command, with these rules in its file, too";
+    Err(rehint(error, |_| Some(hint.to_owned())))
+}
+
+/// Returns this client's name, if it could send no request under these rules.
+fn lock_out(options: &ConnectOptions, section: &Section) -> Option<(NodeId, TenantRefusal)> {
+    let chain = Chain::of(options).ok()?;
+    let name = chain.name();
+    let own = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
+    Some((NodeId::new(name.region.clone()?, name.agent.clone()?), section.check_reach(&own).err()?))
+}
+
+fn print_rules(own: &NodeId) {
+    for access in ["read", "write"] {
+        let agent = format!("region = \"{}\"\nagent = \"{}\"", own.region(), own.agent());
+        let rule = format!("[[rule]]\n{agent}\neffect = \"allow\"\naccess = \"{access}\"\nfilter = \">\"\n ");
+        rule.lines().for_each(|line| note(line.trim()));
+    }
+}
+
+/// Names the clients that lose all rights in a closed tenant.
+pub(super) async fn warn_of_closing(desk: &Desk, before: &Section, after: &Section) {
+    if !AgentRule::are_closed(&after.rules) {
+        return;
+    }
+    let was_closed = AgentRule::are_closed(&before.rules);
+    if !was_closed {
+        complain(
+            "note",
+            "'unlisted' closes this tenant's own topics; those that other tenants open to it stay open to each of its clients",
+        );
+    }
+    let Some(clients) = desk.clients().await else {
+        return complain("note", "the clients were not checked; those without an allow rule lose all rights");
+    };
+    let has_rule = |section: &Section, client: &ClientInfo| {
+        let mut parts = client.name.rsplit('/');
+        let (agent, region) = (parts.next(), parts.next());
+        section.rules.iter().any(|rule| !rule.deny && !rule.is_closing() && rule.selects(region, agent))
+    };
+    let loses = |client: &&ClientInfo| (!was_closed || has_rule(before, client)) && !has_rule(after, client);
+    let names =
+        some(clients.iter().filter(|client| client.state != "revoked").filter(loses).map(|client| &client.name));
+    if !names.is_empty() {
+        complain(
+            "warning",
+            &format!("these clients lose all rights, and the copies that they have made stop: {names}"),
+        );
+    }
+}
+
+/// Warns if the rules confine a fleet only in reading, or only in writing.
+fn warn_of_one_access(rules: &[AgentRule]) {
+    let allows = || rules.iter().filter(|rule| !rule.deny && !rule.is_confining());
+    if !allows().any(AgentRule::is_for_fleet) {
+        return;
+    }
+    for (write, access) in [(false, "read"), (true, "write")] {
+        if !allows().any(|rule| rule.write == write) {
+            let text = format!(
+                "no allow rule has access = \"{access}\", so each device may {access} all names that no deny rule covers"
+            );
+            complain("warning", &text);
+        }
+    }
+}

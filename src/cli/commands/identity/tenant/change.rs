@@ -1,0 +1,324 @@
+//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. A dry run is
+//! the first of these parts. An apply that has stopped can be repeated.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use glocal_client::ConnectOptions;
+use glocal_core::access::bundle::{Section, TenantAnswer, TenantChange, TenantPart, TenantRefusal};
+use glocal_fabric::diff;
+use glocal_fabric::plan::{PartFile, parse_tenant_file};
+use glocal_fabric::safeguard::Consent;
+use glocal_fabric::words::some;
+use glocal_settings::ConfigErrors;
+use glocal_tenant::declared::Declared;
+use glocal_tenant::purposes::Known;
+use glocal_tenant::steps::{Held, Steps};
+use serde_json::json;
+
+use super::requests::{self, Way};
+use super::{cautions, streams};
+use crate::shared::connection::connect::connect;
+use crate::shared::control::client_list::warn_of_confinement;
+use crate::shared::control::controller::WaitArgs;
+use crate::shared::control::desk::Desk;
+use crate::shared::control::reach::{self, Reporter};
+use crate::shared::control::safeguard;
+use crate::shared::streams::home::Home;
+use crate::shared::streams::{at_sites, copies};
+use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::input::{agrees, is_interactive, read_plan_text};
+use crate::shared::terminal::output::{self, complain, escape, note};
+
+/// Time in which new rules usually reach a home that is not the controller. Only then does it know who has lost rights.
+const RULES_DELAY: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Diff,
+    DryRun,
+    Apply { is_confirmed: bool },
+}
+
+pub(super) struct Change<'c> {
+    pub(super) options: &'c ConnectOptions,
+    pub(super) timeout: Duration,
+    pub(super) mode: Mode,
+    pub(super) wait: WaitArgs,
+    pub(super) json: bool,
+    pub(super) consent: Consent,
+}
+
+/// The rules of a file, beside those in force.
+struct Rules<'d> {
+    desk: &'d Desk,
+    file: PartFile,
+    held: TenantAnswer,
+    lines: Vec<String>,
+}
+
+impl Change<'_> {
+    pub(super) async fn run(&self, file: &Path) -> anyhow::Result<ExitCode> {
+        let (mut part, declared) =
+            parse_tenant_file(&read_plan_text(file)?, &file.display().to_string(), Declared::read)?;
+        for warning in &part.warnings {
+            complain("warning", &warning.to_string());
+        }
+        if !part.is_given && declared.is_empty() {
+            let error = anyhow!("{}: the file states nothing", file.display());
+            return Err(with_hint(
+                error,
+                "nothing was changed; to remove all rules, write the line: unlisted = \"allow\"",
+            ));
+        }
+        // A file with nothing but streams leaves the rules alone, and needs no administrator.
+        let desk = if part.is_given { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
+        let needs_home = !declared.is_empty() || !part.purposes.is_empty();
+        let client = if needs_home { Some(connect(self.options.clone()).await?) } else { None };
+        let home = client.map(|client| Home::new(client, self.timeout, self.json));
+        let result = async {
+            let streams = match &home {
+                Some(home) => self.compare_streams(home, &declared, &mut part).await?,
+                None => Default::default(),
+            };
+            let rules = match &desk {
+                Some(desk) => Some(self.compare_rules(desk, part).await?),
+                None => None,
+            };
+            let stated = rules.as_ref().map(|rules| (rules.desk, rules.file.part.rules.as_slice()));
+            super::unwritable::warn(self.options, stated, home.as_ref().map(|_| &streams.1)).await;
+            self.change(rules, home.as_ref(), &declared, streams).await
+        };
+        let result = result.await;
+        if let Some(desk) = desk {
+            desk.close().await;
+        }
+        if let Some(home) = home {
+            home.client.close().await;
+        }
+        result
+    }
+
+    /// Returns what the home has, and the steps from there. Expands the rules by purpose for the result of these steps.
+    async fn compare_streams(
+        &self,
+        home: &Home,
+        declared: &Declared,
+        file: &mut PartFile,
+    ) -> anyhow::Result<(Held, Steps)> {
+        let held = streams::read(home, Some(declared)).await;
+        let held = cautions::explain_lock_out(self.options, self.timeout, held).await?;
+        let mut steps = Steps::between(&held, declared);
+        if !steps.mistakes.is_empty() {
+            return Err(ConfigErrors::sorted(steps.mistakes).into());
+        }
+        super::quarantine::recommend(&held, declared, &steps, &file.part);
+        let warnings = Known { held: &held, declared, steps: &steps }.expand(file)?;
+        steps.warnings.extend(warnings);
+        Ok((held, steps))
+    }
+
+    async fn compare_rules<'d>(&self, desk: &'d Desk, file: PartFile) -> anyhow::Result<Rules<'d>> {
+        let held = desk.ask(None).await?;
+        // Only the tenant's own part is compared.
+        let before = Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
+        let after = before.with_part(file.part.clone(), 0);
+        let mut lines = Vec::new();
+        diff::sections(&mut lines, &before, &after);
+        cautions::warn_of_file(&file.part, &held.part);
+        if self.mode != Mode::Diff && !lines.is_empty() {
+            let is_outdated = file.base.is_some_and(|base| base != held.digest);
+            anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
+            safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
+            cautions::check_own_rights(self.options, &after)?;
+            if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
+                desk.check_releases().await?;
+            }
+            if after.confines_sites() && !before.confines_sites() {
+                desk.check_confinement(file.part.clone()).await?;
+            }
+            super::paths::check(desk, self.options, (&before, &after), &self.consent).await?;
+            cautions::warn_of_closing(desk, &before, &after).await;
+            super::confinement::tell(desk, self.options, &before, &after).await;
+        }
+        Ok(Rules { desk, file, held, lines })
+    }
+
+    /// Returns the way to send the steps. Fails if the home or the re-signer would refuse a part of the file.
+    async fn check(
+        &self,
+        rules: Option<&Rules<'_>>,
+        home: Option<&Home>,
+        held: &Held,
+        steps: &Steps,
+    ) -> anyhow::Result<Way> {
+        let way = match home {
+            Some(home) => requests::check(home, held, steps, self.mode != Mode::Diff).await?,
+            None => Way::Together,
+        };
+        // Where the rules are the only change, the apply checks them by itself.
+        let needs_check = self.mode == Mode::DryRun || (self.mode != Mode::Diff && !steps.steps.is_empty());
+        if let Some(rules) = rules.filter(|rules| needs_check && !rules.lines.is_empty()) {
+            rules.desk.check(rules.file.part.clone()).await?;
+        }
+        steps.warnings.iter().for_each(|warning| complain("warning", &escape(warning.as_bytes())));
+        Ok(way)
+    }
+
+    async fn change(
+        &self,
+        rules: Option<Rules<'_>>,
+        home: Option<&Home>,
+        declared: &Declared,
+        (held, steps): (Held, Steps),
+    ) -> anyhow::Result<ExitCode> {
+        let way = self.check(rules.as_ref(), home, &held, &steps).await?;
+        let mut lines: Vec<_> =
+            steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
+        lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
+        let losses: Vec<_> = steps.steps.iter().flat_map(|step| step.losses.clone()).collect();
+        let held_version = rules.as_ref().map(|rules| rules.held.version);
+        let Mode::Apply { is_confirmed } = self.mode else {
+            for loss in &losses {
+                complain("warning", &format!("{loss}; the apply needs --yes"));
+            }
+            self.print(&lines, held_version, &[], !declared.is_empty())?;
+            return Ok(if self.mode == Mode::Diff && !lines.is_empty() {
+                ExitCode::FAILURE
+            } else {
+                ExitCode::SUCCESS
+            });
+        };
+        if !is_confirmed {
+            confirm(&losses, rules.as_ref())?;
+        }
+
+        // The administrator may revoke itself.
+        let asks_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
+        let reporter = if asks_brokers { Reporter::open(self.options, self.wait).await? } else { None };
+        if let Some(home) = home {
+            requests::make(home, &steps.steps, &way).await?;
+            for stream in &steps.copies {
+                copies::warn_of_origins(home, stream).await;
+            }
+        }
+        let version = match rules {
+            Some(rules) => Some(rules.apply(&steps).await?),
+            None => None,
+        };
+        let lacking = match home {
+            Some(home) => self.await_sites(home, &steps.marked, version != held_version).await?,
+            None => Vec::new(),
+        };
+        self.print(&lines, version, &lacking, !declared.is_empty())?;
+        at_sites::tell(&lacking, self.wait.wait.is_some())?;
+        if let Some((reporter, version)) = reporter.zip(version) {
+            let pending = reporter.pending(version).await;
+            reach::require(self.wait, version, pending.as_deref())?;
+            if let Some(pending) = pending.filter(|pending| !pending.is_empty()) {
+                let names = some(pending.iter().map(|name| escape(name.as_bytes())));
+                complain(
+                    "warning",
+                    &format!("these brokers have not confirmed the new rules, and may still use the old ones: {names}"),
+                );
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Returns the sites that lack the settings of these streams.
+    async fn await_sites(
+        &self,
+        home: &Home,
+        streams: &[String],
+        has_new_rules: bool,
+    ) -> anyhow::Result<Vec<at_sites::SiteState>> {
+        if has_new_rules && !streams.is_empty() {
+            tokio::time::sleep(RULES_DELAY).await;
+        }
+        let lacking = at_sites::await_sites(home, streams, self.wait.wait, true).await;
+        match lacking.context("the changes are made, but the state of the sites is not known") {
+            // The new rules may have ended this client's right to ask.
+            Err(error) if self.wait.wait.is_none() => {
+                complain("warning", &format!("{error:#}"));
+                Ok(Vec::new())
+            }
+            lacking => lacking,
+        }
+    }
+
+    fn print(
+        &self,
+        lines: &[String],
+        version: Option<u64>,
+        lacking: &[at_sites::SiteState],
+        has_streams: bool,
+    ) -> anyhow::Result<()> {
+        let mut document = json!({"version": version, "differences": lines});
+        if let Some(document) = document.as_object_mut().filter(|_| has_streams) {
+            document.insert("lacking_sites".to_owned(), json!(lacking));
+        }
+        let last = match (lines.is_empty(), self.mode, version.filter(|_| !has_streams)) {
+            (true, _, Some(version)) => Some(format!("no difference to version {version} of the bundle")),
+            (true, _, None) => Some("no difference".to_owned()),
+            (false, Mode::Apply { .. }, Some(version)) => {
+                Some(format!("in force with version {version} of the bundle"))
+            }
+            (false, Mode::Apply { .. }, None) => Some("in force".to_owned()),
+            (false, Mode::DryRun, _) => Some("dry run: nothing was changed".to_owned()),
+            (false, Mode::Diff, _) => None,
+        };
+        output::print(self.json, &document, |out| out.lines(lines.iter().chain(&last))).map(drop)
+    }
+}
+
+impl Rules<'_> {
+    /// Returns the version of the bundle afterwards.
+    async fn apply(self, steps: &Steps) -> anyhow::Result<u64> {
+        let Self { desk, file: PartFile { base, part, .. }, held, lines } = self;
+        if lines.is_empty() {
+            return Ok(held.version);
+        }
+        let checks_fleets = part.has_fleet_rules() && part.rules != held.part.rules;
+        let answer = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
+        if answer.is_err() && !steps.steps.is_empty() {
+            requests::tell_done(steps.steps.iter());
+        }
+        let version = answer?.version;
+        if checks_fleets {
+            match desk.clients().await {
+                Some(clients) => warn_of_confinement(clients.iter(), "if these are devices, add a rule for them"),
+                None if desk.is_at_controller() => {
+                    complain("note", "the clients were not checked; 'glocal clients --json' marks unconfined ones");
+                }
+                None => {}
+            }
+        }
+        Ok(version)
+    }
+
+    /// Returns true if the file ends all rules of the tenant.
+    fn ends_all(&self) -> bool {
+        let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
+        is_bare(&self.file.part) && !is_bare(&self.held.part)
+    }
+}
+
+/// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts
+/// have relied on it.
+fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
+    for loss in losses {
+        complain("warning", loss);
+    }
+    let opening = rules.filter(|rules| rules.ends_all() && is_interactive());
+    if let Some(rules) = opening {
+        rules.lines.iter().for_each(|line| note(line));
+        complain("warning", "with this file, each client without rules may read and write everything");
+    }
+    if (losses.is_empty() && opening.is_none()) || (is_interactive() && agrees("Go on?")?) {
+        return Ok(());
+    }
+    Err(with_hint(anyhow!("nothing was changed"), "pass --yes to continue"))
+}

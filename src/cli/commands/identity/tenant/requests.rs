@@ -1,0 +1,145 @@
+//! Has the steps of a tenant's file checked, and sends them. The dry run and the apply make the same check, and it is
+//! the home's own code.
+//!
+//! The home checks and makes all steps as one *set of changes*. A home of release 0.8.0 knows no sets, and a set has a
+//! limited size. The steps are then sent one by one, in an order that has worked on a copy of the home's settings, the
+//! *rehearsal*.
+
+use std::time::Duration;
+
+use glocal_client::{ErrorKind, PublishError, RequestError, StreamError};
+use glocal_core::name::SiteName;
+use glocal_settings::ConfigErrors;
+use glocal_tenant::rehearsal::{Outcome, check_locally, encode, find_order, rehearsal};
+use glocal_tenant::steps::{Held, Step, Steps};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::shared::streams::home::Home;
+use crate::shared::terminal::failure::{rehint, with_hint};
+use crate::shared::terminal::output::{complain, counted, escape};
+
+/// Longest wait for the refusal of an unknown site. A site that exists may be out of reach.
+const SITE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Way in which checked steps are sent.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Way {
+    Together,
+    /// One by one, with these positions in the list of steps.
+    Singly(Vec<usize>),
+}
+
+/// Checks the steps, and changes nothing. With `asks_home`, that needs the rights for the steps.
+pub(super) async fn check(home: &Home, held: &Held, all: &Steps, asks_home: bool) -> anyhow::Result<Way> {
+    let steps = &all.steps;
+    if steps.is_empty() {
+        return Ok(Way::Singly(Vec::new()));
+    }
+    let mut limitation = "the home has a release before 0.9.0";
+    if held.takes_sets() && asks_home {
+        match send_set(home, steps, false).await {
+            Err(error) if is_too_large(&error) => limitation = "the changes are too many for one request",
+            answer => {
+                let answer = answer.map_err(|error| refusal_of_set(home, steps, error))?;
+                require(&Outcome::deserialize(answer)?, steps)?;
+                return Ok(Way::Together);
+            }
+        }
+    }
+    let mut rehearsal = rehearsal(held, known_sites(home, all).await)?;
+    let as_one_set = check_locally(&mut rehearsal, steps);
+    if let Some(outcome) = &as_one_set {
+        require(outcome, steps)?;
+    }
+    if as_one_set.is_none() || asks_home {
+        let order = find_order(&mut rehearsal, steps).map_err(|errors| {
+            with_hint(
+                errors.into(),
+                format!("{limitation}, so they are made one by one; split this change into two applies"),
+            )
+        })?;
+        let risk = "your rights are checked only then, and a moved subject is without a stream for a moment";
+        complain("note", &format!("{limitation}, so the changes are made one by one; {risk}"));
+        return Ok(Way::Singly(order));
+    }
+    Ok(Way::Together)
+}
+
+/// Sends the steps. After a failure, it says which ones are done.
+pub(super) async fn make(home: &Home, steps: &[Step], way: &Way) -> anyhow::Result<()> {
+    let mut made = Vec::new();
+    let result = match way {
+        Way::Together => make_together(home, steps, &mut made).await,
+        Way::Singly(order) => make_singly(home, steps, order, &mut made).await,
+    };
+    if result.is_err() && !made.is_empty() {
+        tell_done(made.iter().filter_map(|index| steps.get(*index)));
+    }
+    result
+}
+
+/// Says what an apply has done before it has failed.
+pub(super) fn tell_done<'s>(steps: impl Iterator<Item = &'s Step>) {
+    for line in steps.flat_map(|step| &step.lines) {
+        complain("note", &format!("done: {}", escape(line.as_bytes())));
+    }
+    complain("note", "for the rest, remove the cause, and run the same command again");
+}
+
+async fn make_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> anyhow::Result<()> {
+    let answer = send_set(home, steps, true).await.map_err(|error| {
+        let repeat = "the home may have made some of the changes: 'glocal tenant diff' shows the rest; run the same \
+                      command again to apply them";
+        let error = home.advised("the changes of the streams", error);
+        rehint(error, |hint| Some(hint.map_or_else(|| repeat.to_owned(), |hint| format!("{hint}; {repeat}"))))
+    })?;
+    let outcome = Outcome::deserialize(answer)?;
+    made.clone_from(&outcome.made);
+    Ok(require(&outcome, steps)?)
+}
+
+async fn make_singly(home: &Home, steps: &[Step], order: &[usize], made: &mut Vec<usize>) -> anyhow::Result<()> {
+    for (index, step) in order.iter().filter_map(|index| Some((*index, steps.get(*index)?))) {
+        home.ask(&step.title, &step.request, step.body.clone()).await?;
+        made.push(index);
+    }
+    Ok(())
+}
+
+async fn send_set(home: &Home, steps: &[Step], makes: bool) -> Result<Value, StreamError> {
+    let (request, body) = encode(steps);
+    home.streams.change_set(request, body, makes).await
+}
+
+fn is_too_large(error: &StreamError) -> bool {
+    error.kind() == Some(ErrorKind::MessageTooLarge)
+        || matches!(error, StreamError::Request(RequestError::Publish(PublishError::TooLarge { .. })))
+}
+
+fn refusal_of_set(home: &Home, steps: &[Step], error: StreamError) -> anyhow::Error {
+    let is_denied = matches!(error, StreamError::Request(RequestError::Denied(_)));
+    let about = steps.first().filter(|_| is_denied).map_or("the check of the streams", |first| &first.title);
+    home.advised(about, error)
+}
+
+/// Returns the sites that the steps name, without those that the home does not know.
+async fn known_sites(home: &Home, steps: &Steps) -> Vec<SiteName> {
+    let mut known = Vec::new();
+    for site in steps.stores.iter().filter_map(|store| SiteName::parse_store(store).ok()?) {
+        let Ok(streams) = home.streams.at_site(site.as_str()) else { continue };
+        let answer = tokio::time::timeout(SITE_PATIENCE, streams.api("USAGE", Value::Null)).await;
+        if !matches!(answer, Ok(Err(error)) if error.kind() == Some(ErrorKind::UnknownSite)) {
+            known.push(site);
+        }
+    }
+    known
+}
+
+/// Fails with the refusals of a set, and says how many are left out.
+fn require(outcome: &Outcome, steps: &[Step]) -> Result<(), ConfigErrors> {
+    if let more @ 1.. = outcome.omitted() {
+        complain("note", &format!("the errors below leave out {}", counted(more as u64, "further table")));
+    }
+    outcome.require(steps)
+}

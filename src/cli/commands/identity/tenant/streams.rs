@@ -1,0 +1,112 @@
+//! Reads the home's streams, buckets and consumers for `glocal tenant`, and writes them as tables of its file.
+
+use std::fmt::Write as _;
+
+use glocal_client::{BucketKind, ConsumerConfig, StreamConfig};
+use glocal_core::mqtt::RETAINED_STREAM;
+use glocal_fabric::words::quoted;
+use glocal_tenant::bucket_settings::Bucket;
+use glocal_tenant::declared::{Declared, is_of_bucket};
+use glocal_tenant::site_mark;
+use glocal_tenant::steps::{Held, lines, reads_all};
+use glocal_tenant::stream_settings::{Given, Reader, collide, own_subjects};
+use glocal_tenant::table::{Keys, Settings};
+use serde_json::Value;
+
+use crate::shared::streams::at_sites;
+use crate::shared::streams::bucket::Buckets;
+use crate::shared::streams::home::{self, Home};
+use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::output::complain;
+
+/// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home
+/// can follow the file.
+pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<Held> {
+    let usage = home.ask("usage", "USAGE", Value::Null).await?;
+    let marks = declared.into_iter().flat_map(|declared| {
+        let of_buckets = declared.buckets.iter().map(|entry| entry.settings.at_sites);
+        declared.streams.iter().map(|entry| entry.settings.at_sites).chain(of_buckets)
+    });
+    if marks.flatten().any(|is_marked| is_marked) {
+        at_sites::check_store(home, &usage)?;
+    }
+    let ends_schedules =
+        declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.takes_schedules == Some(false));
+    if ends_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
+        let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
+        return Err(with_hint(
+            error,
+            "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
+        ));
+    }
+    if declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.quarantine_bytes > Some(0)) {
+        home::check_quarantine_support(home, &usage)?;
+    }
+    let mut held = Held { usage, ..Held::default() };
+
+    for info in home.repeat("streams", || home.streams.list_streams()).await? {
+        let name = info.config.name.clone();
+        let is_needed = declared.is_none_or(|file| file.consumers.iter().any(|entry| entry.settings.stream == name));
+        let is_declared = declared.is_some_and(|file| file.streams.iter().any(|entry| entry.name == name));
+        if info.state.consumer_count > 0 && (is_needed || is_declared) {
+            let consumers = home.repeat(&name, || home.streams.list_consumers(&name)).await;
+            // Other consumers only improve a warning, so a client without the right to list them goes on.
+            let consumers = if is_needed { consumers? } else { consumers.unwrap_or_default() };
+            held.consumers.extend(consumers.into_iter().map(|one| ((name.clone(), one.name), one.config)));
+        }
+        held.streams.insert(name, info.config);
+    }
+    for kind in [BucketKind::KeyValue, BucketKind::Objects] {
+        let buckets =
+            home.streams.buckets(kind).await.map_err(|error| Buckets { home, kind }.advised("buckets", error))?;
+        held.buckets.extend(buckets.into_iter().map(|info| (info.stream.clone(), info)));
+    }
+    Ok(held)
+}
+
+/// Returns the tables for all that the home has and a file can declare.
+pub(super) fn render(held: &Held) -> String {
+    let mut text = String::new();
+    let mut push = |kind: &str, names: &[(&str, &str)], keys: &Keys| {
+        let names = names.iter().map(|(key, name)| format!("{key} = {}", quoted(name)));
+        // Writing to a string never fails.
+        let _ = writeln!(text, "\n[[{kind}]]\n{}", names.chain(lines(keys)).collect::<Vec<_>>().join("\n"));
+    };
+    for (name, config) in held.streams.iter().filter(|(name, _)| *name != RETAINED_STREAM) {
+        let kind = if name.starts_with("KV_") { BucketKind::KeyValue } else { BucketKind::Objects };
+        match held.buckets.get(name) {
+            Some(bucket) if bucket.origin.is_none() => {
+                let settings =
+                    Bucket { kind, config: bucket.config.clone(), at_sites: Some(site_mark::is_marked(config)) };
+                push("bucket", &[("name", &bucket.name)], &Bucket::keys(&settings));
+            }
+            _ if is_of_bucket(name) => {
+                complain("note", &format!("{name} is left out, because the file has no table for it"));
+            }
+            _ => push("stream", &[("name", name)], &Given::keys(config)),
+        }
+    }
+    for ((stream, name), config) in held.consumers.iter().filter(|(_, config)| is_of_workers(config)) {
+        let mut keys = Reader::keys(config);
+        if held.streams.get(stream).is_some_and(|stream| has_followed(config, stream)) {
+            keys.retain(|(key, _)| *key != "subjects");
+        }
+        push("consumer", &[("stream", stream), ("name", name)], &keys);
+    }
+    text
+}
+
+/// Returns true for a consumer that reads all subjects of its stream, and some former ones. A new tenant would refuse
+/// such a list.
+fn has_followed(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
+    let is_former = |filter| !stream.subjects.iter().any(|subject| collide(subject, filter));
+    let is_plain = stream.mirror.is_none() && site_mark::own_sources(stream).next().is_none();
+    is_plain && consumer.filters().any(is_former) && reads_all(consumer, own_subjects(stream).map(String::as_str))
+}
+
+/// Returns false for a consumer that a program makes for itself: a reader, a copy or a forward.
+fn is_of_workers(config: &ConsumerConfig) -> bool {
+    let is_pushed = serde_json::json!(config).get("deliver_subject").is_some();
+    let has_owner = ["glocal.copy", "forward_root"].iter().any(|key| config.metadata.contains_key(*key));
+    !config.durable_name.is_empty() && !is_pushed && !has_owner
+}

@@ -1,0 +1,137 @@
+//! `glocal disconnect`: closes one client's connection to a broker, or ends its stored MQTT sessions.
+
+mod stored;
+
+use std::process::ExitCode;
+
+use glocal_core::name::NodeId;
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
+use glocal_engine::inquiry::usage::Row;
+
+use crate::shared::connection::inquire::{Common, Prefer, Way};
+use crate::shared::ranking::remedy::Own;
+use crate::shared::ranking::view::{agent_name, revoke_command, session_name};
+use crate::shared::terminal::failure::{WithHint as _, usage, with_hint};
+use crate::shared::terminal::output;
+use crate::shared::terminal::runtime::block_on;
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal disconnect plant/b1:48392000017.3fa9c2     a session that 'glocal sessions' has listed
+  glocal disconnect plant/b1:48392000017.3fa9c2 --context admin
+                                                    from anywhere, as an administrator of its tenant
+  glocal disconnect plant/b1:48392000017.3fa9c2 --tenant acme --context root   as a superuser
+  glocal disconnect --stored acme/plant/press-7 --client-id line-2
+                                                    a stored MQTT session, with its waiting messages
+  glocal disconnect --stored acme/plant/press-7 --all --context admin
+                                                    all of them, at every store of the tenant
+
+A stored session is deleted whether or not its client is connected. When the command reports the
+deletion, the session is gone from the disk. Retained messages stay.
+With --stored, the exit code is 1 if there was no such session, or if a store has not confirmed the
+deletion.
+The client may connect again. 'glocal revoke --agent' keeps it out.";
+
+/// Arguments of `glocal disconnect`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Session as 'glocal sessions' names it, REGION/BROKER:NUMBER.RUN. With RUN, the name is refused after a restart
+    /// of the broker. A number alone is a session of this machine's broker.
+    #[arg(value_parser = session, required_unless_present = "stored")]
+    #[arg(conflicts_with_all = ["stored", "client_id", "all", "at"])]
+    session: Option<Session>,
+    #[command(flatten)]
+    flags: stored::Flags,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Clone, Debug)]
+struct Session {
+    node: Option<String>,
+    number: u64,
+    run: Option<String>,
+}
+
+fn session(text: &str) -> Result<Session, String> {
+    let (node, number) = text.rsplit_once(':').map_or((None, text), |(node, number)| (Some(node), number));
+    let (number, run) = number.split_once('.').map_or((number, None), |(number, run)| (number, Some(run.to_owned())));
+    match number.parse() {
+        Ok(number) if node.is_none_or(|node| NodeId::parse(node).is_ok()) => {
+            Ok(Session { node: node.map(str::to_owned), number, run })
+        }
+        _ => Err("a session such as plant/b1:48392000017 is needed; 'glocal sessions' lists them. A client's stored MQTT sessions need --stored".to_owned()),
+    }
+}
+
+/// Runs the command.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let Args { session, flags, common } = args;
+    let Some(session) = session else { return stored::run(flags, &common) };
+    let (row, own) = block_on(async {
+        let way = common.open(Prefer::Socket, false).await?;
+        let ended = end(&way, common.tenant.as_deref(), &session).await;
+        let own = match &way {
+            Way::Session(inquirer) => Some(Own::of(&inquirer.client.whoami())),
+            Way::Socket(_) => None,
+        };
+        way.close().await;
+        Ok((ended?, own))
+    })?;
+    let answer = serde_json::json!({
+        "disconnected": session_name(&row),
+        "tenant": row.tenant,
+        "agent": row.agent,
+    });
+    output::print(common.json, &answer, |out| {
+        out.line(&format!("disconnected {} of {}", session_name(&row).unwrap_or_default(), agent_name(&row)))?;
+        out.lines(
+            revoke_command(&row, &common, own.as_ref())
+                .map(|command| format!("it may connect again; to keep it out: {command}")),
+        )
+    })
+}
+
+async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
+    let question = Question::Disconnect { session: session.number, run: session.run.clone() };
+    match way {
+        Way::Session(inquirer) => {
+            // The broker of the context may have another session with the same number.
+            let Some(node) = &session.node else {
+                return Err(usage(
+                    "a number alone does not say which broker is meant",
+                    "use the session's full name, as 'glocal sessions' prints it",
+                ));
+            };
+            let mut desk = inquirer.desk(tenant).await?;
+            let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
+            if !brokers.contains(node) {
+                let cut = cuts.iter().find(|cut| cut.behind.contains(node));
+                let why = cut.map(|cut| format!(": {}", cut.text)).unwrap_or_default();
+                let error = anyhow::anyhow!("'{}' reaches no broker {node}{why}", desk.tenant);
+                return Err(with_hint(
+                    error,
+                    "'glocal sessions' lists its sessions, and the brokers that are out of reach",
+                ));
+            }
+            let ended = desk.ask(Some(node), question).await;
+            if tenant.is_none() && inquirer.client.whoami().role == "SUPERUSER" {
+                return ended.hint("for a session of another tenant, pass --tenant");
+            }
+            ended
+        }
+        Way::Socket(socket) => {
+            // This broker may have another session with the same number.
+            let own = socket.node()?;
+            if let Some(node) = session.node.as_ref().filter(|node| **node != own) {
+                return Err(usage(
+                    format!("the session is at {node}, but the broker of this machine is {own}"),
+                    "pass the --context of an administrator, or run the command on that broker's machine",
+                ));
+            }
+            socket.ask(tenant, &question).await
+        }
+    }
+}

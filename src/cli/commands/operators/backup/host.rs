@@ -1,0 +1,65 @@
+//! Gives a backup or a restore its terminal and the programs of the system, and converts errors in both directions.
+
+use std::process::Command;
+
+use glocal_backup::{BackupError, Host, Progress};
+use indicatif::ProgressBar;
+
+use crate::shared::machine::installation::succeed;
+use crate::shared::terminal::failure::{hint_of, usage, with_hint};
+use crate::shared::terminal::output::complain;
+use crate::shared::terminal::progress::progress;
+
+pub(super) struct Terminal;
+
+impl Host for Terminal {
+    fn warn(&self, text: &str) {
+        complain("warning", text);
+    }
+
+    fn note(&self, text: &str) {
+        complain("note", text);
+    }
+
+    fn progress(&self, total_bytes: Option<u64>) -> Box<dyn Progress> {
+        Box::new(Bar(progress(total_bytes)))
+    }
+
+    fn run(&self, program: &str, arguments: &[&str]) -> Result<(), BackupError> {
+        succeed(Command::new(program).args(arguments)).map_err(|error| for_library(&error))
+    }
+}
+
+struct Bar(ProgressBar);
+
+impl Progress for Bar {
+    fn describe(&self, work: String) {
+        self.0.set_message(work);
+    }
+
+    fn advance(&self, bytes: u64) {
+        self.0.inc(bytes);
+    }
+
+    fn hide_during(&self, print: &dyn Fn()) {
+        self.0.suspend(print);
+    }
+
+    fn clear(&self) {
+        self.0.finish_and_clear();
+    }
+}
+
+/// Returns an error of the library with its hint and its exit code.
+pub(super) fn for_user(error: BackupError) -> anyhow::Error {
+    match error.hint() {
+        Some(hint) if error.is_usage() => usage(error.to_string(), hint),
+        Some(hint) => with_hint(error.into(), hint),
+        None => error.into(),
+    }
+}
+
+/// Returns an error of this program in the form in which the library passes it back.
+pub(super) fn for_library(error: &anyhow::Error) -> BackupError {
+    BackupError::Host { cause: format!("{error:#}"), hint: hint_of(error).map(str::to_owned) }
+}

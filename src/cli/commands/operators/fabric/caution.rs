@@ -1,0 +1,92 @@
+//! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed.
+//! The *plan*, the file that describes the fabric, does not show these.
+
+use glocal_config::Config;
+use glocal_controller::issuer::Dependant;
+use glocal_controller::single_port_warning;
+use glocal_core::access::bundle::Site;
+use glocal_core::listener::Listener;
+use glocal_fabric::Plan;
+use glocal_fabric::plan::TenantPlan;
+use glocal_protocol::Request;
+use glocal_protocol::status::{Status, WaitingCopy};
+
+use crate::shared::control::controller::Control;
+use crate::shared::machine::socket;
+use crate::shared::terminal::output::{complain, counted};
+
+/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has
+/// warned.
+pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> bool {
+    // From then on the controller warns itself. It also knows the flags and variables of its start.
+    if old.controller().is_some_and(|node| node.ports.get(Listener::Single).is_some()) {
+        return false;
+    }
+    // A configuration that cannot be read has its own reports.
+    let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return false };
+    let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
+    complain("warning", &format!("with this plan, {warning}"));
+    true
+}
+
+/// Names the brokers and clients that could no longer renew, because the `new` plan drops their address of the
+/// controller.
+pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> anyhow::Result<()> {
+    let kept = new.controller_addresses();
+    let dropped = Vec::from_iter(old.controller_addresses().into_iter().filter(|address| !kept.contains(address)));
+    // The search reads every client's file.
+    if dropped.is_empty() {
+        return Ok(());
+    }
+    let stranded = control.decide(|issuer| Ok(issuer.dependants(|address| dropped.contains(address))?))?;
+    if !stranded.is_empty() {
+        let advice = "they could not renew; keep it until 'glocal status' no longer names them";
+        complain(
+            "warning",
+            &format!("this plan drops an address of the controller, but {}: {advice}", Dependant::describe(&stranded)),
+        );
+    }
+    Ok(())
+}
+
+/// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its
+/// streams are moved.
+pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
+    for tenant in &old.tenants {
+        let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
+        let is_renamed = |site: &&Site| site.broker().is_some_and(|broker| next.site_at(broker).is_some());
+        for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()).filter(is_renamed) {
+            let title = format!("site {} of {}", site.name, tenant.id);
+            let Some(copies) = status_of_home(control, tenant).and_then(|status| status.waiting_copies) else {
+                complain(
+                    "note",
+                    &format!("only the home knows if {title} has a backlog; 'glocal stream list' shows it"),
+                );
+                continue;
+            };
+            for copy in copies.iter().filter(|copy| copy.site == site.name.as_str()) {
+                warn_of_backlog(&title, copy);
+            }
+        }
+    }
+}
+
+/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, and reports its
+/// copies.
+pub(super) fn status_of_home(control: &Control, tenant: &TenantPlan) -> Option<Status> {
+    let status: Status =
+        socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
+    let is_home = tenant.streams.as_ref()?.home.brokers().iter().any(|broker| broker.to_string() == status.node);
+    let is_serving = status.refused_streams.is_empty() && status.cell.as_ref().is_none_or(|cell| cell.answers);
+    (is_home && is_serving && status.waiting_copies.is_some()).then_some(status)
+}
+
+fn warn_of_backlog(site: &str, WaitingCopy { stream, origin, state, lag, .. }: &WaitingCopy) {
+    let backlog = match lag {
+        // A source that copies from all sites also lists those that lack the origin stream. They have nothing to lose.
+        0 if state == "missing" => return,
+        0 => "may have messages".to_owned(),
+        lag => format!("has at least {}", counted(*lag, "message")),
+    };
+    complain("warning", &format!("{site} {backlog} in {origin} that the home's {stream} has not copied ({state})"));
+}

@@ -1,0 +1,123 @@
+//! `glocal fabric remove region`: closes a place with its brokers, sites and clients.
+//!
+//! The clients go first, so that nothing new arrives while the homes take the last messages of the sites.
+
+use std::process::ExitCode;
+
+use glocal_controller::directory::Change;
+use glocal_controller::edit::removals;
+use glocal_controller::names::Holder;
+use glocal_core::access::bundle::{Revocation, Site};
+use glocal_core::name::Label;
+use glocal_core::time::UnixTime;
+use glocal_fabric::Plan;
+use glocal_fabric::apply::now;
+use glocal_fabric::bundle::Revocations;
+use glocal_fabric::plan::TenantPlan;
+use serde_json::json;
+
+use super::drain::Drain;
+use super::last_usage::LastUsage;
+use super::{RemoveArgs, confirm};
+use crate::shared::control::controller::{Control, advised};
+use crate::shared::terminal::input::is_interactive;
+use crate::shared::terminal::output::complain;
+
+pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
+    let turn = control.turn()?;
+    let mut draft = turn.draft().map_err(advised)?;
+    draft.remove_region(region)?;
+    let old = draft.before();
+    // Nobody is revoked for a removal that would fail.
+    turn.preview(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
+    drop(turn);
+    let new = control.directory.parse(&draft.text()).map_err(advised)?;
+    let mut lost = removals(old, &new);
+    lost.push(format!("all clients of region {region}"));
+    let drain = Drain::between(control, old, &new, args.force)?;
+    drain.check_links()?;
+    if !args.yes && is_interactive() {
+        confirm(&lost)?;
+    }
+
+    let turn = control.turn()?;
+    let changed = turn.revoke(revocations(control, old, region)?, control.change()).map_err(advised)?;
+    drop(turn);
+    let spread = control.spread(&changed)?;
+    let last_usage = LastUsage::of(control, old, region, &spread);
+    let mut silent = spread.lacking(old, None);
+    silent.retain(|broker| broker.split('/').next() == Some(region.as_str()));
+    let left: Vec<_> = silent.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
+    let state = "the clients are revoked, and the brokers stay";
+    drain.require_none(&left, state)?;
+    // Clients of other regions, and those of a tenant's own CA, may still use these brokers.
+    if left.is_empty() {
+        drain.run(state)?;
+    }
+    last_usage.wait(&silent);
+
+    // A client may have joined meanwhile.
+    let turn = control.turn()?;
+    let mut draft = turn.draft().map_err(advised)?;
+    draft.remove_region(region)?;
+    let change =
+        Change { plan: Some(draft.text()), revocations: revocations(control, old, region)?, ..control.change() };
+    let changed = turn.apply(change).map_err(advised)?;
+    drop(turn);
+    last_usage.close();
+    for node in old.nodes.iter().filter(|node| node.id.region() == region) {
+        complain("note", &format!("stop {}, and erase its disk", node.id));
+    }
+    for tenant in old.tenants.iter().filter(|tenant| tenant.regions.contains(region) && tenant.has_own_ca()) {
+        let text =
+            format!("clients of the own CA of {} are not revoked, and return if it gets the region again", tenant.id);
+        complain("warning", &text);
+    }
+    let done: Vec<_> = lost.iter().map(|what| format!("removed {what}")).collect();
+    control.conclude(&changed, &done, json!({"removed": lost}), args.common.json)
+}
+
+/// Returns the revocations of the region's clients in all tenants.
+fn revocations(control: &Control, plan: &Plan, region: &Label) -> anyhow::Result<Revocations> {
+    control.decide(|issuer| {
+        let mut revocations = Revocations::default();
+        for tenant in plan.tenants.iter().filter(|tenant| tenant.regions.contains(region)) {
+            // With an own CA, a revocation of the whole region would also hit each certificate that names no region.
+            let all = if tenant.has_own_ca() {
+                let clients = issuer.clients(Some(&tenant.id))?;
+                let holders = clients.iter().filter_map(|client| Holder::agent(&client.name).ok());
+                holders.filter(|one| one.place().region() == region).map(|one| issuer.revocation_of(&one)).collect()
+            } else {
+                let before = UnixTime(now().0 + 1);
+                let whole = [Revocation::IssuedBefore { region: region.clone(), agent: None, before }];
+                let mut all = control.directory.missed_by(&tenant.id, &whole, now());
+                all.extend(whole);
+                all
+            };
+            revocations.of_agents.insert(tenant.id.clone(), all);
+        }
+        Ok(revocations)
+    })
+}
+
+fn sites_in<'p>(plan: &'p Plan, region: &'p Label) -> impl Iterator<Item = (&'p TenantPlan, &'p Site)> {
+    let sites = plan.tenants.iter().flat_map(|tenant| tenant.sites.iter().map(move |site| (tenant, site)));
+    sites.filter(move |(_, site)| site.terms.home.brokers().iter().any(|broker| broker.region() == region))
+}
+
+/// Says that the clients of a region outlast the removal of its last site or broker.
+pub(super) fn tell_of_clients(old: &Plan, new: &Plan) {
+    let count = |plan: &Plan, region: &Label| {
+        (plan.nodes.iter().filter(|node| node.id.region() == region).count(), sites_in(plan, region).count())
+    };
+    let has_shrunk =
+        |region: &&Label| count(old, region) != count(new, region) && old.tenants.len() == new.tenants.len();
+    let is_of_controller = |region: &&Label| new.controller().is_some_and(|node| node.id.region() == *region);
+    for region in old.regions.iter().filter(has_shrunk).filter(|region| !is_of_controller(region)) {
+        let text = format!(
+            "the clients of {region} keep working, at every broker of their tenant; if the place has closed, \
+             'glocal fabric remove region {region}' ends them"
+        );
+        complain("note", &text);
+    }
+}

@@ -1,0 +1,66 @@
+//! Asks the controller which clients an administrator has enrolled, and which clients it cannot know.
+
+use std::collections::BTreeSet;
+
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::EnrollError;
+use glocal_enroll::api::{self, Enrolled};
+
+use crate::shared::control::actor::{Actor, call};
+use crate::shared::control::tokens;
+
+const OLD_CONTROLLER: &str =
+    "the controller has a release before 0.9.0, which forgets enrollers 90 days after their tokens' end";
+
+/// The controller's answer.
+pub(super) struct Found {
+    /// Clients with a key of the administrator's tokens that is not revoked.
+    pub(super) names: BTreeSet<String>,
+    /// Clients whose enroller is not known.
+    pub(super) unknown: Vec<String>,
+    /// Reasons why further clients may exist, in words.
+    pub(super) gaps: Vec<String>,
+}
+
+/// Without an administrator, the answer has only gaps.
+pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> anyhow::Result<Found> {
+    let enrolled = match actor {
+        Actor::Operator(control) => {
+            Some(control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.enrolled(tenant, by)?)))?)
+        }
+        Actor::Administrator(options) => {
+            let query = by.map(|by| format!("?region={}&name={}", by.region(), by.agent())).unwrap_or_default();
+            let route = format!("{}{query}", api::ENROLLED);
+            call(options, async |controller| match controller.get(&route).await {
+                // An earlier release lacks the route. Any other cause also fails the list of tokens.
+                Err(EnrollError::Refused(_)) => Ok(None),
+                answer => answer.map(Some),
+            })?
+        }
+    };
+    let Some(Enrolled { names, unknown, unrecorded_until, has_own_ca }) = enrolled else {
+        return from_tokens(actor, by);
+    };
+    let mut gaps = Vec::new();
+    gaps.extend(unrecorded_until.map(|end| {
+        format!(
+            "the controller was restored, and knows a client that has joined after the backup only from its next renewal on; \
+             such clients can work or renew until {end}"
+        )
+    }));
+    // Tokens give no certificate of that CA.
+    if has_own_ca && by.is_none() {
+        gaps.push(format!("the controller does not know the clients of the own CA of '{tenant}'"));
+    }
+    Ok(Found { names: names.into_iter().collect(), unknown, gaps })
+}
+
+fn from_tokens(actor: &Actor, by: Option<&NodeId>) -> anyhow::Result<Found> {
+    let Some(by) = by.map(ToString::to_string) else {
+        let gap = "the controller has a release before 0.9.0, and does not say whether it knows all clients";
+        return Ok(Found { names: BTreeSet::new(), unknown: Vec::new(), gaps: vec![gap.to_owned()] });
+    };
+    let own = tokens::list(actor)?.into_iter().filter(|token| token.by.as_ref() == Some(&by));
+    let names = own.flat_map(|token| token.enrolled).collect();
+    Ok(Found { names, unknown: Vec::new(), gaps: vec![OLD_CONTROLLER.to_owned()] })
+}

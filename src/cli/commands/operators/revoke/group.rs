@@ -1,0 +1,193 @@
+//! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has
+//! enrolled.
+//!
+//! A revocation names one client, so only the names that the controller knows can be revoked. If it may lack some, the
+//! command revokes the known ones, says what it cannot know, and fails.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::Chain;
+use glocal_enroll::api::TokenInfo;
+use glocal_fabric::safeguard::Consent;
+use serde_json::json;
+
+use super::enrolled::{self, Found};
+use super::{parse_agent, schedules_stay, still_connects};
+use crate::shared::control::actor::{Actor, Common};
+use crate::shared::control::controller::{advised, with_tenant_id};
+use crate::shared::control::left_schedules::Left;
+use crate::shared::control::revocation::{revocations, revoke};
+use crate::shared::control::{client_list, reach, tokens};
+use crate::shared::terminal::failure::with_hint;
+use crate::shared::terminal::input::{agrees, is_interactive};
+use crate::shared::terminal::output::{self, complain, counted, note};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Choice<'c> {
+    /// `<tenant>/<region>/<beginning of a name>`.
+    Prefix(&'c str),
+    /// `<tenant>/<region>/<name>` of an administrator.
+    EnrolledBy(&'c str),
+}
+
+/// A choice with the id of its tenant.
+struct Group {
+    tenant: TenantId,
+    prefix: String,
+    /// The administrator that has enrolled them.
+    by: Option<NodeId>,
+}
+
+impl Group {
+    fn of(choice: Choice<'_>, actor: &Actor) -> anyhow::Result<Self> {
+        // Any letter completes a prefix to a name.
+        let name = match choice {
+            Choice::Prefix(prefix) => format!("{prefix}x"),
+            Choice::EnrolledBy(name) => name.to_owned(),
+        };
+        let mut name = match actor {
+            Actor::Operator(control) => with_tenant_id(&control.directory.applied()?, &name)?,
+            Actor::Administrator(_) => name,
+        };
+        let (tenant, place) = parse_agent(&name)?;
+        if matches!(choice, Choice::EnrolledBy(_)) {
+            return Ok(Self { prefix: format!("{tenant}/"), tenant, by: Some(place) });
+        }
+        name.pop();
+        Ok(Self { tenant, prefix: name, by: None })
+    }
+
+    fn has_token(&self, token: &TokenInfo) -> bool {
+        !token.purpose.broker
+            && token.purpose.name.starts_with(&self.prefix)
+            && (self.by.is_none() || token.by == self.by.as_ref().map(ToString::to_string))
+    }
+
+    /// Returns the names in the group that are not revoked yet, and the limits of that knowledge.
+    fn find(&self, actor: &Actor) -> anyhow::Result<Found> {
+        let mut clients = client_list::list(actor, Some(self.tenant.as_str()))?;
+        let mut found = enrolled::find(actor, &self.tenant, self.by.as_ref())?;
+        let names = &mut found.names;
+        if self.by.is_none() {
+            clients.retain(|client| client.state != "revoked" || !client.earlier_keys.is_empty());
+            names.extend(clients.into_iter().map(|client| client.name).filter(|name| name.starts_with(&self.prefix)));
+        }
+        match actor {
+            Actor::Operator(control) if self.by.is_none() => {
+                let (plan, bundle) = (control.directory.applied()?, control.directory.bundle()?);
+                let planned = plan
+                    .agents
+                    .iter()
+                    .filter(|one| bundle.revoked_before(&one.tenant, &one.region, &one.name, false).is_none());
+                let planned = planned.map(|one| format!("{}/{}/{}", one.tenant, one.region, one.name));
+                names.extend(planned.filter(|name| name.starts_with(&self.prefix)));
+            }
+            Actor::Operator(_) => {}
+            Actor::Administrator(options) => {
+                let own = glocal_devices::agent_name(&Chain::of(options)?);
+                if names.remove(&own) {
+                    complain("note", &format!("your own name stays; 'glocal revoke --agent {own}' ends it"));
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+pub(super) fn run(
+    choice: Choice<'_>,
+    is_confirmed: bool,
+    consent: &Consent,
+    common: &Common,
+) -> anyhow::Result<ExitCode> {
+    let actor = common.actor()?;
+    let group = Group::of(choice, &actor)?;
+    let found = group.find(&actor)?;
+    let listed = &found.names;
+    let open: Vec<_> = tokens::list(&actor)?.into_iter().filter(|token| token.state == "open").collect();
+    let (ended, others): (Vec<_>, Vec<_>) = open.iter().partition(|token| group.has_token(token));
+    if listed.is_empty() && ended.is_empty() {
+        require_whole(&found)?;
+        let error = anyhow!("this fits no open token, and no client that is not revoked yet");
+        return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
+    }
+    // No token ends for a revocation that would be refused.
+    if let Actor::Operator(control) = &actor {
+        let check = || {
+            let revocations = revocations(control, &group.tenant, &places_of(listed)?)?;
+            control.directory.check_revocations(&revocations, consent).map_err(advised)
+        };
+        control.installation.as_owner(check)?;
+    }
+    if !is_confirmed && is_interactive() {
+        listed.iter().for_each(|name| note(&format!("would revoke {name}")));
+        let question =
+            format!("Revoke {}, and end {}?", counted(listed.len(), "client"), counted(ended.len(), "token"));
+        anyhow::ensure!(agrees(&question)?, "nothing was revoked");
+    }
+    for token in &ended {
+        tokens::end(&actor, &token.id)?;
+    }
+    let is_wider =
+        |token: &&&TokenInfo| token.purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start));
+    for TokenInfo { id, purpose, .. } in others.iter().filter(|_| group.by.is_none()).filter(is_wider) {
+        complain(
+            "warning",
+            &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
+        );
+    }
+
+    // A token may have enrolled a further client meanwhile.
+    let names = listed | &group.find(&actor)?.names;
+    let places = places_of(&names)?;
+    let wait = common.change.wait;
+    let revoked = if places.is_empty() { None } else { Some(revoke(&actor, &group.tenant, &places, consent, wait)?) };
+    let open = revoked.as_ref().and_then(|revoked| revoked.open.as_deref());
+    let ids: Vec<_> = ended.iter().map(|token| &token.id).collect();
+    let version = revoked.as_ref().map(|revoked| revoked.version);
+    let mut document = json!({
+        "version": version,
+        "revoked_clients": names,
+        "deleted_tokens": ids,
+        "still_connects_at": open,
+        "unknown_enroller": found.unknown,
+        "unchecked": found.gaps,
+    });
+    let left = if places.is_empty() { Left::default() } else { Left::of(&actor, &group.tenant, &places) };
+    left.add_to(&mut document);
+    left.warn();
+    output::print(common.json, &document, |out| {
+        out.lines(ids.iter().map(|id| format!("token {id} has ended")))?;
+        out.lines(names.iter().map(|name| format!("revoked {name}")))?;
+        out.lines(revoked.iter().map(|_| schedules_stay(&group.tenant)))?;
+        out.lines(still_connects("each of them", open.unwrap_or_default()))
+    })?;
+    require_whole(&found)?;
+    version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the group may have further clients.
+fn require_whole(found: &Found) -> anyhow::Result<()> {
+    let mut lines = found.gaps.clone();
+    if !found.unknown.is_empty() {
+        lines.push(format!(
+            "the controller does not know who has enrolled these clients, whose records are from before release 0.9.0 or lost \
+             in a restore: {}",
+            found.unknown.join(", ")
+        ));
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let hint = "more clients may belong to this group, and can still connect; revoke each suspect client with \
+                --agent, or give it a new key with 'glocal enrol --replace'";
+    Err(with_hint(anyhow!(lines.join("\n")), hint))
+}
+
+fn places_of(names: &BTreeSet<String>) -> anyhow::Result<Vec<NodeId>> {
+    names.iter().map(|name| Ok(parse_agent(name)?.1)).collect()
+}

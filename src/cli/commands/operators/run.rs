@@ -1,0 +1,227 @@
+//! `glocal run`: runs a broker until a signal stops it.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use glocal_config::{self, Config};
+use glocal_controller::follower::Wait;
+use glocal_node::Node;
+use glocal_node::ops::service::{START_PATIENCE, ServiceManager};
+use glocal_node::ops::telemetry;
+use glocal_node::ops::waiting::WaitingSocket;
+use glocal_os::descriptors;
+
+use self::signals::{Request, Signals};
+use crate::shared::machine::installation::{self, detach};
+use crate::shared::terminal::failure;
+use crate::shared::terminal::input::key_value;
+
+mod allocator;
+mod signals;
+
+/// Maximum time for writing the final error of a failed broker to standard error.
+const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which a waiting broker checks if a call to its controller has failed.
+const WAIT_LOOK: Duration = Duration::from_secs(1);
+
+const EXAMPLES: &str = "\
+Examples:
+  glocal run -c ~/.local/share/glocal/node.toml       the broker of 'glocal init' or 'glocal join'
+  glocal run -c fabric/nodes/hq-broker/node.toml      a broker of 'glocal fabric apply --out fabric'
+  glocal run -c node.toml -D broker_port=0 -D ready_file=ready.json   on any free port
+  GLOCAL_LOG=debug glocal run -c node.toml            logs more
+
+The broker loads changed files automatically, and immediately on SIGHUP or 'glocal reload'.
+Stop it with SIGTERM or Ctrl-C: it informs its clients and waits for lame_duck_ms, then passes on
+accepted messages for up to drain_ms. A second signal stops it at once.";
+
+/// Arguments of `glocal run`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// Configuration file of the broker.
+    #[arg(short, long, value_name = "FILE")]
+    config: PathBuf,
+
+    /// Overrides a setting of the environment and of the file.
+    #[arg(short = 'D', value_name = "KEY=VALUE", value_parser = key_value)]
+    define: Vec<(String, String)>,
+    /// Set by the commands that leave a broker in the background.
+    #[arg(long, hide = true)]
+    report_ready: bool,
+    /// Set by the same commands: the file behind standard error, which the broker rotates.
+    #[arg(long, hide = true, value_name = "FILE")]
+    rotate_log: Option<PathBuf>,
+}
+
+/// Runs the command. A blocked standard error never prevents the broker from ending.
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    allocator::restart_with_settings();
+    let ended = serve(args);
+    telemetry::finish();
+    let Err(error) = ended else { return ended };
+    let (sender, report) = mpsc::channel();
+    std::thread::spawn(move || sender.send(failure::report(&error)));
+    Ok(report.recv_timeout(FINAL_ERROR_TIMEOUT).unwrap_or(ExitCode::FAILURE))
+}
+
+fn serve(args: Args) -> anyhow::Result<ExitCode> {
+    let mut signals = Signals::take()?;
+    let Args { config, define, report_ready, rotate_log } = args;
+    let loaded = Config::load(&config, &define, glocal_config::environment())?;
+    installation::refuse_unfinished_restore(&loaded.config.state_dir)?;
+    telemetry::start(&loaded.config, rotate_log);
+    for glocal_config::Note { warning, what } in &loaded.notes {
+        if *warning { tracing::warn!("{what}") } else { tracing::info!("{what}") }
+    }
+    switch_guards_off()?;
+    descriptors::raise_limit();
+    let threads = loaded.config.runtime_threads;
+    let manager = std::env::var_os("NOTIFY_SOCKET").map(|address| ServiceManager::open(&address).map(Arc::new));
+    let manager = manager.transpose().context("NOTIFY_SOCKET")?;
+    let Some(config) = caught_up(loaded.config, &define, &mut signals, manager.as_deref(), report_ready)? else {
+        return Ok(ExitCode::SUCCESS);
+    };
+    let prepared = glocal_node::prepare(config)?.with_overrides(define);
+    let runtime = glocal_node::session_runtime(threads)?;
+
+    runtime.block_on(async {
+        let node = Node::start(prepared).await?;
+        glocal_controller::start(node.context())?;
+        if report_ready {
+            detach::report_ready();
+        }
+        if let Some(manager) = manager.clone() {
+            let context = node.context().clone();
+            tokio::spawn(async move { manager.serve(&context, watchdog()).await });
+        }
+        loop {
+            tokio::select! {
+                request = signals.next() => match request {
+                    Request::Leave => break,
+                    // Log rotation also sends SIGHUP, so a reload must not close any bridge.
+                    Request::Reload => {
+                        let context = node.context();
+                        // The reload logs all refusals itself.
+                        let _ = context.reloader.reload(context).await;
+                    }
+                },
+                () = node.broken() => anyhow::bail!("the broker has failed; see its log"),
+            }
+        }
+
+        let waits = Duration::from_millis(node.context().config().lame_duck_ms + node.context().config().drain_ms);
+        // The report runs beside the shutdown, so a manager that does not take it causes no delay.
+        let report = async {
+            if let Some(manager) = manager {
+                manager.stopping(waits).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = report => {}
+            () = node.leave() => {}
+            () = signals.leave() => tracing::warn!("second signal: stopping at once"),
+        }
+        anyhow::Ok(())
+    })?;
+    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the
+/// controller.
+fn caught_up(
+    config: Config,
+    define: &[(String, String)],
+    signals: &mut Signals,
+    manager: Option<&ServiceManager>,
+    is_detached: bool,
+) -> anyhow::Result<Option<Config>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut has_waited = false;
+    let wait = RefCell::default();
+    let shown = async {
+        has_waited = true;
+        show_wait(&config, &wait, manager).await
+    };
+    let has_changed = runtime.block_on(async {
+        tokio::select! {
+            // Without anything to wait for, no signal is taken from the running broker, and no socket is opened.
+            biased;
+            result = glocal_controller::catch_up(&config, &wait) => anyhow::Ok(Some(result?)),
+            () = signals.leave() => Ok(None),
+            failed = shown => match failed? {},
+            never = release_command(&wait), if is_detached => match never {},
+        }
+    })?;
+    if let Some(manager) = manager.filter(|_| has_waited) {
+        manager.notify("STATUS=");
+    }
+    Ok(match has_changed {
+        Some(true) => Some(Config::load(&config.file, define, glocal_config::environment())?.config),
+        Some(false) => Some(config),
+        None => None,
+    })
+}
+
+/// Tells commands and the service manager that the broker waits. Returns only if the operators' socket cannot be
+/// opened.
+async fn show_wait(
+    config: &Config,
+    wait: &RefCell<Wait>,
+    manager: Option<&ServiceManager>,
+) -> anyhow::Result<Infallible> {
+    let socket = WaitingSocket::open(&config.state_dir)?;
+    let extend_start = async {
+        let Some(manager) = manager else { return std::future::pending().await };
+        let status = || format!("Waiting for the controller with no port open, because {}", wait.borrow().cause());
+        manager.waiting(status, watchdog()).await
+    };
+    tokio::select! {
+        never = socket.serve(|| wait.borrow().to_string()) => Ok(never),
+        never = extend_start => Ok(never),
+    }
+}
+
+/// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not
+/// count.
+async fn release_command(wait: &RefCell<Wait>) -> Infallible {
+    tokio::time::sleep(START_PATIENCE).await;
+    while !wait.borrow().has_failed() {
+        tokio::time::sleep(WAIT_LOOK).await;
+    }
+    detach::report_waiting();
+    std::future::pending().await
+}
+
+/// Returns the time limit of the service manager's watchdog for this process, as in sd_watchdog_enabled(3).
+fn watchdog() -> Option<Duration> {
+    let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+    number("WATCHDOG_USEC").filter(|micros| is_ours && *micros > 0).map(Duration::from_micros)
+}
+
+/// Switches off the guards that a test names. Exists only in test builds.
+#[cfg(glocal_guards)]
+fn switch_guards_off() -> anyhow::Result<()> {
+    let names = std::env::var("GLOCAL_GUARDS_OFF").unwrap_or_default();
+    let unknown = glocal_core::guard::switch_off(&names);
+    anyhow::ensure!(unknown.is_empty(), "GLOCAL_GUARDS_OFF: no such guard: {}", unknown.join(", "));
+    if !names.is_empty() {
+        tracing::warn!("TEST BUILD: guards switched off: {names}");
+    }
+    Ok(())
+}
+
+#[cfg(not(glocal_guards))]
+#[expect(clippy::unnecessary_wraps, reason = "the test-only build can refuse")]
+fn switch_guards_off() -> anyhow::Result<()> {
+    Ok(())
+}

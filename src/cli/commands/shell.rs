@@ -1,0 +1,3 @@
+//! Commands for the user's shell.
+
+pub(crate) mod completions;

@@ -1,0 +1,205 @@
+//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`.
+//! They go to the socket of this machine's broker, or to any broker over a client connection.
+
+mod inquirer;
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use glocal_core::name::TenantId;
+use glocal_core::text::shell_word;
+use glocal_engine::inquiry::Question;
+use glocal_protocol::status::Status;
+use glocal_protocol::{RefusalCode, Request};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::connect::ConnectArgs;
+use crate::shared::machine::installation::controller_flag;
+use crate::shared::machine::socket::{Broker, Refused};
+use crate::shared::machine::state_dir::{default_directory, sudo_or};
+use crate::shared::terminal::failure::{usage, with_hint};
+use crate::shared::terminal::output::complain;
+use crate::shared::terminal::units::seconds;
+
+pub(crate) use inquirer::{Desk, Inquirer};
+
+/// Version of the releases that take no inquiries. Their refusals have no code.
+const WITHOUT_INQUIRIES: &str = "0.1.0";
+
+/// Flags that say whom a command asks, and about which tenant.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Common {
+    /// Asks only about this tenant.
+    #[arg(long, value_parser = tenant)]
+    pub(crate) tenant: Option<String>,
+    /// Prints JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Maximum time to wait for a broker's response, such as 500ms; a number alone means seconds.
+    #[arg(short, long, value_name = "DURATION", default_value = "5", value_parser = seconds)]
+    timeout: Duration,
+    #[command(flatten)]
+    broker: Broker,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+fn tenant(text: &str) -> Result<String, String> {
+    TenantId::check(text)
+        .map(|()| text.to_owned())
+        .map_err(|error| format!("{error}; 'glocal fabric tenants' lists the ids"))
+}
+
+/// Way to the brokers.
+pub(crate) enum Way {
+    /// The socket of this machine's broker, which answers about all of its tenants.
+    Socket(Socket),
+    /// A session, which reaches all brokers of a tenant.
+    Session(Inquirer),
+}
+
+/// Way that a command takes if no flag chooses one, and both are there.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prefer {
+    Socket,
+    Context,
+}
+
+/// Broker that has not answered.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct Silent {
+    pub(crate) node: String,
+    pub(crate) reason: String,
+}
+
+impl Common {
+    /// Opens the way that the flags name. With `reconnect`, a session survives a restart of its broker.
+    pub(crate) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<Way> {
+        if self.uses_socket(prefer)? {
+            return Ok(Way::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
+        }
+        Ok(Way::Session(Inquirer::new(self.connect.connect(reconnect).await?, self.timeout)))
+    }
+
+    fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
+        if self.broker.is_named() && self.connect.has_context_flag() {
+            return Err(usage(
+                "--context asks the fabric, but --dir and --socket ask one broker of this machine",
+                "pass only one of them",
+            ));
+        }
+        if self.broker.is_named() || self.connect.names_agent() || self.connect.names_server() {
+            return Ok(self.broker.is_named());
+        }
+        let socket = self.broker.clone().socket().ok();
+        let has_socket = socket.as_deref().is_some_and(is_served);
+        match (has_socket, self.connect.options().is_ok()) {
+            (false, false) => Err(usage(
+                "no broker runs on this machine for this user, and there is no current context",
+                sudo_or("name a broker here with --state-dir, or a client with --context"),
+            )),
+            (true, true) => Ok(prefer == Prefer::Socket),
+            (true, false) => Ok(true),
+            (false, true) => {
+                if socket.is_some() && prefer == Prefer::Socket {
+                    complain(
+                        "warning",
+                        "the broker of this machine does not run, so the current context asks the fabric",
+                    );
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// Returns the flags with which a further command takes the same way, each with a space before it.
+    pub(crate) fn flags(&self) -> String {
+        if !self.broker.is_named() {
+            return self.connect.flags();
+        }
+        let socket = self.broker.clone().socket().unwrap_or_default();
+        let is_default = socket.parent() == default_directory().as_deref();
+        if is_default {
+            String::new()
+        } else {
+            format!(" --socket {}", shell_word(socket.as_os_str().as_encoded_bytes()))
+        }
+    }
+
+    /// Returns the flag that names the controller, if the broker of the socket is the controller.
+    pub(crate) fn controller_flag(&self) -> Option<String> {
+        controller_flag(self.broker.clone().socket().ok()?.parent()?)
+    }
+}
+
+/// Returns false if there is no socket, or only one that a crashed broker has left.
+fn is_served(socket: &Path) -> bool {
+    let is_dead = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    socket.exists() && !glocal_os::socket::connect(socket).is_err_and(is_dead)
+}
+
+impl Way {
+    /// Ends the session, if there is one.
+    pub(crate) async fn close(self) {
+        if let Self::Session(inquirer) = self {
+            inquirer.close().await;
+        }
+    }
+}
+
+/// Socket of this machine's broker.
+#[derive(Clone)]
+pub(crate) struct Socket {
+    broker: Broker,
+    timeout: Duration,
+}
+
+impl Socket {
+    /// Asks about one tenant, or about all.
+    pub(crate) async fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        tenant: Option<&str>,
+        question: &Question,
+    ) -> anyhow::Result<T> {
+        let request = Request::Ask(tenant.map(str::to_owned), question.clone());
+        let socket = self.clone();
+        tokio::task::spawn_blocking(move || match socket.report(&request) {
+            Err(error) if socket.is_too_old(&error) => {
+                Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this release"))
+            }
+            answer => answer,
+        })
+        .await?
+    }
+
+    /// Returns the name of the broker.
+    pub(crate) fn node(&self) -> anyhow::Result<String> {
+        Ok(self.status()?.node)
+    }
+
+    /// Returns true if the broker has refused a question because its release does not know it.
+    fn is_too_old(&self, error: &anyhow::Error) -> bool {
+        let Some(Refused(refusal)) = error.downcast_ref::<Refused>() else { return false };
+        match refusal.code {
+            Some(code) => code == RefusalCode::UnknownRequest,
+            None => self.status().is_ok_and(|status| status.version == WITHOUT_INQUIRIES),
+        }
+    }
+
+    fn status(&self) -> anyhow::Result<Status> {
+        self.report(&Request::Status(None))
+    }
+
+    fn report<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
+        Ok(self.broker.clone().ask(request, self.timeout)?.report)
+    }
+}
+
+/// Warns of the brokers that have not answered.
+pub(crate) fn warn_of(silent: &[Silent]) {
+    for Silent { node, reason } in silent {
+        complain("warning", &format!("no answer from {node}: {reason}"));
+    }
+}

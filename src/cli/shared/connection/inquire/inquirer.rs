@@ -1,0 +1,241 @@
+//! Sends *inquiries*, diagnostic requests to brokers, over a client connection. Each travels as a request of the tenant
+//! that it is about.
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use glocal_client::{Class, Client, Event, Message, Publish, Published, SubscribeError, Subscription};
+use glocal_core::deny::Deny;
+use glocal_core::inquiry::inquiry_name;
+use glocal_core::name::NodeId;
+use glocal_engine::inquiry::Question;
+use glocal_protocol::{Refusal, RefusalCode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::TryRecvError;
+
+use crate::shared::terminal::failure::with_hint;
+
+/// A client's session, over which a command asks brokers.
+pub(crate) struct Inquirer {
+    pub(crate) client: Client,
+    timeout: Duration,
+}
+
+/// Sends a session's inquiries about one tenant, and receives the answers on reply subjects of its own.
+pub(crate) struct Desk {
+    client: Client,
+    timeout: Duration,
+    pub(crate) tenant: String,
+    /// Beginning of qualified names in the tenant; empty in the session's own tenant.
+    prefix: String,
+    /// Beginning of the reply subjects. Other clients cannot guess it.
+    inbox: String,
+    replies: Subscription,
+    events: broadcast::Receiver<Event>,
+    /// Reason that the broker has last given for ending the session.
+    goodbye: Option<String>,
+    /// Number of questions so far. It is the last token of the next reply subject.
+    asked: usize,
+}
+
+impl Inquirer {
+    pub(crate) const fn new(client: Client, timeout: Duration) -> Self {
+        Self { client, timeout }
+    }
+
+    /// Opens the desk for a tenant, by default for the session's own.
+    pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<Desk> {
+        let session = self.client.whoami();
+        let tenant = tenant.unwrap_or(&session.tenant).to_owned();
+        let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
+        let inbox = format!("{}{:032x}.", session.inbox, random()?);
+        let replies = match self.client.subscribe(&format!("{prefix}{inbox}*"), None).await {
+            Ok(replies) => replies,
+            Err(SubscribeError::Denied(denied)) => {
+                let hint = match (prefix.is_empty(), session.role.as_str()) {
+                    (true, _) => {
+                        "this client is not allowed to receive responses; use the context of an administrator, who \
+                         can also trace for it with --as"
+                    }
+                    (false, _) if denied.code == Deny::SealedElsewhere.code() => {
+                        "connect to one of the tenant's member brokers, which the plan lists in 'sealed_at'"
+                    }
+                    (false, _) if denied.code == Deny::ConfinedTenant.code() => {
+                        "connect to a broker outside its sites, such as its home"
+                    }
+                    (false, "SUPERUSER") => "check the tenant's name, and connect to a broker that serves it",
+                    (false, _) => "only superusers may ask about another tenant",
+                };
+                let error = anyhow::anyhow!("you cannot ask about '{tenant}': {} ({})", denied.text, denied.code);
+                return Err(with_hint(error, hint));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let (client, events) = (self.client.clone(), self.client.events());
+        Ok(Desk { client, timeout: self.timeout, tenant, prefix, inbox, replies, events, goodbye: None, asked: 0 })
+    }
+
+    pub(super) async fn close(self) {
+        self.client.close().await;
+    }
+}
+
+impl Desk {
+    /// Asks one broker, by default that of the session. Any failure is an error.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &mut self,
+        node: Option<&str>,
+        question: Question,
+    ) -> anyhow::Result<T> {
+        let node = node.map_or_else(|| self.client.whoami().node.clone(), str::to_owned);
+        let answer = self.exchange(vec![(node.clone(), question)]).await.pop();
+        answer.unwrap_or_else(|| Err(String::new().into())).map_err(|refusal| {
+            let error = anyhow::anyhow!("{node}: {}", refusal.error);
+            if refusal.code == Some(RefusalCode::Role) {
+                with_hint(
+                    error,
+                    "use the --context of an administrator, or run the command on a broker's machine with --tenant",
+                )
+            } else {
+                error
+            }
+        })
+    }
+
+    /// Asks several brokers at once. Returns the answers in the same order, or the reason for the lack of each.
+    pub(crate) async fn ask_all<T: DeserializeOwned>(
+        &mut self,
+        questions: Vec<(String, Question)>,
+    ) -> Vec<Result<T, String>> {
+        let answers = self.exchange(questions).await;
+        answers.into_iter().map(|answer| answer.map_err(|refusal| refusal.error)).collect()
+    }
+
+    async fn exchange<T: DeserializeOwned>(&mut self, questions: Vec<(String, Question)>) -> Vec<Result<T, Refusal>> {
+        let first = self.asked;
+        self.asked += questions.len();
+        let mut answers: Vec<Option<Result<T, Refusal>>> = questions.iter().map(|_| None).collect();
+        let mut sendings = FuturesUnordered::new();
+        for (place, (node, question)) in questions.iter().enumerate() {
+            let request = self.request(node, question, first + place);
+            let client = self.client.clone();
+            sendings.push(async move { (place, send(&client, request).await) });
+        }
+
+        let deadline = tokio::time::Instant::now() + self.timeout;
+        while answers.iter().any(Option::is_none) {
+            let (place, answer) = tokio::select! {
+                () = tokio::time::sleep_until(deadline) => break,
+                Some((place, sent)) = sendings.next() => match sent {
+                    Ok(()) => continue,
+                    Err(reason) => (Some(place), Err(reason.into())),
+                },
+                Some(reply) = self.replies.next() => {
+                    (number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
+                }
+            };
+            if let Some(slot @ None) = place.and_then(|place| answers.get_mut(place)) {
+                *slot = Some(answer);
+            }
+        }
+        let cause = self.cause_of_silence();
+        let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout).into());
+        answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+    }
+
+    fn cause_of_silence(&mut self) -> String {
+        loop {
+            match self.events.try_recv() {
+                Ok(Event::Goodbye { text, .. }) => self.goodbye = Some(text),
+                Ok(Event::Connected { .. }) => self.goodbye = None,
+                Ok(_) | Err(TryRecvError::Lagged(_)) => {}
+                Err(_) => break,
+            }
+        }
+        match &self.goodbye {
+            _ if self.client.is_connected() => {
+                "it may have just failed, or a full lane holds the question up".to_owned()
+            }
+            Some(text) => format!("the broker of this command has ended its session: {text}"),
+            None => "this command has lost the connection to its broker".to_owned(),
+        }
+    }
+
+    fn request(&self, node: &str, question: &Question, number: usize) -> Result<Publish, String> {
+        let node = NodeId::parse(node).map_err(|error| error.to_string())?;
+        let payload = serde_json::to_vec(question).map_err(|error| error.to_string())?;
+        Ok(Publish {
+            class: Some(Class::Ctrl),
+            reply: Some(format!("{}{number}", self.inbox)),
+            ack: true,
+            ..Publish::new(format!("{}{}", self.prefix, inquiry_name(&node)), payload)
+        })
+    }
+}
+
+/// Sends a request, and returns when its broker has taken it.
+async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), String> {
+    // The caller reports each broker that does not answer, so the details of a network partition are ignored here.
+    match client.publish_reporting(&request?).await.map_err(|error| error.to_string())?.0 {
+        Published::Acknowledged { targets: 0 } => {
+            Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the number of the question that a broker answers. The sender of a broker's message is the tenant itself.
+fn number(reply: &Message, tenant: &str) -> Option<usize> {
+    let last = reply.subject().rsplit('.').next().filter(|_| reply.sender() == Some(tenant))?;
+    last.parse().ok()
+}
+
+/// Answer that is no report.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Declined {
+    Refusal(Refusal),
+    /// An older broker takes the question for a request about streams, whose errors are objects.
+    OfStreams {
+        #[serde(rename = "error")]
+        _error: IgnoredAny,
+    },
+}
+
+fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, Refusal> {
+    match serde_json::from_slice(payload) {
+        Ok(Declined::Refusal(refusal)) if refusal.code == Some(RefusalCode::UnknownRequest) => {
+            Err(Refusal { error: "it is of an older release, which does not know this request".to_owned(), ..refusal })
+        }
+        Ok(Declined::Refusal(refusal)) => Err(refusal),
+        Ok(Declined::OfStreams { .. }) => Err("it is of an older release".to_owned().into()),
+        Err(_) => serde_json::from_slice(payload).map_err(|error| format!("its answer is malformed: {error}").into()),
+    }
+}
+
+fn random() -> anyhow::Result<u128> {
+    let mut bytes = [0; 16];
+    let filled = rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes);
+    filled.map_err(|_| anyhow::anyhow!("the system has no random numbers"))?;
+    Ok(u128::from_le_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_is_a_report_or_a_refusal_with_its_code() {
+        let decode = |json: &str| decode::<BTreeMap<String, u8>>(json.as_bytes());
+        assert_eq!(decode(r#"{"sessions":1}"#).unwrap()["sessions"], 1);
+        assert_eq!(decode(r#"{"error":"no","code":"role"}"#).unwrap_err().code, Some(RefusalCode::Role));
+        assert_eq!(decode(r#"{"error":"administrators"}"#).unwrap_err().code, None);
+        assert_eq!(decode(r#"{"error":{"code":400}}"#).unwrap_err().error, "it is of an older release");
+        assert!(decode("{").unwrap_err().error.starts_with("its answer is malformed"));
+    }
+}

@@ -1,0 +1,349 @@
+//! Stores the keys and certificates that `glocal join` gets for clients, in `keys/<context>/` beside the saved
+//! connections (*contexts*).
+//!
+//! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is
+//! complete. So an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the
+//! [`Turn`] makes and stores a key.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use glocal_client::dial::Proxy;
+use glocal_controller::directory::write;
+use glocal_core::limits::NAME_STEM_BYTES_MAX;
+use glocal_core::name::Label;
+use glocal_devices::{Forms, agent_name, chain_in};
+use glocal_enroll::Chain;
+use glocal_enroll::api::Brokers;
+use glocal_fabric::key_files::read_certificates;
+use glocal_files::{SECRET, SECRET_DIRECTORY, make_directory};
+use serde::{Deserialize, Serialize};
+
+use super::context_store::{Saved, Store};
+use super::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
+use super::join_lock::Turn;
+use crate::shared::machine::owner;
+use crate::shared::terminal::failure::{WithHint as _, usage};
+use crate::shared::terminal::output::note;
+
+pub(crate) use glocal_enroll::folder::{CERTIFICATE, KEY, ROOT};
+
+const ORIGIN: &str = "origin.json";
+/// Folder for the files of clients that have joined again.
+const REPLACED: &str = ".replaced";
+
+/// The folder of joined clients.
+pub(crate) struct Keys {
+    contexts: Store,
+    dir: PathBuf,
+}
+
+/// The token from which a client's files came, and the brokers that the controller has named.
+#[derive(Serialize, Deserialize)]
+struct JoinedWith {
+    token: String,
+    #[serde(flatten)]
+    brokers: Brokers,
+    /// URL of the proxy of the join.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proxy: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    no_proxy: Option<String>,
+}
+
+/// The brokers of a new client, and the proxy on the way to them.
+pub(crate) struct Way {
+    pub(crate) brokers: Brokers,
+    pub(crate) proxy: Option<Proxy>,
+}
+
+/// A client that has joined.
+pub(crate) struct Stored {
+    /// Name of its context.
+    pub(crate) name: String,
+    pub(crate) root: PathBuf,
+    pub(crate) certificate: PathBuf,
+    pub(crate) key: PathBuf,
+    pub(crate) chain: Chain,
+    pub(crate) brokers: Brokers,
+    pub(crate) proxy: ProxyKeys,
+}
+
+/// Returns the key in a file. Makes and syncs one if the file is missing.
+pub(crate) fn key_in(file: &Path) -> anyhow::Result<String> {
+    let make = || {
+        make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
+        // The key of an interrupted command stays.
+        match glocal_files::create(file, glocal_enroll::new_key()?.as_bytes(), SECRET) {
+            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error.into()),
+            _ => anyhow::Ok(std::fs::read_to_string(file)?),
+        }
+    };
+    make().with_context(|| format!("cannot write '{}'", file.display()))
+}
+
+impl Keys {
+    pub(crate) fn open() -> anyhow::Result<Self> {
+        let contexts = Store::open()?;
+        Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
+    }
+
+    /// Returns the client that has joined with a token. With a `wanted` name, only that context counts: a token may
+    /// have several uses.
+    pub(crate) fn find(&self, token: &str, wanted: Option<&str>) -> anyhow::Result<Option<Stored>> {
+        for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.'))
+            else {
+                continue;
+            };
+            if wanted.is_some_and(|wanted| wanted != name) {
+                continue;
+            }
+            let stored = self.stored(name, origin)?;
+            // The last step of the join may have been interrupted.
+            if !self.contexts.exists(&stored.name) {
+                self.as_owner(|| self.save_context(&stored))?;
+            }
+            return Ok(Some(stored));
+        }
+        Ok(None)
+    }
+
+    /// Waits until no other join uses this folder.
+    pub(crate) fn turn(&self) -> anyhow::Result<Turn> {
+        let take = || {
+            make_directory(&self.dir, SECRET_DIRECTORY)?;
+            Turn::take(std::fs::File::open(&self.dir)?)
+        };
+        self.as_owner(|| take().with_context(|| format!("cannot write '{}'", self.dir.display())))
+            .hint("set GLOCAL_CONFIG_DIR to a directory that you may write, and run the same command again")
+    }
+
+    /// Returns the key for a token.
+    pub(crate) fn key(&self, token: &str) -> anyhow::Result<String> {
+        self.as_owner(|| key_in(&self.unfinished(token).join(KEY)))
+    }
+
+    /// Deletes the key for a token that will give no certificate.
+    pub(crate) fn discard(&self, token: &str) {
+        // A key without a certificate does no harm.
+        let _ = std::fs::remove_dir_all(self.unfinished(token));
+    }
+
+    /// Refuses a name that the context of another client has, or whose files one uses. `agent` is
+    /// `<tenant>/<region>/<name>`.
+    pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
+        let Some(other) = self.obstacle(name, root, agent) else { return Ok(()) };
+        let text = if other == name {
+            format!("context '{name}' belongs to another client, or to another fabric")
+        } else {
+            format!(
+                "context '{other}' uses the files in '{}', which are of another client",
+                self.dir.join(name).display()
+            )
+        };
+        Err(usage(
+            text,
+            format!("choose another --name, or run 'glocal context remove {other}'; the token is not used"),
+        ))
+    }
+
+    /// Stores the certificate for a token's key, and makes it the current context.
+    pub(crate) fn store(
+        &self,
+        token: &str,
+        name: Option<&str>,
+        root: &str,
+        chain: &Chain,
+        way: &Way,
+    ) -> anyhow::Result<Stored> {
+        let password = way.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
+        let ProxyKeys { proxy, no_proxy, .. } =
+            way.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
+        let origin = JoinedWith { token: token.to_owned(), brokers: way.brokers.clone(), proxy, no_proxy };
+        self.as_owner(|| {
+            if let Some(password) = &password {
+                keep_password(&self.unfinished(token), password)?;
+            }
+            self.store_as_owner(origin, name, root, chain)
+        })
+    }
+
+    /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if
+    /// they are new.
+    pub(crate) fn update_brokers(&self, name: &str, brokers: Brokers) -> anyhow::Result<bool> {
+        let dir = self.dir.join(name);
+        let saved = self.contexts.load(name)?;
+        let Some(known) = origin(&dir).filter(|known| saved.server == urls(&known.brokers.servers)) else {
+            return Ok(false);
+        };
+        if known.brokers == brokers || brokers.servers.is_empty() {
+            return Ok(false);
+        }
+        self.as_owner(|| {
+            self.contexts.save(name, &Saved { server: urls(&brokers.servers), ..saved })?;
+            write(&dir.join(ORIGIN), &serde_json::to_vec(&JoinedWith { brokers, ..known })?)?;
+            Ok(true)
+        })
+    }
+
+    /// Returns true if a join has made the certificate of a context.
+    pub(crate) fn has_files_of(&self, name: &str, certificate: &Path) -> bool {
+        certificate == self.dir.join(name).join(CERTIFICATE)
+    }
+
+    /// Gives a context a new key, certificate and root. The caller must have the [`Turn`].
+    pub(crate) fn replace(&self, name: &str, key: &str, chain: &Chain, root: &str) -> anyhow::Result<()> {
+        self.as_owner(|| {
+            let (old, new) = (self.dir.join(name), self.replacement(name));
+            for entry in std::fs::read_dir(&old)? {
+                let file = entry?.file_name();
+                write(&new.join(&file), &std::fs::read(old.join(&file))?)?;
+            }
+            write(&new.join(KEY), key.as_bytes())?;
+            write(&new.join(CERTIFICATE), chain.to_pem().as_bytes())?;
+            write(&new.join(ROOT), root.as_bytes())?;
+            Forms::default().and_maintained_in(&new).write_in(&new)?;
+            let kept = self.set_aside(name).with_context(|| format!("cannot replace '{}'", old.display()))?;
+            note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
+            Ok(())
+        })?;
+        self.complete_replacement(name)
+    }
+
+    /// Does the last step of [`Self::replace`], if that is missing.
+    pub(crate) fn complete_replacement(&self, name: &str) -> anyhow::Result<()> {
+        let (dir, new) = (self.dir.join(name), self.replacement(name));
+        if dir.exists() || !new.exists() {
+            return Ok(());
+        }
+        self.as_owner(|| glocal_files::rename(&new, &dir).with_context(|| format!("cannot make '{}'", dir.display())))
+    }
+
+    fn replacement(&self, name: &str) -> PathBuf {
+        self.dir.join(format!(".rekey-{name}"))
+    }
+
+    /// With sudo, the contexts may be in the home directory of another user.
+    fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
+    }
+
+    fn store_as_owner(
+        &self,
+        origin: JoinedWith,
+        name: Option<&str>,
+        root: &str,
+        chain: &Chain,
+    ) -> anyhow::Result<Stored> {
+        let unfinished = self.unfinished(&origin.token);
+        write(&unfinished.join(ROOT), root.as_bytes())?;
+        write(&unfinished.join(CERTIFICATE), chain.to_pem().as_bytes())?;
+        write(&unfinished.join(ORIGIN), &serde_json::to_vec(&origin)?)?;
+
+        let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
+        let dir = self.dir.join(&name);
+        // The same client joins again, for example after a revocation, or the context was removed. Programs keep their
+        // paths.
+        if dir.exists() {
+            Forms::default().and_maintained_in(&dir).write_in(&unfinished)?;
+            let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
+            note(&format!("the earlier key is in '{}'; delete it if no sealed message needs it", kept.display()));
+        }
+        glocal_files::rename(&unfinished, &dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
+        let stored = self.stored(name, origin)?;
+        self.save_context(&stored)?;
+        Ok(stored)
+    }
+
+    /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are
+    /// sealed for it.
+    fn set_aside(&self, name: &str) -> std::io::Result<PathBuf> {
+        let replaced = self.dir.join(REPLACED);
+        make_directory(&replaced, SECRET_DIRECTORY)?;
+        let kept = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(replaced)?.keep();
+        glocal_files::rename(&self.dir.join(name), &kept)?;
+        Ok(kept)
+    }
+
+    fn free_name(&self, root: &str, chain: &Chain) -> String {
+        let mut name = chain.name().agent.as_ref().map_or("agent", Label::as_str).to_owned();
+        let stem: String = name.chars().take(NAME_STEM_BYTES_MAX).collect();
+        let mut number = 1;
+        while !self.is_free_for(&name, root, &agent_name(chain)) {
+            number += 1;
+            name = format!("{stem}-{number}");
+        }
+        name
+    }
+
+    /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so
+    /// these must be of a client with the same name.
+    fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
+        let dir = self.dir.join(name);
+        (!dir.exists() || is_of_agent(&dir, agent)) && self.obstacle(name, root, agent).is_none()
+    }
+
+    /// Returns a context that would change its client or its fabric if this client got the name.
+    fn obstacle(&self, name: &str, root: &str, agent: &str) -> Option<String> {
+        let dir = self.dir.join(name);
+        let has_these_files =
+            |context: &str| self.contexts.load(context).is_ok_and(|saved| saved.key == Some(dir.join(KEY)));
+        if self.contexts.exists(name) && !has_these_files(name) {
+            return Some(name.to_owned());
+        }
+        // While the root is replaced, one of the two files may have a further one.
+        let mut known = read_certificates(&dir.join(ROOT)).unwrap_or_default().into_iter();
+        let is_same_fabric = known.any(|known| root.contains(&glocal_fabric::pki::to_pem(&known)));
+        if !dir.exists() || (is_same_fabric && is_of_agent(&dir, agent)) {
+            return None;
+        }
+        let mut contexts = std::iter::once(name.to_owned()).chain(self.contexts.names().unwrap_or_default());
+        contexts.find(|context| has_these_files(context))
+    }
+
+    fn stored(&self, name: String, origin: JoinedWith) -> anyhow::Result<Stored> {
+        let dir = self.dir.join(&name);
+        let JoinedWith { brokers, proxy, no_proxy, .. } = origin;
+        let proxy_password_file = Some(dir.join(PASSWORD_FILE)).filter(|file| proxy.is_some() && file.exists());
+        Ok(Stored {
+            name,
+            root: dir.join(ROOT),
+            certificate: dir.join(CERTIFICATE),
+            key: dir.join(KEY),
+            chain: chain_in(&dir)?,
+            brokers,
+            proxy: ProxyKeys { proxy, proxy_password_file, no_proxy },
+        })
+    }
+
+    fn save_context(&self, stored: &Stored) -> anyhow::Result<()> {
+        let saved = Saved {
+            server: urls(&stored.brokers.servers),
+            root: stored.root.clone(),
+            cert: Some(stored.certificate.clone()),
+            key: Some(stored.key.clone()),
+            ..Saved::default().with_proxy(stored.proxy.clone())
+        };
+        self.contexts.save(&stored.name, &saved)?;
+        self.contexts.set_current(&stored.name)
+    }
+
+    fn unfinished(&self, token: &str) -> PathBuf {
+        self.dir.join(format!(".{token}"))
+    }
+}
+
+/// Returns addresses with the scheme of TLS over TCP.
+pub(crate) fn urls(addresses: &[String]) -> Vec<String> {
+    addresses.iter().map(|address| format!("tls://{address}")).collect()
+}
+
+fn origin(dir: &Path) -> Option<JoinedWith> {
+    serde_json::from_slice(&std::fs::read(dir.join(ORIGIN)).ok()?).ok()
+}
+
+fn is_of_agent(dir: &Path, agent: &str) -> bool {
+    chain_in(dir).is_ok_and(|known| agent_name(&known) == agent)
+}

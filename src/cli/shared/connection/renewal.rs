@@ -1,0 +1,95 @@
+//! Renews a command's client certificate before the command connects, if the renewal is due.
+
+use std::time::Duration;
+
+use glocal_client::{ConnectOptions, PemSource};
+use glocal_enroll::{Chain, Renewal, check_writable, renew_if_due, renew_if_needed, request_renewal};
+use glocal_fabric::apply::now;
+use glocal_fabric::inspect::date;
+
+use super::retry::when_ready;
+use super::{forms, spare};
+use crate::shared::terminal::output::complain;
+
+/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is
+/// 2.4 s by satellite, and a lost packet adds a second or two.
+pub(crate) const EARLY_PATIENCE: Duration = Duration::from_secs(5);
+/// The same if it has expired. A controller waits up to a minute after its start.
+const LATE_PATIENCE: Duration = Duration::from_secs(70);
+
+/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in
+/// memory.
+pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
+    let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
+    let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
+    if !is_read_only {
+        before_use(&options).await;
+        return options;
+    }
+    let renewed = when_ready(|| request_renewal(&options)).await;
+    match (renewed, &mut options.identity) {
+        (Ok(chain), Some(identity)) => {
+            let file = &identity.certificate;
+            let text = format!(
+                "{file} has expired and is read-only, so its renewal lasts for this command only; set GLOCAL_CONFIG_DIR to a writable directory"
+            );
+            complain("warning", &text);
+            identity.certificate = PemSource::Text(chain.to_pem());
+        }
+        (Ok(_), None) => {}
+        (Err(error), _) => complain("warning", &format!("the certificate has expired, and was not renewed: {error}")),
+    }
+    options
+}
+
+/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it
+/// matters.
+pub(crate) async fn before_use(options: &ConnectOptions) {
+    let Ok(chain) = Chain::of(options) else { return };
+    let (patience, verb) =
+        if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
+    let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
+        Ok(Ok(renewal)) => {
+            let is_renewed = matches!(renewal, Renewal::Renewed(_));
+            if is_renewed {
+                forms::update_or_warn(options);
+            }
+            // A renewal keeps the controller's address. This also asks whether it has a new one.
+            if is_renewed || has_several_roots(options) {
+                after_rekey(options).await;
+            }
+            return;
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the controller does not answer".to_owned(),
+    };
+    complain("warning", &format!("the certificate {verb} {}, and was not renewed: {failure}", date(chain.ends())));
+}
+
+/// Follows a rekey or a move of the controller, if there was one. Returns true if the certificate is new.
+pub(crate) async fn after_rekey(options: &ConnectOptions) -> bool {
+    match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
+        Ok(Ok(Renewal::Renewed(_))) => {
+            forms::update_or_warn(options);
+            true
+        }
+        Ok(Err(error)) => {
+            complain("warning", &format!("the certificate was not renewed: {error}"));
+            false
+        }
+        Ok(Ok(_)) | Err(_) => false,
+    }
+}
+
+/// Renews a certificate, and updates its other forms, for as long as the future runs.
+pub(crate) async fn keep_renewed(options: ConnectOptions) {
+    tokio::join!(glocal_enroll::keep_renewed(options.clone()), forms::keep_updated(&options));
+}
+
+/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey
+/// has finished.
+fn has_several_roots(options: &ConnectOptions) -> bool {
+    let roots = options.root_certificates().unwrap_or_default();
+    let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);
+    roots.len() > 1 && has_cross_signed_ca
+}

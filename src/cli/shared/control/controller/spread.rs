@@ -1,0 +1,226 @@
+//! Waits until the brokers have fetched a change of the bundle, and reports those that have not. It also ends the
+//! enrolment tokens that the change has made invalid.
+
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Context as _;
+use glocal_controller::directory::Changed;
+use glocal_controller::directory::reports::{self, Standing};
+use glocal_core::access::bundle::Bundle;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::api::TokenInfo;
+use glocal_fabric::Plan;
+use glocal_fabric::apply::now;
+use glocal_fabric::plan::{NodePlan, sections_of};
+use glocal_fabric::words::{join, some};
+use serde_json::{Value, json};
+
+use super::{Control, LOOK, PATIENCE, WaitArgs};
+use crate::shared::terminal::output;
+
+/// State of each broker after a change: whether it has the new bundle, and otherwise why not.
+#[derive(Default)]
+pub(crate) struct Spread {
+    version: u64,
+    confirmed: Vec<NodeId>,
+    /// Brokers that fetch their bundle, and have not fetched this one.
+    pending: Vec<NodeId>,
+    /// Brokers without a report, see [`Standing`].
+    absent: Vec<NodeId>,
+    /// Those of the pending and absent brokers that may run with an older bundle.
+    lacking: Vec<NodeId>,
+    /// Those of the absent brokers that are revoked.
+    revoked: Vec<NodeId>,
+    is_controller_running: bool,
+    /// Tokens that have ended with the rights of their administrators.
+    ended: Vec<TokenInfo>,
+    wait: WaitArgs,
+}
+
+impl Control {
+    /// Makes the controller take a change, and waits for the brokers that follow it.
+    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Spread> {
+        let signed_at = now();
+        self.tell_remarks(changed);
+        let version = changed.applied.bundle_version;
+        self.await_controller_with(changed)?;
+        // From here on, the controller takes no further token of an administrator that has lost its rights.
+        let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
+        let ended = ended.with_context(|| format!("bundle {version} is signed, but the tokens were not checked"))?;
+
+        let spread = self.await_brokers(changed)?;
+        // A revocation covers the whole of this second, and would also hit the token that is made next.
+        while changed.revokes && now() == signed_at {
+            std::thread::sleep(LOOK);
+        }
+        Ok(Spread { ended, ..spread })
+    }
+
+    /// Waits for the brokers to take a change that the controller has.
+    pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Spread> {
+        let version = changed.applied.bundle_version;
+        let is_running = self.installation.is_running();
+        let bundle = self.directory.bundle()?;
+        let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
+        let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
+        while is_running && !spread.awaited().is_empty() && Instant::now() < deadline {
+            std::thread::sleep(LOOK);
+            spread = self.survey(&changed.plan, &bundle, version, true);
+        }
+        Ok(spread)
+    }
+
+    fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {
+        let mut spread = Spread { version, is_controller_running, wait: self.wait, ..Spread::default() };
+        for node in &plan.nodes {
+            let standing = match node.is_controller() {
+                true if is_controller_running => Standing::Reported(version),
+                true => Standing::Reported(0),
+                false => reports::standing(&self.directory, plan, bundle, node),
+            };
+            let list = match standing {
+                Standing::Reported(reported) if reported >= version => &mut spread.confirmed,
+                Standing::Reported(_) => &mut spread.pending,
+                Standing::Silent | Standing::Revoked | Standing::NotJoined => &mut spread.absent,
+            };
+            list.push(node.id.clone());
+            if standing.may_lack(version) {
+                spread.lacking.push(node.id.clone());
+            }
+            if standing == Standing::Revoked {
+                spread.revoked.push(node.id.clone());
+            }
+        }
+        spread
+    }
+}
+
+impl Spread {
+    /// Prints the result of a change, see [`Control::conclude`]. With `--wait`, it then fails unless all brokers have
+    /// the change.
+    pub(crate) fn print(
+        &self,
+        changed: &Changed,
+        done: &[String],
+        details: Value,
+        json: bool,
+    ) -> anyhow::Result<ExitCode> {
+        let mut document = self.document();
+        if let (Some(document), Value::Object(details)) = (document.as_object_mut(), details) {
+            document.insert("warnings".to_owned(), json!(changed.applied.warnings));
+            document.extend(details);
+        }
+        let code = output::print(json, &document, |out| {
+            out.lines(done)?;
+            out.lines(self.lines())
+        })?;
+        self.require("'glocal fabric apply --wait' waits again").map(|()| code)
+    }
+
+    /// Fails if `--wait` is given, and a broker lacks the change.
+    /// `next` ends the hint: it tells the user how to go on once these brokers are back.
+    pub(crate) fn require(&self, next: &str) -> anyhow::Result<()> {
+        let hint = format!("start or reconnect these brokers, or copy their bundles to them; {next}");
+        self.wait.require(self.version, &names(&self.lacking), &hint)
+    }
+
+    /// Returns the version of the bundle with the change.
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Returns true if a broker has reported that it has the change.
+    pub(crate) fn is_confirmed_by(&self, broker: &NodeId) -> bool {
+        self.confirmed.contains(broker)
+    }
+
+    /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not
+    /// count.
+    pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
+        self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
+    }
+
+    /// Returns the brokers that may run with an older bundle: those of one tenant, or all.
+    pub(crate) fn lacking(&self, plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
+        serving(&self.lacking, plan, tenant)
+    }
+
+    /// Returns the revoked brokers of a tenant.
+    pub(crate) fn revoked(&self, plan: &Plan, tenant: &TenantId) -> Vec<String> {
+        serving(&self.revoked, plan, Some(tenant))
+    }
+
+    /// Leaves out the ended tokens of one client, for a command that reports them itself.
+    pub(crate) fn without_tokens_of(mut self, tenant: &TenantId, agent: &NodeId) -> Self {
+        let start = format!("{tenant}/");
+        self.ended.retain(|token| token.by != Some(agent.to_string()) || !token.purpose.name.starts_with(&start));
+        self
+    }
+
+    /// Returns true if a token has ended, or if a broker may run without the change.
+    pub(crate) const fn needs_attention(&self) -> bool {
+        !self.ended.is_empty() || !self.lacking.is_empty() || !self.pending.is_empty()
+    }
+
+    /// Returns the lines that say which tokens have ended, and which brokers have the bundle.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let version = self.version;
+        let mut lines: Vec<_> = self.ended.iter().map(ended_line).collect();
+        if !self.is_controller_running {
+            lines.push(format!("bundle {version} is signed; it takes effect when the controller starts"));
+            return lines;
+        }
+        lines.push(format!("bundle {version} is in force at {}", some(self.confirmed.iter())));
+        if !self.pending.is_empty() {
+            lines.push(format!(
+                "no answer from {}: they fetch it when they reach the controller, and may follow the old rules until then",
+                join(self.pending.iter())
+            ));
+        }
+        let (silent, idle): (Vec<_>, Vec<_>) = self.absent.iter().partition(|node| self.lacking.contains(node));
+        if !silent.is_empty() {
+            lines.push(format!(
+                "no report from {}: they may follow the old rules, with copied files, or after a join or a restore",
+                some(silent.iter())
+            ));
+        }
+        if !idle.is_empty() {
+            lines.push(format!("not told, because they have not joined yet or are revoked: {}", some(idle.iter())));
+        }
+        lines
+    }
+
+    fn awaited(&self) -> &[NodeId] {
+        if self.wait.wait.is_some() { &self.lacking } else { &self.pending }
+    }
+
+    fn document(&self) -> Value {
+        json!({
+            "version": self.version,
+            "confirmed": names(&self.confirmed),
+            "pending": names(&self.pending),
+            "absent": names(&self.absent),
+            "ended_tokens": self.ended,
+        })
+    }
+}
+
+/// Returns the names of those brokers that have a tenant's section, or all names.
+fn serving(nodes: &[NodeId], plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
+    let serves = |node: &&NodeId| tenant.is_none_or(|tenant| sections_of(plan, node).contains(tenant));
+    nodes.iter().filter(serves).map(NodeId::to_string).collect()
+}
+
+fn names(nodes: &[NodeId]) -> Vec<String> {
+    nodes.iter().map(NodeId::to_string).collect()
+}
+
+fn ended_line(token: &TokenInfo) -> String {
+    let by = token.by.as_deref().unwrap_or_default();
+    let ended = format!("token {} for {} has ended with the rights of {by}", token.id, token.purpose.name);
+    if token.enrolled.is_empty() {
+        return ended;
+    }
+    format!("{ended}; it has enrolled these clients, which only 'glocal revoke' ends: {}", token.enrolled.join(", "))
+}

@@ -1,0 +1,183 @@
+//! Sends an administrator's signed requests about the tenant's rules.
+
+use std::time::Duration;
+
+use glocal_client::{Client, ConnectOptions, Identity, Publish, RequestError};
+use glocal_core::access::bundle::{
+    FLEETS, TENANT_REQUESTS, TenantAnswer, TenantChange, TenantPart, TenantRefusal, TenantRequest,
+};
+use glocal_core::name::{Class, TenantId};
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::{ConfinementEffects, Reach};
+use glocal_enroll::{Chain, Controller, EnrollError, api};
+use glocal_fabric::apply::now;
+use glocal_wire::bundle::{SignedRequest, decode_answer};
+
+use crate::shared::connection::connect::connect;
+use crate::shared::connection::inquire::Inquirer;
+use crate::shared::connection::renewal;
+use crate::shared::terminal::failure::{may_have_arrived, outcome_unknown, usage, with_hint};
+use crate::shared::terminal::output::{complain, escape};
+
+/// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
+enum Way {
+    /// Requests over any broker of the tenant.
+    Session(Client),
+    /// Calls to the controller, which the tenant's edges need not reach.
+    Port(Controller),
+}
+
+pub(crate) struct Desk {
+    way: Way,
+    pub(crate) tenant: TenantId,
+    identity: Identity,
+    timeout: Duration,
+}
+
+impl Desk {
+    pub(crate) async fn open(options: ConnectOptions, timeout: Duration) -> anyhow::Result<Self> {
+        let Some(identity) = options.identity.clone() else {
+            return Err(usage(
+                "requests are signed with a certificate's key",
+                "pass --cert and --key, or use a context",
+            ));
+        };
+        if let Ok(controller) = Controller::of(&options) {
+            renewal::before_use(&options).await;
+            let tenant = Chain::of(&options)?.name().tenant.clone();
+            // A controller that is out of reach may still be at the end of an edge.
+            let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
+            if !matches!(probe, Err(EnrollError::Unreachable { .. })) {
+                return Ok(Self { way: Way::Port(Controller::of(&options)?), tenant, identity, timeout });
+            }
+        }
+        let client = connect(options).await?;
+        let tenant = TenantId::parse(&client.whoami().tenant)?;
+        Ok(Self { way: Way::Session(client), tenant, identity, timeout })
+    }
+
+    pub(crate) async fn close(self) {
+        if let Way::Session(client) = self.way {
+            client.close().await;
+        }
+    }
+
+    pub(crate) const fn is_at_controller(&self) -> bool {
+        matches!(self.way, Way::Port(_))
+    }
+
+    /// Returns the enrolled clients. Only the controller has their list.
+    pub(crate) async fn clients(&self) -> Option<Vec<api::ClientInfo>> {
+        let Way::Port(controller) = &self.way else { return None };
+        tokio::time::timeout(self.timeout, controller.get(api::CLIENTS)).await.ok()?.ok()
+    }
+
+    /// Returns the tenant's regions and administrators. Only the controller has their list.
+    pub(crate) async fn reach(&self) -> Option<api::Reach> {
+        let Way::Port(controller) = &self.way else { return None };
+        tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
+    }
+
+    /// Returns the effects of `confine_sites`, if the controller can be asked.
+    pub(crate) async fn confinement_effects(&self) -> Option<ConfinementEffects> {
+        let Way::Port(controller) = &self.way else { return None };
+        tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
+    }
+
+    /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces
+    /// it.
+    pub(crate) async fn check_confinement(&self, part: TenantPart) -> anyhow::Result<()> {
+        let answer = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
+        if answer.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
+            let error = anyhow::anyhow!(
+                "the broker that signs the rules has a release before 0.9.0, which ignores confine_sites"
+            );
+            return Err(with_hint(error, "nothing was changed; ask the operator to upgrade it, or remove the setting"));
+        }
+        Ok(())
+    }
+
+    /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by
+    /// itself.
+    pub(crate) async fn check_releases(&self) -> anyhow::Result<()> {
+        let Way::Session(client) = &self.way else { return Ok(()) };
+        let mut desk = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
+        let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
+        let answers =
+            desk.ask_all::<Reach>(brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect()).await;
+        let knows =
+            |answer: &Result<Reach, String>| answer.as_ref().is_ok_and(|reach| reach.extensions.contains(&FLEETS));
+        let old = brokers.iter().zip(&answers).filter(|(_, answer)| !knows(answer)).map(|(node, _)| node);
+        let away = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
+        let Some(broker) = old.chain(away).next() else { return Ok(()) };
+        let error = anyhow::anyhow!("{} has not confirmed that it knows rules for fleets", escape(broker.as_bytes()));
+        Err(with_hint(
+            error,
+            "all brokers of the tenant must be upgraded, and must be reachable when you add its first such rule",
+        ))
+    }
+
+    /// Sends a signed request to the re-signer.
+    pub(crate) async fn ask(&self, change: Option<TenantChange>) -> anyhow::Result<TenantAnswer> {
+        self.exchange(change).await?.map_err(|refusal| refused(&refusal))
+    }
+
+    /// Fails if the re-signer would refuse these rules now. Changes nothing.
+    pub(crate) async fn check(&self, part: TenantPart) -> anyhow::Result<()> {
+        match self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await? {
+            Ok(_) => {}
+            // A refusal crosses the wire as a text. Releases before 0.9.0 answer with this one, because no section has
+            // that base.
+            Err(refusal) if refusal == TenantRefusal::Outdated.to_string() => {
+                complain(
+                    "note",
+                    "the broker that signs the rules has a release before 0.9.0, and checks them only in the apply",
+                );
+            }
+            Err(refusal) => return Err(refused(&refusal)),
+        }
+        Ok(())
+    }
+
+    /// Returns the re-signer's answer, or its refusal.
+    async fn exchange(&self, change: Option<TenantChange>) -> anyhow::Result<Result<TenantAnswer, String>> {
+        let is_change = change.as_ref().is_some_and(|change| !change.is_check());
+        let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
+        signed.signature = self.identity.sign(&signed.signed_bytes())?;
+        let answer = match &self.way {
+            Way::Session(client) => {
+                let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
+                let reply =
+                    client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
+                decode_answer(reply.payload())?
+            }
+            Way::Port(controller) => {
+                let call = tokio::time::timeout(self.timeout, controller.post_bytes(api::TENANT, signed.encode()?));
+                match call.await {
+                    Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => {
+                        return Err(advised(RequestError::Timeout, is_change));
+                    }
+                    Ok(answer) => decode_answer(&answer?)?,
+                }
+            }
+        };
+        Ok(answer)
+    }
+}
+
+fn refused(refusal: &str) -> anyhow::Error {
+    anyhow::anyhow!("refused: {}", escape(refusal.as_bytes()))
+}
+
+fn advised(error: RequestError, is_change: bool) -> anyhow::Error {
+    if is_change && may_have_arrived(&error) {
+        return outcome_unknown("the change", error, "'glocal tenant diff' with the same file shows if it is in force");
+    }
+    let error = match error {
+        RequestError::NoResponders(_) => anyhow::anyhow!("no broker takes requests about this tenant's rules"),
+        RequestError::Timeout => error.into(),
+        other => return other.into(),
+    };
+    let hint = "the plan must list 'administrators' of the tenant and a 'resigner', usually the controller, that serves it; that broker must be up";
+    with_hint(error, hint)
+}

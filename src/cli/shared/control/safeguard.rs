@@ -1,0 +1,50 @@
+//! Applies the [safeguard](glocal_fabric::safeguard) of closed tenants to an administrator's request, before it is
+//! sent.
+
+use glocal_client::ConnectOptions;
+use glocal_core::access::bundle::{Revocation, Section, TenantPart};
+use glocal_core::access::identity::KeyId;
+use glocal_core::name::{NodeId, TenantId};
+use glocal_enroll::Chain;
+use glocal_fabric::safeguard::{Consent, Protection};
+
+use super::consent::refused;
+use super::reach;
+
+/// Refuses the hazards of an administrator's request that replaces the `held` part of its tenant by the `next` one.
+///
+/// The sender can act, so only a request that revokes the sender can take the last administrator. The controller then
+/// names the others. Without its answer, the sender counts as the only one.
+pub(crate) async fn check_request(
+    options: &ConnectOptions,
+    tenant: &TenantId,
+    (held, next): (&TenantPart, &TenantPart),
+    consent: &Consent,
+) -> anyhow::Result<()> {
+    let before = Section::new(tenant.clone(), [0; 32]).with_part(held.clone(), 0);
+    let after = before.with_part(next.clone(), 0);
+    let added: Vec<_> = before.lacking(&next.revocations).collect();
+    let sender = revoked_sender(options, &added);
+    let mut others = if sender.is_some() { reach::administrators(options).await } else { Vec::new() };
+    others.retain(|place| Some(place) != sender.as_ref() && !added.iter().any(|one| names(one, place)));
+
+    let before = Protection { section: &before, acting: Vec::from_iter(sender) };
+    let hazards = before.hazards(&Protection { section: &after, acting: others });
+    consent.check(hazards).map_err(|hazards| refused(&hazards))
+}
+
+/// Returns the sender's name if these revocations cover its certificate.
+fn revoked_sender(options: &ConnectOptions, revocations: &[&Revocation]) -> Option<NodeId> {
+    let chain = Chain::of(options).ok()?;
+    let leaf = chain.name();
+    let covers = |revocation: &&Revocation| match revocation {
+        Revocation::Serial { serial, .. } => *serial == leaf.serial,
+        Revocation::IssuedBefore { .. } => revocation.covers(leaf, KeyId([0; 32])),
+    };
+    revocations.iter().any(covers).then_some(NodeId::new(leaf.region.clone()?, leaf.agent.clone()?))
+}
+
+fn names(revocation: &Revocation, place: &NodeId) -> bool {
+    let Revocation::IssuedBefore { region, agent, .. } = revocation else { return false };
+    region == place.region() && agent.as_ref().is_none_or(|agent| agent == place.agent())
+}

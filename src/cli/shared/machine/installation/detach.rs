@@ -1,0 +1,96 @@
+//! Starts a broker as a background process, on machines without the package's system service.
+//!
+//! The command waits for a line on the broker's standard output. So it succeeds only when all ports are open, and
+//! learns of a failed start or a long wait.
+
+use std::fs::{File, OpenOptions};
+use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::process::{Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use super::{Installation, quoted};
+use crate::shared::terminal::failure::WithHint as _;
+use crate::shared::terminal::output::note;
+
+/// Name of the log in the broker's directory.
+const LOG: &str = "broker.log";
+/// Maximum wait for the start. A broker with expired files waits for its controller without a limit.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+/// Line of a broker that waits for its controller. An empty line means that it is ready.
+const WAITING: &str = "waiting";
+
+/// Starts `glocal run` as `broker` describes it, and returns when it is ready.
+pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow::Result<()> {
+    let path = installation.dir.join(LOG);
+    let log_name = quoted(&path);
+    let stop = format!("glocal stop{}", installation.flag());
+    let open = || Ok(OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(&path)?);
+    let mut log = installation.as_owner(open).with_context(|| format!("cannot write {log_name}"))?;
+    let earlier_bytes = log.metadata()?.len();
+
+    broker.arg("--report-ready").arg("--rotate-log").arg(&path);
+    broker.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log.try_clone()?);
+    let mut child = broker.spawn().context("cannot start the broker")?;
+    let pipe = child.stdout.take().context("the broker has no standard output")?;
+    let (sender, receiver) = mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        BufReader::new(pipe).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+    });
+
+    let mut line = receiver.recv_timeout(START_TIMEOUT);
+    if line.as_deref() == Ok(WAITING) {
+        installation.refuse_waiting()?;
+        // The wait has just ended.
+        line = receiver.recv_timeout(START_TIMEOUT);
+    }
+    if line == Err(mpsc::RecvTimeoutError::Timeout) {
+        installation.refuse_waiting()?;
+        let error = anyhow::anyhow!("the broker is not ready after {} s, and keeps trying", START_TIMEOUT.as_secs());
+        return Err(error).hint(format!(
+            "'glocal status{}' and {log_name} show the reason; '{stop}' stops the broker",
+            installation.flag()
+        ));
+    }
+    if line.is_err() {
+        let status = child.wait()?;
+        let mut text = text_from(&mut log, earlier_bytes)?;
+        // The start may have filled the file, and then its last lines are in a new one.
+        let mut newest = installation.as_owner(open)?;
+        if newest.metadata()?.ino() != log.metadata()?.ino() {
+            text += &text_from(&mut newest, 0)?;
+        }
+        note(text.trim_end());
+        anyhow::bail!("the broker has ended during its start ({status})");
+    }
+    note(&format!("The broker runs in the background, and logs to {log_name}. '{stop}' stops it."));
+    Ok(())
+}
+
+fn text_from(log: &mut File, offset: u64) -> std::io::Result<String> {
+    let mut bytes = Vec::new();
+    log.seek(SeekFrom::Start(offset))?;
+    log.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Tells the command that has started this broker that it is ready.
+pub(crate) fn report_ready() {
+    report("");
+}
+
+/// Tells that command that this broker waits for its controller.
+pub(crate) fn report_waiting() {
+    report(WAITING);
+}
+
+/// Makes this broker leave its terminal, and sends a line to the command.
+fn report(line: &str) {
+    // Until here, Ctrl-C ends both processes. The call fails only if the broker has left already.
+    let _ = rustix::process::setsid();
+    // The command may have given up.
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

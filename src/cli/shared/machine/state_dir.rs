@@ -1,0 +1,31 @@
+//! The default directory of this machine's broker, and the advice for a user who may not read that of the service.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+pub(crate) use glocal_protocol::proxies::SERVICE_DIRECTORY;
+use rustix::process::geteuid;
+
+/// Returns the directory of the broker if no flag names one.
+pub(crate) fn default_directory() -> Option<PathBuf> {
+    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    var("GLOCAL_DIR")
+        .or_else(|| geteuid().is_root().then(|| SERVICE_DIRECTORY.into()))
+        .or_else(|| Some(var("XDG_DATA_HOME")?.join("glocal")))
+        .or_else(|| Some(var("HOME")?.join(".local/share/glocal")))
+}
+
+/// Returns true if the package's directory exists, and this user may not read it. The user then cannot tell whether the
+/// service has a broker.
+pub(crate) fn is_service_closed() -> bool {
+    std::fs::read_dir(SERVICE_DIRECTORY).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+/// Returns the hint for a missing broker or context. It first advises sudo if the user may have meant the service.
+pub(crate) fn sudo_or(hint: &str) -> String {
+    if is_service_closed() {
+        format!("use sudo if this machine's broker is the service 'glocal'. Otherwise, {hint}")
+    } else {
+        hint.to_owned()
+    }
+}

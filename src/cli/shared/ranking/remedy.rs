@@ -1,0 +1,75 @@
+//! Decides for which rows `glocal sessions` and `glocal top` suggest a command that disconnects or revokes a client.
+//!
+//! People on call copy these commands, and a revocation cannot be taken back. So there is none against the asker, and
+//! none against a row that only comes first because everybody is quiet.
+
+use glocal_client::Session;
+use glocal_engine::inquiry::usage::{Report, Row, Sort};
+
+/// The command's own session.
+#[derive(Clone, Debug)]
+pub(crate) struct Own {
+    pub(crate) tenant: String,
+    agent: Option<String>,
+    node: String,
+    session: u64,
+}
+
+impl Own {
+    pub(crate) fn of(session: &Session) -> Self {
+        let named = session.region.as_ref().zip(session.agent.as_ref());
+        Self {
+            tenant: session.tenant.clone(),
+            agent: named.map(|(region, agent)| format!("{region}/{agent}")),
+            node: session.node.clone(),
+            session: session.session,
+        }
+    }
+
+    /// Returns true if the row is that of the asker, or of one of its sessions.
+    pub(crate) fn is_agent(&self, row: &Row) -> bool {
+        row.tenant == self.tenant && row.agent == self.agent
+    }
+
+    /// Returns true if the asker has this name.
+    pub(crate) fn is_named(&self, tenant: &str, agent: &str) -> bool {
+        self.tenant == tenant && self.agent.as_deref() == Some(agent)
+    }
+
+    fn is_session(&self, row: &Row) -> bool {
+        row.nodes.contains(&self.node) && row.session.as_ref().is_some_and(|session| session.id == self.session)
+    }
+
+    /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other
+    /// sessions cause a notable load.
+    pub(crate) fn step_back(&self, report: &mut Report, sort: Sort) {
+        let asking = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
+        report.agents.sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(asking) < notable(sort));
+        report.sessions.sort_by_key(|row| self.is_session(row));
+    }
+}
+
+/// Returns the reason why no command is proposed against a row, if there is one.
+pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&Own>) -> Option<&'static str> {
+    if figure(row, sort) < notable(sort) {
+        Some("its figure in this order is small")
+    } else {
+        own.is_some_and(|own| own.is_agent(row)).then_some("it has your own name")
+    }
+}
+
+fn figure(row: &Row, sort: Sort) -> u64 {
+    sort.key(&row.figures).0
+}
+
+/// Returns the smallest figure that can trouble others. `docs/operate/on-call.md` lists them.
+pub(crate) const fn notable(sort: Sort) -> u64 {
+    match sort {
+        Sort::Messages | Sort::Received => 20,
+        Sort::Bytes | Sort::Backlog => 64 << 10,
+        Sort::Cpu => 50_000,
+        Sort::Memory => 1 << 20,
+        Sort::Subscriptions => 100,
+        Sort::Drops => 1,
+    }
+}

@@ -1,0 +1,138 @@
+//! Collects and merges the session reports of all brokers that can be asked, for `glocal sessions` and `glocal top`.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use glocal_engine::inquiry::Question;
+use glocal_engine::inquiry::reach::Reach;
+use glocal_engine::inquiry::usage::{Query, Report, Sort};
+use serde::Serialize;
+
+use super::remedy::Own;
+use crate::shared::connection::inquire::{Desk, Inquirer, Silent, Way};
+
+/// Joined reports.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Survey {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    /// Brokers that have answered; empty for the local socket.
+    pub(crate) brokers: Vec<String>,
+    pub(crate) silent: Vec<Silent>,
+    /// Number of tenants about which a superuser has not asked.
+    pub(crate) more_tenants: usize,
+    /// Order of the lists.
+    #[serde(skip)]
+    pub(crate) sort: Sort,
+    /// Session that has asked; `None` for the local socket.
+    #[serde(skip)]
+    pub(crate) own: Option<Own>,
+}
+
+/// Source of surveys. It keeps its subscriptions from one survey to the next.
+pub(crate) struct Surveyor {
+    way: Way,
+    tenant: Option<String>,
+    desks: BTreeMap<String, Desk>,
+}
+
+/// Answers of the brokers of one tenant, by broker.
+type Answers = Vec<(String, Result<Report, String>)>;
+
+impl Surveyor {
+    pub(crate) const fn new(way: Way, tenant: Option<String>) -> Self {
+        Self { way, tenant, desks: BTreeMap::new() }
+    }
+
+    pub(crate) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
+        let inquirer = match &self.way {
+            Way::Session(inquirer) => inquirer,
+            Way::Socket(socket) => {
+                let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
+                return Ok(Survey { report, sort: query.sort, ..Survey::default() });
+            }
+        };
+        let first = self.tenant.clone().unwrap_or_else(|| inquirer.client.whoami().tenant.clone());
+        let reach: Reach = open(&mut self.desks, inquirer, &first).await?.ask(None, Question::Brokers).await?;
+        let (others, more_tenants) =
+            if self.tenant.is_none() { (&*reach.tenants, reach.more_tenants) } else { (&[][..], 0) };
+        self.desks.retain(|tenant, _| *tenant == first || others.contains(tenant));
+        for tenant in others {
+            open(&mut self.desks, inquirer, tenant).await?;
+        }
+
+        let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
+        let entry = inquirer.client.whoami().node.clone();
+        // One more row is requested, because the command's own session may occupy one.
+        let longer = Query { limit: query.limit + 1, ..query };
+        let asked = self.desks.values_mut().map(|desk| {
+            let known = known(desk);
+            ask_brokers(desk, &entry, known, longer)
+        });
+        let mut survey = joined(join_all(asked).await.concat(), longer);
+        if let Some(Silent { node, reason }) = survey.silent.first().filter(|_| survey.brokers.is_empty()) {
+            anyhow::bail!("no broker has answered; {node}: {reason}");
+        }
+        let own = Own::of(&inquirer.client.whoami());
+        own.step_back(&mut survey.report, query.sort);
+        for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
+            rows.truncate(query.limit);
+        }
+        survey.report.cut_stored(query);
+        Ok(Survey { more_tenants, sort: query.sort, own: Some(own), ..survey })
+    }
+
+    pub(crate) async fn close(self) {
+        self.way.close().await;
+    }
+}
+
+async fn open<'d>(
+    desks: &'d mut BTreeMap<String, Desk>,
+    inquirer: &Inquirer,
+    tenant: &str,
+) -> anyhow::Result<&'d mut Desk> {
+    use std::collections::btree_map::Entry;
+    Ok(match desks.entry(tenant.to_owned()) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(new) => new.insert(inquirer.desk(Some(tenant)).await?),
+    })
+}
+
+/// Asks all brokers of a tenant for their reports. `entry` is the broker of the session, which names the others.
+async fn ask_brokers(desk: &mut Desk, entry: &str, known: Option<Reach>, query: Query) -> Answers {
+    let reach = match known {
+        Some(reach) => Ok(reach),
+        None => desk.ask(None, Question::Brokers).await,
+    };
+    let Reach { brokers, cuts, .. } = match reach {
+        Ok(reach) => reach,
+        Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", desk.tenant)))],
+    };
+    let questions = brokers.iter().map(|node| (node.clone(), Question::Usage(query))).collect();
+    let mut answers: Answers = brokers.into_iter().zip(desk.ask_all(questions).await).collect();
+    for cut in cuts {
+        answers.extend(cut.behind.into_iter().map(|node| (node, Err(cut.text.clone()))));
+    }
+    answers
+}
+
+fn joined(answers: Answers, query: Query) -> Survey {
+    let mut survey = Survey::default();
+    let mut reports = Vec::new();
+    for (node, answer) in answers {
+        match answer {
+            Ok(report) => {
+                reports.push(report);
+                survey.brokers.push(node);
+            }
+            Err(reason) => survey.silent.push(Silent { node, reason }),
+        }
+    }
+    survey.brokers.sort();
+    survey.brokers.dedup();
+    survey.silent.sort();
+    // A broker can be behind several edges that are down.
+    survey.silent.dedup_by(|one, other| one.node == other.node);
+    Survey { report: Report::join(reports, query), ..survey }
+}

@@ -1,0 +1,146 @@
+//! Asks the sites how far their data is from the home's, for `stream info`, `kv info` and `object info`.
+//!
+//! The home knows only that a site has the settings, and what it has copied from it. Only the site knows that it
+//! refuses messages, or what its mirror has. A site that does not tell is shown as unknown, and never as current.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use glocal_client::{CopyInfo, RequestError, StreamError, StreamInfo, Streams};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::home::{Home, at, number};
+
+/// Longest wait for a site. It allows for a link by satellite.
+const PATIENCE: Duration = Duration::from_secs(3);
+const CURRENT: &str = "current";
+
+/// State of the messages of one stream at one site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Data {
+    /// The state of a copy, `refusing` or `unknown`.
+    pub(crate) state: String,
+    /// Number of messages that the copy lacks, if that is known.
+    pub(crate) lag: Option<u64>,
+    pub(crate) cause: Option<String>,
+}
+
+/// The data of each origin of a stream in another store, and of each of its mirrors at the sites.
+#[derive(Debug, Default)]
+pub(crate) struct SiteData(BTreeMap<(String, String), Data>);
+
+impl Data {
+    fn of_copy(copy: &CopyInfo) -> Self {
+        let is_known =
+            copy.last_contact.is_some() && !matches!(copy.state.as_str(), "unreachable" | "connecting" | "missing");
+        Self { state: copy.state.clone(), lag: is_known.then_some(copy.lag), cause: copy.cause.clone() }
+    }
+
+    fn unknown(cause: impl Into<String>) -> Self {
+        Self { state: "unknown".to_owned(), lag: None, cause: Some(cause.into()) }
+    }
+
+    /// Returns the data of a site that has not answered.
+    fn of_failure(error: &StreamError) -> Self {
+        match error {
+            StreamError::Request(RequestError::NoResponders(_)) => {
+                Self { state: "unreachable".to_owned(), ..Self::unknown("it is out of reach") }
+            }
+            StreamError::Request(RequestError::Timeout) => Self::unknown("it has not answered in time"),
+            _ => Self::unknown(format!("it does not tell: {error}")),
+        }
+    }
+
+    /// Returns the keys that it adds to an object of JSON.
+    pub(crate) fn members(&self) -> Value {
+        json!({ "state": self.state, "lag": self.lag, "cause": self.cause })
+    }
+}
+
+impl SiteData {
+    /// Asks all sites at once.
+    pub(crate) async fn of(home: &Home, info: &StreamInfo) -> Self {
+        let name = &info.config.name;
+        let origins = info.sources.iter().filter_map(|copy| {
+            let site = copy.site.as_deref().filter(|site| *site != home.site().unwrap_or("home") && *site != "*")?;
+            Some(async move { ((site.to_owned(), copy.name.clone()), of_origin(home, site, copy).await) })
+        });
+        let is_collected =
+            |site: &str| info.sources.iter().any(|copy| copy.name == *name && copy.site.as_deref() == Some(site));
+        let sites =
+            at(info.json(), "/sites").as_array().into_iter().flatten().filter_map(|one| one.get("site")?.as_str());
+        let mirrors = sites
+            .filter(|site| !is_collected(site))
+            .map(async |site| ((site.to_owned(), name.clone()), of_mirror(home, site, info).await));
+        let (origins, mirrors) = tokio::join!(join_all(origins), join_all(mirrors));
+        Self(origins.into_iter().chain(mirrors).collect())
+    }
+
+    pub(crate) fn at(&self, site: &str, stream: &str) -> Option<&Data> {
+        self.0.get(&(site.to_owned(), stream.to_owned()))
+    }
+
+    /// Returns the list `sites` or `sources` of a stream's information. Each entry that was asked gets the key `data`.
+    pub(crate) fn added_to(&self, info: &StreamInfo, list: &str) -> Option<Value> {
+        let mut entries = info.json().get(list)?.clone();
+        for entry in entries.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+            let text = |key| entry.get(key).and_then(Value::as_str);
+            let data = text("site").and_then(|site| self.at(site, text("name").unwrap_or(&info.config.name)));
+            entry.extend(data.map(|data| ("data".to_owned(), data.members())));
+        }
+        Some(entries)
+    }
+}
+
+fn streams_at(home: &Home, site: &str) -> Result<Streams, StreamError> {
+    home.client.streams(home.timeout.min(PATIENCE)).at_site(site)
+}
+
+async fn ask(home: &Home, site: &str, stream: &str) -> Result<Value, StreamError> {
+    streams_at(home, site)?.api(&format!("STREAM.INFO.{stream}"), json!({ "glocal_refusal": true })).await
+}
+
+async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
+    let known = Data::of_copy(copy);
+    if matches!(copy.state.as_str(), "unreachable" | "missing") {
+        return known;
+    }
+    match ask(home, site, &copy.name).await {
+        Ok(answer) => match at(&answer, "/state/glocal_refusal").as_str() {
+            Some(reason) => {
+                let also =
+                    known.cause.map(|cause| format!("; the copy is {}: {cause}", known.state)).unwrap_or_default();
+                let cause = Some(format!("it refuses new messages: {reason}{also}"));
+                Data { state: "refusing".to_owned(), lag: known.lag, cause }
+            }
+            None => known,
+        },
+        // A fault of the copy says more than the silence.
+        Err(_) if known.cause.is_some() => known,
+        Err(error) => Data::of_failure(&error),
+    }
+}
+
+async fn of_mirror(home: &Home, site: &str, origin: &StreamInfo) -> Data {
+    let name = &origin.config.name;
+    let answer = match ask(home, site, name).await {
+        Ok(answer) => answer,
+        Err(error) => return Data::of_failure(&error),
+    };
+    let Ok(mirror) = CopyInfo::deserialize(at(&answer, "/mirror")) else {
+        return Data::unknown("its stream is no mirror of this one, and is not collected");
+    };
+    // The mirror's own lag is that of its last contact.
+    let mut lag = origin.state.last_seq.saturating_sub(number(&answer, "/state/last_seq"));
+    if let Some(consumer) = mirror.consumer.as_deref().filter(|_| lag > 0)
+        && let Ok(consumer) = home.streams.consumer_info(name, consumer).await
+    {
+        // The origin may have deleted some of these messages before they were copied.
+        lag = lag.min(consumer.num_pending + consumer.num_ack_pending);
+    }
+    let lag = lag.max(mirror.lag);
+    let is_behind = lag > 0 && matches!(mirror.state.as_str(), CURRENT | "quiet");
+    Data { state: if is_behind { "copying".to_owned() } else { mirror.state }, lag: Some(lag), cause: mirror.cause }
+}

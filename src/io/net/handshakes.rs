@@ -1,0 +1,268 @@
+//! Limits the number of unfinished TLS and QUIC handshakes. Each holds a *place* in the pool of
+//! [`glocal_core::quota::handshakes`], and ends if a new connection evicts it.
+//!
+//! The pool closes a handshake only while the broker waits for its peer, unless the peer's network holds most places.
+//! Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it has
+//! arrived.
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures_util::task::AtomicWaker;
+use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
+use glocal_core::quota::memory::{Aside, Pool};
+use glocal_core::time::Time;
+use glocal_os::clock::Clock;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Time that a peer has for its next answer in a handshake before a new handshake may take its place, in milliseconds.
+const HANDSHAKE_ANSWER_MS: u64 = 500;
+
+/// Reason why a step of a handshake was not completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfinished {
+    /// The time limit is over.
+    #[error("took too long")]
+    Late,
+    /// A new connection has taken its place.
+    #[error("closed to make room: too many unfinished handshakes, most of them from this network")]
+    Displaced,
+}
+
+/// Unfinished handshakes of some listeners.
+#[derive(Clone, Debug)]
+pub struct Handshakes {
+    pool: Arc<Mutex<HandshakePool<Arc<Progress>>>>,
+    ended: Arc<Notify>,
+    clock: Clock,
+    /// Memory of the node, and the bytes that each handshake sets aside in it.
+    memory: Option<(Arc<Pool>, usize)>,
+}
+
+impl Handshakes {
+    /// Creates an empty pool.
+    pub fn new(clock: Clock) -> Self {
+        Self { pool: Arc::default(), ended: Arc::default(), clock, memory: None }
+    }
+
+    /// Returns a handle of the same pool. Its handshakes set `bytes` aside, and have fewer places while little memory
+    /// is free.
+    #[must_use]
+    pub fn charged_to(&self, memory: &Arc<Pool>, bytes: usize) -> Self {
+        Self { memory: Some((Arc::clone(memory), bytes)), ..self.clone() }
+    }
+
+    /// Returns the number of places that the memory allows, but at most `max`.
+    pub fn places(&self, max: usize) -> usize {
+        self.memory.as_ref().map_or(max, |(memory, bytes)| memory.handshakes_max(self.held(), *bytes).min(max))
+    }
+
+    /// Returns the number of unfinished handshakes.
+    pub fn held(&self) -> usize {
+        self.pool.lock().held()
+    }
+
+    /// Takes one of at most `max` places for a connection from `remote`. If all are taken, closes another handshake or
+    /// returns `None`. Waits while too many closed handshakes have not ended yet.
+    ///
+    /// The place is boxed because several futures pass it on.
+    pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<HandshakeSlot>> {
+        loop {
+            match self.try_enter(remote, max) {
+                Ok(place) => return Some(place),
+                Err(NoPlace::Refused) => return None,
+                Err(NoPlace::Wait) => self.ended.notified().await,
+            }
+        }
+    }
+
+    fn try_enter(&self, remote: SocketAddr, max: usize) -> Result<Box<HandshakeSlot>, NoPlace> {
+        let max = self.places(max);
+        let now = self.clock.now();
+        let peer = Arc::new(Progress::new(now));
+        let (ticket, displaced) =
+            self.pool.lock().enter(remote.ip().into(), Arc::clone(&peer), max, now, |peer| peer.idle_from())?;
+        if let Some(displaced) = displaced {
+            displaced.displace();
+        }
+        let span = tracing::error_span!("connection", %remote);
+        let memory = self.memory.as_ref().map(|(memory, bytes)| memory.set_aside(*bytes));
+        Ok(Box::new(HandshakeSlot { handshakes: self.clone(), ticket, peer, remote, span, _memory: memory }))
+    }
+}
+
+/// Place of one handshake. Dropping it frees the place.
+#[derive(Debug)]
+pub struct HandshakeSlot {
+    handshakes: Handshakes,
+    ticket: Ticket,
+    peer: Arc<Progress>,
+    remote: SocketAddr,
+    /// Span that adds the address to the log lines of the certificate verifier.
+    span: tracing::Span,
+    _memory: Option<Aside>,
+}
+
+impl Drop for HandshakeSlot {
+    fn drop(&mut self) {
+        self.handshakes.pool.lock().leave(self.ticket);
+        self.handshakes.ended.notify_one();
+    }
+}
+
+impl HandshakeSlot {
+    /// Returns the address of the peer.
+    pub const fn remote(&self) -> SocketAddr {
+        self.remote
+    }
+
+    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before a new
+    /// connection from a network with equally many places may evict it.
+    pub fn on_data(&self) {
+        self.peer.has_answered.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs one step of the handshake for at most `timeout`.
+    ///
+    /// # Errors
+    /// [`Unfinished`] if the step was dropped.
+    pub async fn step<F: Future>(&self, timeout: Duration, step: F) -> Result<F::Output, Unfinished> {
+        let step = Step { place: self, step: pin!(step) };
+        tokio::time::timeout(timeout, step).await.unwrap_or(Err(Unfinished::Late))
+    }
+}
+
+/// The broker has work to do for this handshake.
+const BUSY: u64 = 0;
+/// The step is being polled.
+const POLLED: u64 = 1;
+
+/// State of one handshake that the pool needs.
+#[derive(Debug, Default)]
+struct Progress {
+    /// [`BUSY`], [`POLLED`], or the time since which the broker waits for the peer, in microseconds.
+    waits_since: AtomicU64,
+    has_answered: AtomicBool,
+    displaced: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Progress {
+    /// Creates the state of a new handshake. No work is lost if it is closed.
+    fn new(now: Time) -> Self {
+        let peer = Self::default();
+        peer.wait(BUSY, now);
+        peer
+    }
+
+    /// Records that the broker waits for the peer from `now` on, unless the state differs from `expected`.
+    fn wait(&self, expected: u64, now: Time) {
+        let since = now.0.max(POLLED + 1);
+        let _ = self.waits_since.compare_exchange(expected, since, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    fn idle_from(&self) -> Option<Time> {
+        let since = self.waits_since.load(Ordering::Relaxed);
+        let grace_ms = if self.has_answered.load(Ordering::Relaxed) { HANDSHAKE_ANSWER_MS } else { 0 };
+        (since > POLLED).then(|| Time(since).plus_millis(grace_ms))
+    }
+
+    fn displace(&self) {
+        self.displaced.store(true, Ordering::Release);
+        self.task.wake();
+    }
+}
+
+/// Data for the handshake has arrived.
+impl Wake for Progress {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.waits_since.store(BUSY, Ordering::Relaxed);
+        self.task.wake();
+    }
+}
+
+struct Step<'p, F> {
+    place: &'p HandshakeSlot,
+    step: Pin<&'p mut F>,
+}
+
+impl<F: Future> Future for Step<'_, F> {
+    type Output = Result<F::Output, Unfinished>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let place = self.place;
+        let peer = &place.peer;
+        let _span = place.span.enter();
+        peer.task.register(cx.waker());
+        if peer.displaced.load(Ordering::Acquire) {
+            return Poll::Ready(Err(Unfinished::Displaced));
+        }
+        peer.waits_since.store(POLLED, Ordering::Relaxed);
+        let waker = Waker::from(Arc::clone(peer));
+        let polled = self.step.as_mut().poll(&mut Context::from_waker(&waker));
+        if polled.is_pending() {
+            // If the step was woken meanwhile, it stays busy.
+            peer.wait(POLLED, place.handshakes.clock.now());
+        } else {
+            peer.waits_since.store(BUSY, Ordering::Relaxed);
+        }
+        polled.map(Ok)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    /// Takes the only place for a connection from `10.0.0.<host>`.
+    async fn enter(handshakes: &Handshakes, host: u8) -> Option<Box<HandshakeSlot>> {
+        handshakes.enter(([10, 0, 0, host], 1).into(), 1).await
+    }
+
+    #[tokio::test]
+    async fn a_silent_handshake_ends_when_a_new_connection_needs_its_place() {
+        let handshakes = Handshakes::new(Clock::start());
+        let silent = enter(&handshakes, 1).await.unwrap();
+        let silent = tokio::spawn(async move { silent.step(PATIENCE, std::future::pending::<()>()).await });
+        let client = enter(&handshakes, 2).await.unwrap();
+        assert_eq!(silent.await.unwrap(), Err(Unfinished::Displaced));
+        assert_eq!(client.step(PATIENCE, async { 7 }).await, Ok(7));
+        drop(client);
+        assert_eq!(handshakes.held(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_peer_that_has_answered_is_not_closed_for_an_equal_new_connection() {
+        let handshakes = Handshakes::new(Clock::start());
+        let honest = enter(&handshakes, 1).await.unwrap();
+        honest.on_data();
+        let (answer, answered) = oneshot::channel::<()>();
+        let mut step = pin!(honest.step(PATIENCE, answered));
+        assert!(std::future::poll_fn(|cx| Poll::Ready(step.as_mut().poll(cx).is_pending())).await);
+        assert!(enter(&handshakes, 2).await.is_none(), "it has time left for its answer");
+        answer.send(()).unwrap();
+        assert_eq!(honest.peer.waits_since.load(Ordering::Relaxed), BUSY, "now it waits for the broker");
+        assert_eq!(step.await, Ok(Ok(())));
+    }
+
+    #[tokio::test]
+    async fn a_step_has_its_time() {
+        let place = enter(&Handshakes::new(Clock::start()), 1).await.unwrap();
+        let late = place.step(Duration::from_millis(1), std::future::pending::<()>()).await;
+        assert_eq!(late, Err(Unfinished::Late));
+    }
+}

@@ -1,0 +1,150 @@
+//! Frees a closed QUIC connection before quinn does.
+//!
+//! quinn keeps a closed connection with its buffers for three probe timeouts (RFC 9000, section 10.2), and the peer can
+//! stretch them to most of a minute. quinn has no call to end this time, but it frees a connection whose task is
+//! dropped. So endpoints use a runtime that can drop this task. Later packets of the peer get a stateless reset.
+
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::FutureExt as _;
+use glocal_os::handoff::Handoff;
+use quinn::TokioRuntime;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::bridge_socket::BridgeSocket;
+use crate::datagrams::Separated;
+use crate::send_batch::{self, Batching};
+
+tokio::task_local! {
+    /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end
+    /// cancels it.
+    static END: CancellationToken;
+}
+
+/// Owner of the task that sends and receives for one connection. Dropping it ends the task.
+#[derive(Debug)]
+pub struct Driver {
+    end: CancellationToken,
+    guard: DropGuard,
+}
+
+impl Driver {
+    /// Returns a runtime for one QUIC endpoint.
+    pub fn new() -> Self {
+        let end = CancellationToken::new();
+        Self { guard: end.clone().drop_guard(), end }
+    }
+
+    /// Performs the handshake of a connection, whose task belongs to this value. `config` replaces that of the
+    /// endpoint.
+    pub async fn accept(
+        &self,
+        incoming: quinn::Incoming,
+        config: Option<Arc<quinn::ServerConfig>>,
+    ) -> Result<quinn::Connection, quinn::ConnectionError> {
+        let connecting = END.sync_scope(self.end.clone(), || match config {
+            Some(config) => incoming.accept_with(config),
+            None => incoming.accept(),
+        });
+        connecting.inspect_err(|_| self.end.cancel())?.await
+    }
+
+    /// Waits until quinn has ended the task.
+    pub async fn ended(&self) {
+        self.end.cancelled().await;
+    }
+
+    /// Leaves the task to quinn.
+    pub fn detach(self) {
+        self.guard.disarm();
+    }
+}
+
+/// Runtime for endpoints, on which a [`Driver`] can end its task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Runtime {
+    /// For the port of clients, whose memory must be counted exactly.
+    Clients,
+    /// For bridges, which send and read large batches of datagrams.
+    Bridges,
+}
+
+impl quinn::Runtime for Runtime {
+    fn spawn(&self, mut task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        if *self == Self::Bridges {
+            task = Box::pin(Handoff::new(send_batch::drive(task)));
+        }
+        let Ok(end) = END.try_with(CancellationToken::clone) else { return TokioRuntime.spawn(task) };
+        tokio::spawn(async move {
+            if end.run_until_cancelled(&mut task).await.is_none() {
+                // One more poll sends the packet that closes the connection.
+                tokio::task::unconstrained(task).now_or_never();
+            }
+            end.cancel();
+        });
+    }
+
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn quinn::AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn quinn::AsyncUdpSocket>> {
+        Ok(match self {
+            Self::Clients => Arc::new(Separated::new(TokioRuntime.wrap_udp_socket(socket)?)),
+            Self::Bridges => Arc::new(Batching(Arc::new(BridgeSocket::new(socket)?))),
+        })
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::pki_types::PrivateKeyDer;
+
+    use super::*;
+    use crate::sockets;
+
+    /// Returns a server and a client that trusts it.
+    fn endpoints() -> (quinn::Endpoint, quinn::Endpoint) {
+        let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        let config = quinn::ServerConfig::with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
+        let loopback = ([127, 0, 0, 1], 0).into();
+        let server =
+            sockets::endpoint(loopback, Some(config), quinn::EndpointConfig::default(), Runtime::Clients).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(identity.cert.der().clone()).unwrap();
+        let mut client = quinn::Endpoint::client(loopback).unwrap();
+        client.set_default_client_config(quinn::ClientConfig::with_root_certificates(Arc::new(roots)).unwrap());
+        (server, client)
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_sends_its_reason_and_is_freed_while_no_time_passes() {
+        let (server, client) = endpoints();
+        let driver = Driver::new();
+        let connecting = client.connect(server.local_addr().unwrap(), "localhost").unwrap();
+        let (near, far) = tokio::join!(driver.accept(server.accept().await.unwrap(), None), connecting);
+        let far = far.unwrap();
+
+        // The paused clock stands still, because this task never waits.
+        tokio::time::pause();
+        near.unwrap().close(7_u32.into(), b"enough");
+        drop(driver);
+        let began = Instant::now();
+        while server.open_connections() > 0 || far.close_reason().is_none() {
+            assert!(began.elapsed() < Duration::from_secs(20), "{:?}", far.close_reason());
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(far.close_reason().unwrap().to_string(), "closed by peer: enough (code 7)");
+    }
+}

@@ -1,0 +1,203 @@
+//! Direct handoff between the runtime of sessions and that of bridges.
+//!
+//! A message between a client and a bridge passes from one runtime to the other. On an idle broker, waking the other
+//! runtime's thread takes longer than the work itself. So a thread that has woken a future of a sleeping runtime polls
+//! that future itself, as soon as its own poll has ended. A request across a bridge saves four thread switches.
+//!
+//! Under load, the runtimes stay isolated. A handoff needs all of the following; otherwise, the wake is an ordinary
+//! one:
+//!
+//! - Both futures are wrapped in [`Handoff`].
+//! - All threads of the woken future's runtime sleep, so the future overtakes no other work.
+//! - The waking thread has itself slept less than [`AWAKE_MAX`] ago, so it has no backlog.
+//! - The woken future is *brief*. A handoff that takes [`AWAKE_MAX`] ends that, until a poll on the future's own
+//!   runtime is shorter.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeMetrics};
+
+/// Time after a sleep in which a thread may begin work of the other runtime: as long as a tenant's turn.
+const AWAKE_MAX: Duration = Duration::from_micros(200);
+/// Maximum number of futures that wait for a handoff on one thread. A larger fan-out is worth a second thread.
+const WAITING_MAX: usize = 2;
+
+thread_local! {
+    /// Time until which this thread may begin a handoff.
+    static DEADLINE: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// True while this thread is in a poll after which it empties [`WAITING`].
+    static IS_COLLECTING: Cell<bool> = const { Cell::new(false) };
+    static WAITING: RefCell<VecDeque<Arc<dyn Woken>>> = const { RefCell::new(VecDeque::new()) };
+}
+
+/// Notes that the current thread has slept until now. Threads that never call this make no handoff.
+pub fn note_unpark() {
+    DEADLINE.set(Some(Instant::now() + AWAKE_MAX));
+}
+
+/// Future that a thread of another runtime may poll, and that polls such futures when it wakes them.
+///
+/// Dropping it waits for a poll on another thread, so the inner future never runs afterwards.
+pub struct Handoff<T> {
+    task: Arc<Task<T>>,
+}
+
+struct Task<T> {
+    state: Mutex<State<T>>,
+    /// Waker of the task that owns the [`Handoff`].
+    owner: AtomicWaker,
+    runtime: Handle,
+    workers: RuntimeMetrics,
+    /// True if the last measured poll was shorter than [`AWAKE_MAX`].
+    is_brief: AtomicBool,
+}
+
+enum State<T> {
+    Running(BoxFuture<'static, T>),
+    /// The future has returned or panicked, and its owner has not taken the result yet.
+    Ended(std::thread::Result<T>),
+    Gone,
+}
+
+/// A woken [`Task`] with any result type.
+trait Woken {
+    /// Polls the future on this thread if there is still time. Otherwise wakes its owner.
+    fn run(self: Arc<Self>);
+}
+
+impl<T: Send + 'static> Handoff<T> {
+    /// Wraps a future that belongs to the current runtime.
+    pub fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
+        let runtime = Handle::current();
+        let task = Task {
+            state: Mutex::new(State::Running(Box::pin(future))),
+            owner: AtomicWaker::new(),
+            workers: runtime.metrics(),
+            runtime,
+            is_brief: AtomicBool::new(true),
+        };
+        Self { task: Arc::new(task) }
+    }
+}
+
+impl<T: Send + 'static> Future for Handoff<T> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let task = &self.task;
+        task.owner.register(cx.waker());
+        let mut state = task.state.lock();
+        let was_collecting = IS_COLLECTING.replace(true);
+        // Most messages stay on one runtime, and should not pay for reading the clock.
+        if task.is_brief.load(Ordering::Relaxed) {
+            task.poll(&mut state);
+        } else {
+            task.poll_measured(&mut state, Instant::now());
+        }
+        let result = state.take_result();
+        drop(state);
+
+        while let Some(woken) = WAITING.with_borrow_mut(VecDeque::pop_front) {
+            woken.run();
+        }
+        IS_COLLECTING.set(was_collecting);
+        match result {
+            Some(Ok(value)) => Poll::Ready(value),
+            Some(Err(panic)) => resume_unwind(panic),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl<T> Drop for Handoff<T> {
+    fn drop(&mut self) {
+        *self.task.state.lock() = State::Gone;
+        // A stale waker of the future must not keep the owner's memory.
+        self.task.owner.take();
+    }
+}
+
+impl<T: Send + 'static> Task<T> {
+    fn poll_measured(self: &Arc<Self>, state: &mut State<T>, began: Instant) {
+        self.poll(state);
+        self.is_brief.store(began.elapsed() < AWAKE_MAX, Ordering::Relaxed);
+    }
+
+    /// Polls the future unless it has ended. A panic is kept for the owner, because it must not end another task.
+    fn poll(self: &Arc<Self>, state: &mut State<T>) {
+        let State::Running(future) = state else { return };
+        let waker = Waker::from(Arc::clone(self));
+        let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
+        match polled {
+            Ok(Poll::Pending) => {}
+            Ok(Poll::Ready(value)) => *state = State::Ended(Ok(value)),
+            Err(panic) => *state = State::Ended(Err(panic)),
+        }
+    }
+
+    fn is_runtime_asleep(&self) -> bool {
+        // tokio documents that an odd count means a parked worker.
+        let is_parked = |worker| self.workers.worker_park_unpark_count(worker) % 2 == 1;
+        (0..self.workers.num_workers()).all(is_parked)
+    }
+}
+
+impl<T: Send + 'static> Wake for Task<T> {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        let has_room = IS_COLLECTING.get() && WAITING.with_borrow(VecDeque::len) < WAITING_MAX;
+        if has_room && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() && has_time(Instant::now()) {
+            WAITING.with_borrow_mut(|waiting| waiting.push_back(Arc::<Self>::clone(self)));
+        } else {
+            self.owner.wake();
+        }
+    }
+}
+
+impl<T: Send + 'static> Woken for Task<T> {
+    fn run(self: Arc<Self>) {
+        let began = Instant::now();
+        let state = if has_time(began) { self.state.try_lock() } else { None };
+        let Some(mut state) = state else { return self.owner.wake() };
+        // Timers, sockets and tasks that the future creates belong to its own runtime.
+        let _entered = self.runtime.enter();
+        self.poll_measured(&mut state, began);
+        let has_ended = matches!(*state, State::Ended(_));
+        drop(state);
+        if has_ended {
+            self.owner.wake();
+        }
+    }
+}
+
+impl<T> State<T> {
+    fn take_result(&mut self) -> Option<std::thread::Result<T>> {
+        match std::mem::replace(self, Self::Gone) {
+            Self::Ended(result) => Some(result),
+            other => {
+                *self = other;
+                None
+            }
+        }
+    }
+}
+
+fn has_time(now: Instant) -> bool {
+    DEADLINE.get().is_some_and(|deadline| now < deadline)
+}
+
+#[cfg(test)]
+mod tests;

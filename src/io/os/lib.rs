@@ -1,0 +1,16 @@
+//! Access to the operating system: clocks, timers, random numbers, file descriptors, Unix sockets and users. It knows
+//! nothing of brokers.
+//!
+//! The crate is internal to Glocal, and its API may change in any release.
+
+pub mod clock;
+pub mod descriptors;
+pub mod fine_timer;
+pub mod gauge;
+pub mod handoff;
+pub mod live;
+pub mod owner;
+pub mod paced;
+pub mod random;
+pub mod socket;
+pub mod user;
