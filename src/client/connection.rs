@@ -21,7 +21,7 @@ use crate::error::ConnectError;
 use crate::establish::{self, Established, establish};
 use crate::limits::CLIENT_DELIVER_WAIT_MS;
 use crate::message::Delivery;
-use crate::outbox::Taken;
+use crate::outbox::WriterStep;
 use crate::progress::POLL;
 use crate::state::{Entry, Event, Inner, UNLIMITED, count};
 use crate::sync::lock;
@@ -185,9 +185,9 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> 
     let mut chunk = BytesMut::new();
     loop {
         match inner.outbox.take(&mut chunk) {
-            Taken::Nothing => inner.outbox.filled().await,
-            Taken::Close => return writer.shutdown().await,
-            Taken::Bytes => {
+            WriterStep::Nothing => inner.outbox.filled().await,
+            WriterStep::Close => return writer.shutdown().await,
+            WriterStep::Bytes => {
                 for part in chunk.chunks(CLIENT_WRITE_BYTES) {
                     writer.write_all(part).await?;
                 }

@@ -54,7 +54,7 @@ pub(crate) enum PushError<E> {
 
 /// Next step of the writer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
+pub(crate) enum WriterStep {
     /// Write the bytes.
     Bytes,
     /// Wait for [`Outbox::filled`].
@@ -133,16 +133,16 @@ impl Outbox {
     }
 
     /// Moves the buffered bytes into `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut BytesMut) -> Taken {
+    pub(crate) fn take(&self, into: &mut BytesMut) -> WriterStep {
         let mut buffer = lock(&self.buffer);
         if buffer.bytes.is_empty() {
-            return if buffer.state == State::Open { Taken::Nothing } else { Taken::Close };
+            return if buffer.state == State::Open { WriterStep::Nothing } else { WriterStep::Close };
         }
         // The two buffers take turns, so the bytes are not copied and the lock is short.
         std::mem::swap(&mut buffer.bytes, into);
         drop(buffer);
         self.changed.notify_waiters();
-        Taken::Bytes
+        WriterStep::Bytes
     }
 
     /// Waits until there may be bytes to take.
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(push(5).await, Err(PushError::Timeout));
         let mut taken = BytesMut::new();
         let (pushed, ()) = tokio::join!(push(1000), async {
-            assert_eq!(outbox.take(&mut taken), Taken::Bytes);
+            assert_eq!(outbox.take(&mut taken), WriterStep::Bytes);
         });
         assert_eq!(pushed, Ok(()));
         assert_eq!(taken.len(), CLIENT_OUTBOX_BYTES_MAX);
@@ -236,8 +236,8 @@ mod tests {
         outbox.close();
         assert_eq!(put(&outbox, 1), Err(PushError::Closed));
         let mut taken = BytesMut::new();
-        assert_eq!(outbox.take(&mut taken), Taken::Bytes);
-        assert_eq!(outbox.take(&mut BytesMut::new()), Taken::Close);
+        assert_eq!(outbox.take(&mut taken), WriterStep::Bytes);
+        assert_eq!(outbox.take(&mut BytesMut::new()), WriterStep::Close);
     }
 
     #[test]
@@ -248,6 +248,6 @@ mod tests {
         put(&outbox, 3).unwrap();
         outbox.go_offline();
         outbox.open(BytesMut::new());
-        assert_eq!(outbox.take(&mut BytesMut::new()), Taken::Nothing);
+        assert_eq!(outbox.take(&mut BytesMut::new()), WriterStep::Nothing);
     }
 }

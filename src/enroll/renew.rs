@@ -21,7 +21,7 @@ const RENEWAL_PAUSE_SECONDS_MAX: i64 = 3_600;
 const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const USUAL_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: RENEWAL_PAUSE_SECONDS_MAX };
 /// Pauses of a client that cannot connect until its certificate is renewed.
 const URGENT_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: EXPIRED_PAUSE_SECONDS_MAX };
@@ -101,7 +101,7 @@ fn in_seconds(seconds: i64) -> UnixTime {
 async fn sleep_until(end: UnixTime) {
     let start = crate::now();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !(start..end).contains(&crate::now()) {
             return;
         }

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{Holding, Piece, SignedHead, Standing};
+use glocal_core::access::bundle::{EncodedSection, HeadRelation, HeldBundle, SignedHead};
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
 use glocal_core::name::{Label, NodeId, TenantId};
@@ -89,12 +89,12 @@ struct World {
     now: Time,
     tenants: Vec<TenantId>,
     nodes: Vec<NodeId>,
-    holdings: Vec<Holding>,
+    holdings: Vec<HeldBundle>,
     revisions: Vec<u64>,
     edges: Vec<Edge>,
     /// All signed heads, by digest.
     heads: BTreeMap<[u8; 32], SignedHead>,
-    pieces: BTreeMap<[u8; 32], Piece>,
+    pieces: BTreeMap<[u8; 32], EncodedSection>,
     /// For each tenant, all edges that a past or present section names.
     named: BTreeMap<usize, BTreeSet<Label>>,
     newest: SignedHead,
@@ -189,14 +189,16 @@ impl World {
             nodes,
         };
         world.sign_for(&ends)?;
-        let all: Vec<Piece> = world.listed();
+        let all: Vec<EncodedSection> = world.listed();
         for node in 0..count {
             // Each broker starts with the sections that its edges may carry.
-            let mine = |piece: &&Piece| {
+            let mine = |piece: &&EncodedSection| {
                 let touches = |n: &usize, ends: &[usize; 2]| ends.contains(n);
                 ends.iter().enumerate().any(|(n, ends)| touches(&node, ends) && piece.section.edges.contains(&name(n)))
             };
-            world.holdings.push(Holding::new(world.newest.clone(), all.iter().filter(mine).cloned().collect()).ok()?);
+            world
+                .holdings
+                .push(HeldBundle::new(world.newest.clone(), all.iter().filter(mine).cloned().collect()).ok()?);
         }
         for (number, ends) in ends.into_iter().enumerate() {
             let every = 0..world.tenants.len();
@@ -218,11 +220,11 @@ impl World {
     }
 
     /// Offers a verified head to a broker, as a node does. Returns true if the broker accepted it.
-    fn offer(&mut self, node: usize, signed: SignedHead, pieces: Vec<Piece>, complete: bool) -> bool {
+    fn offer(&mut self, node: usize, signed: SignedHead, pieces: Vec<EncodedSection>, complete: bool) -> bool {
         let holding = &self.holdings[node];
         let standing = holding.standing(&signed.head, &signed.digest);
-        let has_more = standing == Standing::Same && (complete || !pieces.is_empty());
-        if standing != Standing::Newer && !has_more {
+        let has_more = standing == HeadRelation::Same && (complete || !pieces.is_empty());
+        if standing != HeadRelation::Newer && !has_more {
             return false;
         }
         match holding.renewed(signed, pieces, complete, self.date()) {
@@ -231,7 +233,7 @@ impl World {
         }
     }
 
-    fn hold(&mut self, node: usize, next: Holding, complete: bool) -> bool {
+    fn hold(&mut self, node: usize, next: HeldBundle, complete: bool) -> bool {
         self.watch(node, &next, complete);
         self.holdings[node] = next;
         self.revisions[node] += 1;
@@ -500,7 +502,7 @@ impl World {
             return;
         }
         let Ok(section) = decode_section(&bytes) else { return };
-        let piece = Piece { section: Arc::new(section), digest: digest(&bytes), bytes };
+        let piece = EncodedSection { section: Arc::new(section), digest: digest(&bytes), bytes };
         let configured = edge.configured[side].clone();
         let may = allows(&self.tenants, &configured, &piece.section.tenant);
         let holding = &self.holdings[node];

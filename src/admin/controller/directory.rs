@@ -126,7 +126,7 @@ pub struct Directory {
 
 /// The right to change a directory. Other changes wait until it is dropped.
 #[derive(Debug)]
-pub struct Turn<'d> {
+pub struct DirectoryLock<'d> {
     directory: &'d Directory,
     _lock: File,
 }
@@ -158,7 +158,7 @@ pub struct Change {
 }
 
 /// A change that has passed the controller's checks.
-struct Checked {
+struct CheckedChange {
     old: Option<Plan>,
     plan: Plan,
     text: String,
@@ -278,8 +278,8 @@ impl Directory {
     ///
     /// # Errors
     /// [`FileError`].
-    pub fn turn(&self) -> Result<Turn<'_>, FileError> {
-        let turn = Turn { directory: self, _lock: lock(&self.fabric, ".change")? };
+    pub fn turn(&self) -> Result<DirectoryLock<'_>, FileError> {
+        let turn = DirectoryLock { directory: self, _lock: lock(&self.fabric, ".change")? };
         glocal_fabric::rekey::complete(&self.fabric)?;
         Ok(turn)
     }
@@ -331,7 +331,7 @@ impl Directory {
     }
 }
 
-impl Turn<'_> {
+impl DirectoryLock<'_> {
     /// Begins an edit of the plan.
     ///
     /// # Errors
@@ -353,7 +353,7 @@ impl Turn<'_> {
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
         let (is_repair, is_new_text) = (change.is_repair, change.plan.is_some());
-        let Checked { old, plan, text, removed, revokes, items, options, ends_rekey } = self.check(change)?;
+        let CheckedChange { old, plan, text, removed, revokes, items, options, ends_rekey } = self.check(change)?;
         if ends_rekey {
             self.finish_rekey()?;
         }
@@ -405,7 +405,7 @@ impl Turn<'_> {
     }
 
     /// Checks a change against the directory, and returns the inputs of its apply. It writes nothing.
-    fn check(&self, change: Change) -> Result<Checked, ChangeError> {
+    fn check(&self, change: Change) -> Result<CheckedChange, ChangeError> {
         let directory = self.directory;
         let Change { plan: new_text, mut revocations, rotate, root_key, above, mut consent, pause, .. } = change;
         let Change { is_upgraded, is_repair, is_rekey, .. } = change;
@@ -448,7 +448,7 @@ impl Turn<'_> {
         let in_force = directory.in_force();
         let running = Some(Running { in_force, revocations, root_key, is_in_doubt, administrators, pause });
         let options = Options { above, renew: Renew::Planned, rotate, running, consent };
-        Ok(Checked { old, plan, text, removed, revokes, items, options, ends_rekey })
+        Ok(CheckedChange { old, plan, text, removed, revokes, items, options, ends_rekey })
     }
 
     /// Refuses to sign from a backup, unless the operator repairs it. Returns the changes that the backup has missed.

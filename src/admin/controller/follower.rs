@@ -44,7 +44,7 @@ pub use self::before_start::Wait;
 pub(crate) use self::before_start::{ask_for_earlier_run, catch_up};
 
 /// Interval at which a broker compares its certificate with the clock, and first pause after a failed call.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::FETCH_PAUSE_SECONDS_MAX);
 
 /// Returns the bundle file in an answer.
@@ -110,14 +110,14 @@ async fn keep_fetching(context: &Context, pending: &Move) {
     let mut fetched = Fetched::default();
     let mut kept = Kept::new(context);
     let mut followed = String::new();
-    let mut pause = LOOK;
+    let mut pause = POLL_INTERVAL;
     loop {
         let mut changes = context.changes.subscribe();
         let mut failure = fetch(context, &mut fetched, &mut kept, pending).await.err();
         returns::keep_witness(context);
         if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
             // Neighbours get the time to take the bundle that admits the next certificate.
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let obstacle = follow_rekey(context).await.err();
             followed = if obstacle.is_none() { fetched.tag.clone() } else { String::new() };
             // The controller must learn of the result, or the attempt must be repeated.
@@ -142,19 +142,19 @@ async fn keep_fetching(context: &Context, pending: &Move) {
             .enrolment
             .set_warning("fetch", failure.map(|error| format!("this broker misses changes of the fabric: {error}")));
         if !has_failed {
-            pause = LOOK;
+            pause = POLL_INTERVAL;
             if fetched.may_rest {
                 rest::take(context, &fetched, &mut changes).await;
             }
             continue;
         }
         // A new head, a new certificate or a new way to the controller is a reason to try again sooner.
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         tokio::select! {
-            _ = tokio::time::timeout(pause - LOOK, changes.changed()) => {}
+            _ = tokio::time::timeout(pause - POLL_INTERVAL, changes.changed()) => {}
             () = controller_returns(context) => {}
         }
-        pause = Backoff { first: LOOK, longest: rest::pause_max(context) }.after(pause);
+        pause = Backoff { first: POLL_INTERVAL, longest: rest::pause_max(context) }.after(pause);
     }
 }
 
@@ -173,7 +173,7 @@ async fn controller_returns(context: &Context) {
     let first_dials = dials();
     let mut was_lost = false;
     loop {
-        tokio::time::sleep(2 * LOOK).await;
+        tokio::time::sleep(2 * POLL_INTERVAL).await;
         let Some(run) = reached().await else {
             was_lost = first.is_some();
             continue;
@@ -327,7 +327,7 @@ fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool
 }
 
 async fn keep_renewing(context: &Context) {
-    let mut pause = LOOK;
+    let mut pause = POLL_INTERVAL;
     let mut not_before = Time::IMMEDIATELY;
     loop {
         // A rekey or a new host can leave a waiting certificate, too, so this does not depend on the age of the present
@@ -342,7 +342,7 @@ async fn keep_renewing(context: &Context) {
         let is_due = own_chain(context).is_some_and(|chain| now >= chain.due() || now < chain.name().not_before);
         if !is_due {
             context.controller.enrolment.set_warning("renewal", None);
-            pause = LOOK;
+            pause = POLL_INTERVAL;
         } else if context.clock.now() >= not_before {
             let failure = renew(context).await.err();
             context
@@ -350,8 +350,8 @@ async fn keep_renewing(context: &Context) {
                 .enrolment
                 .set_warning("renewal", failure.map(|error| format!("the certificate was not renewed: {error}")));
             not_before = context.clock.now().plus_millis(pause.as_secs() * 1000);
-            pause = Backoff { first: LOOK, longest: rest::pause_max(context) }.after(pause);
+            pause = Backoff { first: POLL_INTERVAL, longest: rest::pause_max(context) }.after(pause);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

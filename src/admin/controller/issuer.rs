@@ -31,7 +31,7 @@ use rustls_pki_types::CertificateDer;
 
 pub use self::addresses::Dependant;
 pub use self::refusal::Refusal;
-pub use self::stragglers::{Lack, Straggler};
+pub use self::stragglers::{MissingStep, Straggler};
 use crate::Directory;
 use crate::limits::RENEWAL_GRACE_SECONDS;
 use crate::names::Holder;

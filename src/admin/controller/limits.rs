@@ -15,7 +15,7 @@ pub const AUTHORITY_WARNING_SECONDS: i64 = 365 * 86_400;
 pub const FETCH_PAUSE_SECONDS_MAX: u64 = 8;
 
 /// Longest time between two looks, also after a failed report, in milliseconds.
-pub const HEALTH_LOOK_MS_MAX: u64 = 60_000;
+pub const HEALTH_CHECK_MS_MAX: u64 = 60_000;
 
 /// Largest record, and largest upload, in bytes: 100,000 tenants with several edges each.
 pub const USAGE_RECORD_BYTES_MAX: usize = 32 * 1024 * 1024;

@@ -34,7 +34,7 @@ use crate::{Directory, StartError, keys};
 /// within minutes.
 const UNHEARD_WARNING_SECONDS: i64 = 86_400;
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a renewal, in milliseconds. One that fails, or does not help, must not sign a bundle every second.
 const RENEWAL_PAUSE_MS: u64 = 10_000;
 /// Interval between two reads of the plan and the CAs for warnings, in milliseconds.
@@ -177,7 +177,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
                 .enrolment
                 .set_warning("tokens", failure.map(|error| format!("old tokens were not deleted: {error}")));
         }
-        if context.stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none() {
+        if context.stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_none() {
             return;
         }
     }

@@ -9,12 +9,12 @@ use glocal_core::name::NodeId;
 use glocal_fabric::plan::NodePlan;
 use glocal_protocol::brokers::BrokerState;
 
-use crate::directory::reports::{self, Standing};
+use crate::directory::reports::{self, Membership};
 use crate::issuer::{Dependant, Issuer};
 use crate::server::Controller;
 
-const BROKERS_LOOK: Duration = Duration::from_secs(5);
-const RECORDS_LOOK: Duration = Duration::from_secs(1);
+const BROKERS_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const RECORDS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of the pause to the time that a search of all certificates takes. So a large fabric is searched less often.
 const SEARCH_PAUSE_FACTOR: u32 = 20;
 
@@ -25,7 +25,7 @@ pub(crate) async fn log_changes(controller: Arc<Controller>) {
         let failure = controller.decide(|issuer| Ok(issuer.directory.log_records().err())).await.unwrap_or_default();
         let warning = failure.map(|error| format!("a change is not logged: {error}; repair or delete this file"));
         context.controller.enrolment.set_warning("record", warning);
-        context.stop.run_until_cancelled(tokio::time::sleep(RECORDS_LOOK)).await;
+        context.stop.run_until_cancelled(tokio::time::sleep(RECORDS_POLL_INTERVAL)).await;
     }
 }
 
@@ -34,7 +34,7 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut checked = None;
     while !context.stop.is_cancelled() {
-        let mut pause = BROKERS_LOOK;
+        let mut pause = BROKERS_POLL_INTERVAL;
         let plan = controller.plan();
         let addresses = (plan.controller_address(), plan.controller_addresses());
         // The search reads every client's file. Once nobody is left, only a plan with other addresses can change its
@@ -95,7 +95,7 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
                 tracing::info!(broker = status.broker, "a silent broker calls the controller again");
             }
         }
-        context.stop.run_until_cancelled(tokio::time::sleep(BROKERS_LOOK)).await;
+        context.stop.run_until_cancelled(tokio::time::sleep(BROKERS_POLL_INTERVAL)).await;
     }
 }
 
@@ -103,11 +103,13 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
 fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, BrokerState)> {
     let state = |node: &NodePlan| match reports::standing(directory, plan, bundle, node) {
         // A revocation in the plan leaves the broker's report where it is.
-        Standing::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => BrokerState::Revoked,
-        Standing::Reported(_) => BrokerState::Awaited,
-        Standing::Silent => BrokerState::NeverCalled,
-        Standing::Revoked => BrokerState::Revoked,
-        Standing::NotJoined => BrokerState::NotJoined,
+        Membership::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => {
+            BrokerState::Revoked
+        }
+        Membership::Reported(_) => BrokerState::Awaited,
+        Membership::Silent => BrokerState::NeverCalled,
+        Membership::Revoked => BrokerState::Revoked,
+        Membership::NotJoined => BrokerState::NotJoined,
     };
     plan.nodes.iter().filter(|node| !node.is_controller()).map(|node| (node.id.clone(), state(node))).collect()
 }

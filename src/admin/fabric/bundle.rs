@@ -161,8 +161,8 @@ impl Contents {
         &mut self,
         changed: &Changed,
         is_gone: impl Fn(&TenantId) -> bool,
-    ) -> Result<Kept, BundleFileError> {
-        let mut result = Kept::default();
+    ) -> Result<KeptParts, BundleFileError> {
+        let mut result = KeptParts::default();
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
         for planned in sections.iter_mut().filter(|section| !section.administrators.agents.is_empty()) {
             let Some(held) = changed.newest(planned, false) else {
@@ -318,7 +318,7 @@ pub(crate) struct Changed {
 
 /// Result of [`Contents::keep_parts`].
 #[derive(Default)]
-pub(crate) struct Kept {
+pub(crate) struct KeptParts {
     /// Tenants for which the plan has other rules or grants, which have no effect.
     pub(crate) overruled: Vec<TenantId>,
     /// Grants of administrators that stay, each with the tenant that gives it.

@@ -9,7 +9,7 @@ use crate::table::{Form, Row, Settings, show};
 
 /// Settings of a bucket. The special rows of its table are those that only a bucket of keys has.
 #[derive(Clone, Debug)]
-pub struct Bucket {
+pub struct BucketSettings {
     /// Keys or objects.
     pub kind: BucketKind,
     /// Limits and description.
@@ -18,13 +18,13 @@ pub struct Bucket {
     pub at_sites: Option<bool>,
 }
 
-impl Default for Bucket {
+impl Default for BucketSettings {
     fn default() -> Self {
         Self { kind: BucketKind::KeyValue, config: BucketConfig::default(), at_sites: None }
     }
 }
 
-impl Settings for Bucket {
+impl Settings for BucketSettings {
     type Config = Self;
 
     fn rows() -> Vec<Row<Self>> {
@@ -85,9 +85,9 @@ pub(crate) fn updated(old: &BucketConfig, given: &BucketConfig) -> BucketConfig 
 
 /// Returns the flags whose values the bucket does not have.
 pub fn differences(given: &BucketConfig, old: &BucketConfig) -> Vec<String> {
-    let keys = |config| Bucket::keys(&Bucket { config, ..Bucket::default() });
+    let keys = |config| BucketSettings::keys(&BucketSettings { config, ..BucketSettings::default() });
     let (before, after) = (keys(old.clone()), keys(updated(old, given)));
-    let rows = Bucket::rows();
+    let rows = BucketSettings::rows();
     let changed = before.iter().zip(&after).filter(|(before, after)| before != after);
     changed
         .filter_map(|((key, _), _)| rows.iter().find_map(|row| row.flag_of(key)))

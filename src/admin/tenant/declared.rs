@@ -7,18 +7,18 @@ use glocal_client::BucketKind;
 use glocal_core::limits::STREAM_NAME_BYTES_MAX;
 use glocal_settings::{At, Problem, RawValue, Reader as Table};
 
-use crate::bucket_settings::Bucket;
+use crate::bucket_settings::BucketSettings;
 use crate::names::name;
-use crate::stream_settings::{Given, Reader};
+use crate::stream_settings::{ConsumerSettings, StreamSettings};
 use crate::table::{Row, Settings};
 
 /// The streams, buckets and consumers of a file, in its order.
 #[derive(Debug, Default)]
 pub struct Declared {
     /// The tables `[[stream]]`.
-    pub streams: Vec<Entry<Given>>,
+    pub streams: Vec<Entry<StreamSettings>>,
     /// The tables `[[bucket]]`.
-    pub buckets: Vec<Entry<Bucket>>,
+    pub buckets: Vec<Entry<BucketSettings>>,
     /// The tables `[[consumer]]`.
     pub consumers: Vec<Entry<Consumer>>,
 }
@@ -39,7 +39,7 @@ pub struct Entry<T> {
 pub struct Consumer {
     /// Name of its stream.
     pub stream: String,
-    pub(crate) reader: Reader,
+    pub(crate) reader: ConsumerSettings,
 }
 
 impl Declared {
@@ -92,8 +92,8 @@ fn read_name<'a>(table: &Table<'a>, key: &'static str) -> Option<At<'a, String>>
     })
 }
 
-fn read_stream(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Given> {
-    let given = Given::read(table);
+fn read_stream(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<StreamSettings> {
+    let given = StreamSettings::read(table);
     check_lists(table);
     if let Some(name) = name.filter(|name| is_of_bucket(&name.value)) {
         name.report("this is the name of a bucket's stream; write a [[bucket]]");
@@ -105,9 +105,10 @@ fn read_stream(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Given
     Some(given)
 }
 
-fn read_bucket(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Bucket> {
-    let bucket = Bucket::read(table);
-    for key in Bucket::rows().iter().filter_map(Row::special_key).filter(|_| bucket.kind == BucketKind::Objects) {
+fn read_bucket(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<BucketSettings> {
+    let bucket = BucketSettings::read(table);
+    for key in BucketSettings::rows().iter().filter_map(Row::special_key).filter(|_| bucket.kind == BucketKind::Objects)
+    {
         table.value(key).inspect(|value| value.report("only a bucket of keys has this setting"));
     }
     if bucket.config.marker_ttl.is_some_and(|ttl| ttl.subsec_nanos() > 0) {
@@ -118,7 +119,7 @@ fn read_bucket(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Bucke
 }
 
 fn read_consumer(table: &Table<'_>, _: Option<&At<'_, String>>) -> Option<Consumer> {
-    let reader = Reader::read(table);
+    let reader = ConsumerSettings::read(table);
     check_lists(table);
     Some(Consumer { stream: read_name(table, "stream")?.value, reader })
 }

@@ -15,15 +15,15 @@ use serde_json::json;
 
 use crate::declared::{Declared, is_of_bucket};
 use crate::site_mark;
-use crate::steps::{Held, Steps};
+use crate::steps::{HomeState, Steps};
 use crate::stream_settings::{collide, covers, own_subjects};
 
 const RECIPE: &str = "see 'Give each client its own part' in docs/reference/tenant-file.md";
 
 /// What a rule by purpose may name.
-pub struct Known<'k> {
+pub struct PurposeScope<'k> {
     /// State of the home before the apply.
-    pub held: &'k Held,
+    pub held: &'k HomeState,
     /// Tables of the file.
     pub declared: &'k Declared,
     /// State of the home after the apply.
@@ -32,12 +32,12 @@ pub struct Known<'k> {
 
 /// Filters that the clients of one rule get.
 #[derive(Default)]
-struct Rights {
+struct Permissions {
     read: Vec<String>,
     write: Vec<String>,
 }
 
-impl Known<'_> {
+impl PurposeScope<'_> {
     /// Adds the plain rules for the file's rules by purpose. Returns the warnings about all its rules.
     pub fn expand(&self, file: &mut PartFile) -> Result<Vec<String>, ConfigErrors> {
         let mut mistakes = Vec::new();
@@ -64,11 +64,11 @@ impl Known<'_> {
     fn rules_of(&self, purpose: &Purpose) -> Result<Vec<AgentRule>, String> {
         let part = &purpose.part;
         let mut rights = match &purpose.target {
-            Target::Stream { name, .. } if purpose.write => Rights::to_publish(self.stream(name)?, part)?,
+            Target::Stream { name, .. } if purpose.write => Permissions::to_publish(self.stream(name)?, part)?,
             Target::Stream { name, consumers } => self.to_consume(self.stream(name)?, consumers, part)?,
             Target::Bucket { name, has_objects } => {
                 let kind = self.bucket_kind(name, *has_objects)?;
-                Rights::to_use_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
+                Permissions::to_use_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
             }
         };
         rights.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
@@ -98,9 +98,14 @@ impl Known<'_> {
         }
     }
 
-    fn to_consume(&self, config: &StreamConfig, consumers: &[String], part: &[RawFilter]) -> Result<Rights, String> {
+    fn to_consume(
+        &self,
+        config: &StreamConfig,
+        consumers: &[String],
+        part: &[RawFilter],
+    ) -> Result<Permissions, String> {
         let stream = &config.name;
-        let mut rights = Rights::default();
+        let mut rights = Permissions::default();
         rights.allow_reading(stream);
         for name in consumers {
             let consumer = format!("{stream}.{name}");
@@ -181,7 +186,7 @@ impl Known<'_> {
     }
 }
 
-impl Rights {
+impl Permissions {
     fn to_publish(config: &StreamConfig, part: &[RawFilter]) -> Result<Self, String> {
         let write: Vec<_> = own_subjects(config).cloned().collect();
         if write.is_empty() {

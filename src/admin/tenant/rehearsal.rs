@@ -11,7 +11,7 @@ use glocal_stream::keeper::{Quota, Rehearsal, Sites};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::steps::{Held, Step};
+use crate::steps::{HomeState, Step};
 
 /// Answer to a set of changes.
 #[derive(Debug, Deserialize)]
@@ -53,7 +53,7 @@ pub enum RehearsalError {
 }
 
 /// Returns a copy of the home's settings. The streams and consumers that `held` lacks lower its limits.
-pub fn rehearsal(held: &Held, sites: Vec<SiteName>) -> Result<Rehearsal, RehearsalError> {
+pub fn rehearsal(held: &HomeState, sites: Vec<SiteName>) -> Result<Rehearsal, RehearsalError> {
     let figure = |pointer: &str| held.usage.pointer(pointer).and_then(Value::as_u64);
     let limit = |key: &str, known: usize| {
         let unknown = figure(&format!("/{key}")).unwrap_or(0).saturating_sub(known as u64);

@@ -8,17 +8,18 @@ use glocal_fabric::words::some;
 use glocal_settings::Problem;
 use serde_json::{Value, json};
 
-use crate::bucket_settings::{Bucket, updated};
+use crate::bucket_settings::{BucketSettings, updated};
 use crate::declared::{Consumer, Declared, Entry};
 use crate::stream_settings::{
-    Given, Reader, collide, consumer_defaults, covers, dead_letter_stream, explain_outside, grows_unseen, own_subjects,
+    ConsumerSettings, StreamSettings, collide, consumer_defaults, covers, dead_letter_stream, explain_outside,
+    grows_unseen, own_subjects,
 };
 use crate::table::{Keys, Settings};
 use crate::{quota, site_mark};
 
 /// What the home has.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct HomeState {
     /// Streams by name.
     pub streams: BTreeMap<String, StreamConfig>,
     /// Buckets by the names of their streams.
@@ -67,7 +68,7 @@ pub struct Steps {
     pub consumers: BTreeMap<(String, String), ConsumerConfig>,
 }
 
-impl Held {
+impl HomeState {
     /// Returns true if the home knows sets of changes.
     pub fn takes_sets(&self) -> bool {
         self.usage.get("changes") == Some(&Value::Bool(true))
@@ -76,7 +77,7 @@ impl Held {
 
 impl Steps {
     /// Computes the steps from the state of the home to that of the file.
-    pub fn between(held: &Held, declared: &Declared) -> Self {
+    pub fn between(held: &HomeState, declared: &Declared) -> Self {
         let mut steps = Self { streams: held.streams.clone(), consumers: held.consumers.clone(), ..Self::default() };
         declared.streams.iter().for_each(|entry| steps.add_stream(held, entry));
         declared.buckets.iter().for_each(|entry| steps.add_bucket(held, entry));
@@ -88,19 +89,19 @@ impl Steps {
         steps
     }
 
-    fn add_stream(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Given>) {
+    fn add_stream(&mut self, held: &HomeState, Entry { name, settings, place }: &Entry<StreamSettings>) {
         let old = held.streams.get(name);
         let mut config = old.cloned().unwrap_or_else(|| settings.defaults(name));
         settings.apply(&mut config, true);
         // A copy that now takes publishes gets the subjects of a new stream.
         let is_copy = config.mirror.is_some() || !(config.sources.is_empty() || site_mark::is_marked(&config));
         if config.subjects.is_empty() && !is_copy {
-            config = config.subjects(Given::default().defaults(name).subjects).allow_msg_schedules(true);
+            config = config.subjects(StreamSettings::default().defaults(name).subjects).allow_msg_schedules(true);
         }
         settings.limits.follow_age(old, &mut config);
 
         let title = format!("stream {name}");
-        let lines = differences(&title, old.map(Given::keys), &Given::keys(&config));
+        let lines = differences(&title, old.map(StreamSettings::keys), &StreamSettings::keys(&config));
         if !lines.is_empty() && grows_unseen(&config) {
             let risk = "has no limit, and at the tenant's quota all streams and buckets refuse messages";
             self.warnings.push(format!("{title} {risk}; set max_bytes"));
@@ -112,8 +113,8 @@ impl Steps {
         self.put_stream(config, title, place, lines, losses);
     }
 
-    fn add_bucket(&mut self, held: &Held, Entry { name, settings, place }: &Entry<Bucket>) {
-        let Bucket { kind, config: given, at_sites: mark } = settings;
+    fn add_bucket(&mut self, held: &HomeState, Entry { name, settings, place }: &Entry<BucketSettings>) {
+        let BucketSettings { kind, config: given, at_sites: mark } = settings;
         let stream = held.streams.get(&kind.stream(name));
         let old = held.buckets.get(&kind.stream(name)).map(|info| &info.config);
         if old.is_none() && stream.is_some() {
@@ -135,7 +136,9 @@ impl Steps {
                 ("history", is_lowered(old.history, after.history)),
             ])
         });
-        let keys = |config, is_marked| Bucket::keys(&Bucket { kind: *kind, config, at_sites: Some(is_marked) });
+        let keys = |config, is_marked| {
+            BucketSettings::keys(&BucketSettings { kind: *kind, config, at_sites: Some(is_marked) })
+        };
         let title = format!("bucket {name}");
         let lines = differences(&title, old.map(|old| keys(old.clone(), was_marked)), &keys(after, is_marked));
         self.put_stream(config, title, place, lines, losses.unwrap_or_default());
@@ -168,7 +171,7 @@ impl Steps {
         });
     }
 
-    fn add_consumer(&mut self, held: &Held, entry: &Entry<Consumer>) {
+    fn add_consumer(&mut self, held: &HomeState, entry: &Entry<Consumer>) {
         let Entry { name, settings: Consumer { stream, reader }, place } = entry;
         let Some(of) = self.streams.get(stream).cloned() else {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
@@ -187,7 +190,7 @@ impl Steps {
             if !self.streams.contains_key(&dead) {
                 let config = StreamConfig::new(&dead).subjects([&dead]);
                 let title = format!("stream {dead}");
-                let lines = differences(&title, None, &Given::keys(&config));
+                let lines = differences(&title, None, &StreamSettings::keys(&config));
                 self.put_stream(config, title, place, lines, Vec::new());
             }
             defaults = defaults.dead_letter(dead);
@@ -199,7 +202,7 @@ impl Steps {
         };
 
         let title = format!("consumer {stream}/{name}");
-        let lines = differences(&title, old.map(Reader::keys), &Reader::keys(&config));
+        let lines = differences(&title, old.map(ConsumerSettings::keys), &ConsumerSettings::keys(&config));
         // Such a stream deletes the messages that no consumer wants any more.
         let narrows = of.retention == Retention::Interest && old.is_some_and(|old| !reads_all(&config, old.filters()));
         let losses =
@@ -214,7 +217,7 @@ impl Steps {
     }
 
     /// Warns of the subjects of a queue that no worker gets, and of the consumers that miss the new subjects of a log.
-    fn warn_of_unread(&mut self, held: &Held, declared: &Declared, stream: &str) {
+    fn warn_of_unread(&mut self, held: &HomeState, declared: &Declared, stream: &str) {
         let Some(config) = self.streams.get(stream) else { return };
         let consumers = || self.consumers.iter().filter(|((of, _), _)| of == stream).map(|(_, consumer)| consumer);
         if config.retention == Retention::WorkQueue {

@@ -20,7 +20,7 @@ use crate::table::{Flag, Form, LARGEST, Row, Settings, UNLIMITED, show};
 
 /// Settings of a stream.
 #[derive(Clone, Debug, Default)]
-pub struct Given {
+pub struct StreamSettings {
     /// Subjects that the stream stores.
     pub subjects: Option<Vec<String>>,
     /// Streams that it collects.
@@ -52,7 +52,7 @@ pub struct Limits {
 
 /// Settings of a consumer.
 #[derive(Debug, Default, PartialEq)]
-pub struct Reader {
+pub struct ConsumerSettings {
     /// Name of the consumer.
     pub consumer: Option<String>,
     /// Subjects that it reads; all if this is empty.
@@ -63,7 +63,7 @@ pub struct Reader {
     sync: Option<String>,
 }
 
-impl Settings for Given {
+impl Settings for StreamSettings {
     type Config = StreamConfig;
 
     fn rows() -> Vec<Row<Self>> {
@@ -148,7 +148,7 @@ impl Settings for Given {
     }
 }
 
-impl Settings for Reader {
+impl Settings for ConsumerSettings {
     type Config = ConsumerConfig;
 
     fn rows() -> Vec<Row<Self>> {
@@ -192,7 +192,7 @@ impl Settings for Reader {
     }
 }
 
-impl Given {
+impl StreamSettings {
     /// Returns true if the user has named an origin.
     pub fn copies(&self) -> bool {
         self.sources.as_ref().is_some_and(|sources| !sources.is_empty()) || self.mirror.is_some()
@@ -292,7 +292,7 @@ impl Limits {
     }
 }
 
-impl Reader {
+impl ConsumerSettings {
     /// Returns a consumer's configuration with the given settings.
     pub fn apply(&self, mut config: ConsumerConfig) -> ConsumerConfig {
         if !self.filter.is_empty() {

@@ -42,7 +42,7 @@ pub use fetched::{ADDRESSES, RENEWED_CERTIFICATE, TUNNELS};
 pub use glob::{TenantGlob, TenantSet};
 pub use glocal_settings::{ConfigErrors, Location, Problem};
 pub use keys::{KEYS, OTHER_VARIABLES};
-pub use named::{Named, named};
+pub use named::{NamedPaths, named};
 pub use schema::{Key, Kind, Presence};
 pub use value::{Secret, SecretSource};
 

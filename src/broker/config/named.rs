@@ -9,7 +9,7 @@ use super::{ConfigErrors, Location, SecretSource};
 
 /// Paths of a configuration, and its keys that are not in its file.
 #[derive(Clone, Debug, Default)]
-pub struct Named {
+pub struct NamedPaths {
     /// Each path with its key, such as `node_key_file`, or `edges.0.certificates.1.key` in a list of tables.
     pub paths: Vec<(String, PathBuf)>,
     /// Keys of other kinds that have their value from `-D` or the environment.
@@ -25,16 +25,16 @@ pub fn named(
     file: &Path,
     overrides: &[(String, String)],
     env: impl IntoIterator<Item = (String, String)>,
-) -> Result<Named, ConfigErrors> {
+) -> Result<NamedPaths, ConfigErrors> {
     let parsed = super::parse(text, file)?;
     let findings = glocal_settings::Findings::new(file, parsed.problems);
     let (table, _) = super::walk::walk(&findings, &parsed.entries, overrides, env);
-    let mut named = Named::default();
+    let mut named = NamedPaths::default();
     named.add(&table, "");
     Ok(named)
 }
 
-impl Named {
+impl NamedPaths {
     fn add(&mut self, table: &Table, prefix: &str) {
         for (key, slot) in &table.slots {
             match (&slot.value, slot.kind) {

@@ -107,7 +107,7 @@ impl Walker<'_> {
         Table { line: file.at.place().line_number().unwrap_or(1), slots }
     }
 
-    fn slot(&mut self, key: &'static Key, Given { at, is_file_of_secret }: Given<'_>) -> Slot {
+    fn slot(&mut self, key: &'static Key, UncheckedValue { at, is_file_of_secret }: UncheckedValue<'_>) -> Slot {
         let place = Some(at.place());
         let value = match key.kind {
             Kind::Tables { keys, .. } => self.tables(key, keys, at),
@@ -139,18 +139,18 @@ impl Walker<'_> {
 }
 
 /// Unchecked value of a key.
-struct Given<'a> {
+struct UncheckedValue<'a> {
     at: At<'a, &'a RawValue>,
     /// True if it is the value of `<key>_file`.
     is_file_of_secret: bool,
 }
 
 /// Returns the value of a key in one layer. For a secret, this may be the key of its file. Giving both is an error.
-fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<Given<'a>> {
+fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
     let mut found = Vec::new();
     for name in key.names() {
         let values = layer.iter().filter_map(|reader| reader.value(name));
-        found.extend(values.map(|at| Given { at, is_file_of_secret: name != key.name }));
+        found.extend(values.map(|at| UncheckedValue { at, is_file_of_secret: name != key.name }));
     }
     found.sort_by_key(|given| given.at.place());
     if let [first, second] = found.as_slice() {

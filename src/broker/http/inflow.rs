@@ -17,7 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use glocal_core::limits::HTTP_PIPE_BYTES;
-use glocal_core::quota::memory::{Reading, Room};
+use glocal_core::quota::memory::{ReadGrant, Reading};
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -166,8 +166,8 @@ impl<R> Inflow<R> {
             return Poll::Pending;
         }
         let Large::Waiting(bytes) = metered.large else { return Poll::Ready(()) };
-        // Waiting costs nothing here. With a constant time, `ask` never times out with `Room::Never`.
-        while metered.memory.ask(COPIES * bytes, Time(0)) != Room::Given {
+        // Waiting costs nothing here. With a constant time, `ask` never times out with `ReadGrant::Never`.
+        while metered.memory.ask(COPIES * bytes, Time(0)) != ReadGrant::Given {
             ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(ASK_AGAIN))).as_mut().poll(cx));
             self.pause = None;
         }

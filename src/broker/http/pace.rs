@@ -22,16 +22,16 @@ use crate::reserved;
 
 const STALL: Duration = Duration::from_millis(HTTP_STALL_MS_MAX);
 /// Interval between checks of a client that does not read.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time that a client has taken since its last progress.
 #[derive(Debug, Default)]
-struct Pace {
+struct ProgressTimer {
     waited: Duration,
     bytes: usize,
 }
 
-impl Pace {
+impl ProgressTimer {
     fn left(&self) -> Duration {
         STALL.saturating_sub(self.waited)
     }
@@ -48,13 +48,13 @@ impl Pace {
 #[derive(Debug)]
 pub(crate) struct Input<B = Incoming> {
     body: B,
-    pace: Pace,
+    pace: ProgressTimer,
     digests: Digests,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Input<B> {
     pub(crate) fn new(body: B) -> Self {
-        Self { body, pace: Pace::default(), digests: Digests::default() }
+        Self { body, pace: ProgressTimer::default(), digests: Digests::default() }
     }
 
     /// Makes the body end with an error unless it has these digests.
@@ -90,14 +90,14 @@ pub(crate) struct Watched<S> {
     memory: Memory,
     /// Start of the current wait, and the time of its next check.
     blocked: Option<(Instant, Pin<Box<Sleep>>)>,
-    pace: Pace,
+    pace: ProgressTimer,
     has_stalled: Arc<AtomicBool>,
 }
 
 impl<S> Watched<S> {
     /// Watches `stream`, and sets `has_stalled` if it gives its client up.
     pub(crate) fn new(stream: S, memory: Memory, has_stalled: Arc<AtomicBool>) -> Self {
-        Self { stream, memory, blocked: None, pace: Pace::default(), has_stalled }
+        Self { stream, memory, blocked: None, pace: ProgressTimer::default(), has_stalled }
     }
 
     /// Passes on the result of a write, and limits the wait for one.
@@ -106,7 +106,7 @@ impl<S> Watched<S> {
             self.pace.waited += self.blocked.take().map(|(since, _)| since.elapsed()).unwrap_or_default();
             return written;
         }
-        let (since, look) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(LOOK))));
+        let (since, look) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(POLL_INTERVAL))));
         let reason = loop {
             if since.elapsed() >= self.pace.left() {
                 break io::ErrorKind::TimedOut;
@@ -115,7 +115,7 @@ impl<S> Watched<S> {
             if self.memory.must_give_way() {
                 break io::ErrorKind::OutOfMemory;
             }
-            look.as_mut().reset(Instant::now() + LOOK);
+            look.as_mut().reset(Instant::now() + POLL_INTERVAL);
         };
         self.has_stalled.store(true, Ordering::Relaxed);
         Poll::Ready(Err(reason.into()))

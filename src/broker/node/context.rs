@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 use self::clients::connections::Connections;
 use self::clients::parking::Parking;
 use self::clients::polling::BusyPolls;
-use self::clients::relapses::Relapses;
+use self::clients::relapses::RepeatedErrors;
 use self::controller::brokers::Brokers;
 use self::controller::enroll_proxy::EnrollProxy;
 use self::controller::enrolment::Enrolment;
@@ -44,7 +44,7 @@ use self::edges::status::EdgeStatuses;
 use self::edges::tunnels::Tunnels;
 use self::home::Streams;
 use self::page_keys::PageKeys;
-use self::problems::Watch;
+use self::problems::ProblemHistory;
 use self::reloader::Reloader;
 use crate::audit::Removals;
 use crate::control_queue::ControlHandle;
@@ -113,7 +113,7 @@ pub struct ClientHandles {
     /// Number of connections of each name.
     pub(crate) connections: Arc<Connections>,
     /// Devices whose connections keep ending.
-    pub relapses: Arc<Relapses>,
+    pub relapses: Arc<RepeatedErrors>,
     /// Busy polling of sessions.
     pub busy_polls: Arc<BusyPolls>,
 }
@@ -156,7 +156,7 @@ pub struct OpsHandles {
     /// Access to the operators' page.
     pub page_keys: Arc<PageKeys>,
     /// Memory of the earlier looks at the problems.
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) watch: Arc<ProblemHistory>,
     /// Deletions and purges of streams, for the log.
     pub removals: Arc<Removals>,
 }

@@ -19,11 +19,11 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::COMMIT_DELAY_MS_MAX;
-use glocal_core::quota::memory::Aside;
+use glocal_core::quota::memory::SetAside;
 use glocal_core::time::Time;
 use glocal_engine::deliver::batch::Batch;
 use glocal_engine::session::home_port::Port;
-use glocal_engine::shared::home_queues::News;
+use glocal_engine::shared::home_queues::HomeEvents;
 use glocal_os::clock::unix_ns;
 use glocal_store::Role;
 use glocal_stream::Now;
@@ -31,7 +31,7 @@ use glocal_stream::home::{Action, Home};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinSet};
 
-use self::jobs::Done;
+use self::jobs::JobResult;
 use self::ledger::Ledger;
 use self::retries::Retries;
 use self::tenants::Served;
@@ -89,14 +89,14 @@ struct Task {
     unmarkings: usize,
     /// Callers that wait until no tenant is being opened.
     waiters: Vec<oneshot::Sender<()>>,
-    jobs: JoinSet<Done>,
+    jobs: JoinSet<JobResult>,
     /// Running commits. This task polls them itself.
-    commits: FuturesUnordered<BoxFuture<'static, Done>>,
+    commits: FuturesUnordered<BoxFuture<'static, JobResult>>,
     batch: Batch,
     /// Time by which the commit of the last operation has begun.
     settles_at: Time,
     /// Memory of the store, from the first tenant on.
-    store_memory: Option<Aside>,
+    store_memory: Option<SetAside>,
 }
 
 /// Reason for the next turn.
@@ -104,8 +104,8 @@ enum Input {
     Bundle,
     Role,
     Request(Request),
-    Done(Result<Done, JoinError>),
-    News(News),
+    Done(Result<JobResult, JoinError>),
+    News(HomeEvents),
     /// A timer has expired, or the node stops.
     Nothing,
 }
@@ -183,7 +183,7 @@ async fn after_others<T>(input: impl Future<Output = T>) -> T {
 }
 
 /// Waits for new messages for the home, and for changes of routes.
-async fn arrived(context: &Context) -> News {
+async fn arrived(context: &Context) -> HomeEvents {
     poll_fn(|cx| context.shared.reliable.home.poll_news(cx)).await
 }
 
@@ -272,7 +272,7 @@ impl Task {
         self.settles_at = now.plus_millis(2 * COMMIT_DELAY_MS_MAX);
     }
 
-    fn on_joined(&mut self, done: Result<Done, JoinError>) {
+    fn on_joined(&mut self, done: Result<JobResult, JoinError>) {
         match done.map_err(JoinError::try_into_panic) {
             Ok(done) => self.on_done(done),
             // Pass the panic on, because the home would otherwise wait for the result for ever.

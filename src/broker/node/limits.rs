@@ -70,7 +70,7 @@ pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 pub const PROBLEM_CONNECTING_MS: u64 = 10_000;
 /// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the
 /// last one.
-pub const PROBLEM_LOOK_MS_MAX: u64 = 30_000;
+pub const PROBLEM_CHECK_MS_MAX: u64 = 30_000;
 /// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no
 /// answer, and the pause after it.
 pub const BROKER_SILENT_SECONDS: u64 = FETCH_WAIT_SECONDS + 70;

@@ -20,7 +20,7 @@ mod watch;
 use std::sync::Arc;
 
 use glocal_config::{Config, EdgeConfig, EdgeMode};
-use glocal_core::access::bundle::{Bundle, Holding, Piece, Section, SignedHead, Standing};
+use glocal_core::access::bundle::{Bundle, EncodedSection, HeadRelation, HeldBundle, Section, SignedHead};
 use glocal_core::mesh::edge::EdgeKey;
 use glocal_core::mesh::routes::Brokers;
 use glocal_core::tenant::Tenants;
@@ -30,7 +30,7 @@ use glocal_os::clock::unix_now;
 
 use self::identity::put_in_force;
 use crate::context::Context;
-use crate::context::reloader::{BundleRefusal, Held, Refused, Reloader};
+use crate::context::reloader::{BundleRefusal, Refused, Reloader, UpdateState};
 use crate::start::{self, stored};
 use crate::trust::{Trust, TrustError, check_signer};
 
@@ -52,7 +52,7 @@ impl Reloader {
         &self,
         context: &Context,
         signed: SignedHead,
-        pieces: Vec<Piece>,
+        pieces: Vec<EncodedSection>,
         complete: bool,
         from: &str,
     ) -> Result<bool, Refused> {
@@ -67,7 +67,7 @@ impl Reloader {
     ///
     /// # Errors
     /// The reason for a refusal, already counted and logged.
-    pub async fn add(&self, context: &Context, pieces: Vec<Piece>, from: &str) -> Result<bool, Refused> {
+    pub async fn add(&self, context: &Context, pieces: Vec<EncodedSection>, from: &str) -> Result<bool, Refused> {
         let mut held = self.held.lock().await;
         let wanted: Vec<_> = pieces.into_iter().filter(|piece| held.holding.wants(&piece.digest)).collect();
         let result = held.add(context, wanted).await;
@@ -112,7 +112,7 @@ impl Reloader {
     /// Publishes a successful update to readers and connections, or records its refusal. Returns `result`.
     fn record(
         &self,
-        held: &Held,
+        held: &UpdateState,
         result: Result<bool, Refused>,
         context: &Context,
         from: &str,
@@ -129,19 +129,19 @@ impl Reloader {
         result
     }
 
-    fn publish(&self, held: &Held, context: &Context) {
+    fn publish(&self, held: &UpdateState, context: &Context) {
         self.tenant_changes.lock().follow(held.holding.bundle());
         self.holding.replace(Arc::new(held.holding.clone()));
         context.changes.announce();
     }
 }
 
-impl Held {
+impl UpdateState {
     async fn offer(
         &mut self,
         context: &Context,
         signed: SignedHead,
-        pieces: Vec<Piece>,
+        pieces: Vec<EncodedSection>,
         complete: bool,
     ) -> Result<bool, Refused> {
         // This comes first, because the version of a bundle from an unlisted signer must not raise `newest_seen`, which
@@ -149,12 +149,12 @@ impl Held {
         let is_listed = check_signer(&signed, &context.trust().signers(), unix_now());
         is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);
-        if standing != Standing::Foreign {
+        if standing != HeadRelation::Foreign {
             self.newest_seen = self.newest_seen.max((signed.head.epoch, signed.head.version));
         }
         // An older file may contain a section that the current head lists, too. An older head from a neighbour contains
         // no sections.
-        let may_have_sections = standing == Standing::Older && (complete || !pieces.is_empty());
+        let may_have_sections = standing == HeadRelation::Older && (complete || !pieces.is_empty());
         if !may_have_sections && let Some(reason) = BundleRefusal::of_standing(standing) {
             return Err(Refused::new(reason, self.compare_with(&signed, reason)));
         }
@@ -180,7 +180,7 @@ impl Held {
         format!("bundle {}, while {} is in force", name(refused), name(self.holding.signed()))
     }
 
-    async fn add(&mut self, context: &Context, pieces: Vec<Piece>) -> Result<bool, Refused> {
+    async fn add(&mut self, context: &Context, pieces: Vec<EncodedSection>) -> Result<bool, Refused> {
         if pieces.is_empty() {
             return Ok(false);
         }
@@ -190,7 +190,7 @@ impl Held {
     }
 
     /// Applies a bundle and, if given, a configuration. If this fails, nothing has changed.
-    async fn apply(&mut self, context: &Context, next: Holding, raw: Option<Arc<Config>>) -> Result<(), Refused> {
+    async fn apply(&mut self, context: &Context, next: HeldBundle, raw: Option<Arc<Config>>) -> Result<(), Refused> {
         let raw = raw.unwrap_or_else(|| Arc::clone(&self.raw));
         let bundle = Arc::clone(next.bundle());
         let trust = next_trust(&context.trust(), &bundle, &raw);
@@ -348,7 +348,7 @@ fn next_trust(before: &Trust, bundle: &Arc<Bundle>, config: &Config) -> Result<T
 }
 
 /// Stores a bundle. A failed attempt is repeated later.
-fn store(context: &Context, config: &Config, holding: &Holding) {
+fn store(context: &Context, config: &Config, holding: &HeldBundle) {
     let pending = &context.reloader.pending;
     let Err(error) = stored::store(config, holding) else {
         pending.set_unstored(None);

@@ -23,8 +23,8 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::{RELIABLE_TICK_MS, SESSION_PING_MS, SESSION_RESERVED_BYTES, TURN_WORK};
 use glocal_core::queue::sched::{DropReason, Drops};
 use glocal_core::queue::session::{Dialect, SessionHandle};
-use glocal_core::quota::memory::{Owner, Reading, Room};
-use glocal_core::quota::rate::Rest;
+use glocal_core::quota::memory::{Owner, ReadGrant, Reading};
+use glocal_core::quota::rate::BatchPause;
 use glocal_core::quota::work::Work;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
@@ -49,7 +49,7 @@ use crate::turns;
 /// Maximum time to close a session that was refused.
 const CLOSING: Duration = Duration::from_secs(1);
 /// Interval between checks of a session whose client does not read, in milliseconds.
-const BLOCKED_LOOK_MS: u64 = 1_000;
+const BLOCKED_CHECK_MS: u64 = 1_000;
 
 /// Reason why a session ended, for the log.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +145,7 @@ struct Session<S, M> {
     /// Units of work since the task last let other tasks run.
     spent: u32,
     /// Pauses after batches for which no target had room.
-    rest: Rest,
+    rest: BatchPause,
     /// Number of lost messages in the last advisory about slow reading; `None` before the advisory about the
     /// connection.
     reported_losses: Option<u64>,
@@ -174,7 +174,7 @@ where
             waits: None,
             tends_at: None,
             spent: 0,
-            rest: Rest::default(),
+            rest: BatchPause::default(),
             chain,
             reported_losses: None,
             presence_bytes: 0,
@@ -333,7 +333,7 @@ where
         count_drops(&self.context, handle, self.pump.drops());
         if is_blocked {
             // No other event may wake this task while the client does not read.
-            self.looks_at = self.looks_at.min(now.plus_millis(BLOCKED_LOOK_MS));
+            self.looks_at = self.looks_at.min(now.plus_millis(BLOCKED_CHECK_MS));
         }
         gives_up
     }
@@ -412,15 +412,15 @@ where
             return Ok(());
         }
         match reading.ask(wanted, now) {
-            Room::Given if lacks.is_some() => self.buffer.move_to(wanted),
-            Room::Given => {}
-            Room::Later => {
+            ReadGrant::Given if lacks.is_some() => self.buffer.move_to(wanted),
+            ReadGrant::Given => {}
+            ReadGrant::Later => {
                 self.waits = Some(now.plus_millis(RELIABLE_TICK_MS));
                 // The client may be silent because the broker does not read.
                 self.last_input = now;
                 self.pings = 0;
             }
-            Room::Never => {
+            ReadGrant::Never => {
                 let tenant = self.context.shared.tenant(self.machine.principal().tenant().as_str());
                 if let Some(tenant) = tenant {
                     tenant.counters().deny(Access::Write, Deny::Memory);

@@ -40,7 +40,7 @@ use glocal_pki::{CaAdvice, OwnCaIndex};
 use rustls_pki_types::CertificateDer;
 
 use self::chain_cache::ChainCache;
-use self::ending::Ending;
+use self::ending::ExpiryTracker;
 use self::unproved::Unproved;
 
 pub(crate) use credential::Flaw;
@@ -51,7 +51,8 @@ pub use peer::PeerChain;
 pub(crate) use refusal::deny_of_tls;
 pub use refusal::{Refusals, Side, deny_of_alert, deny_of_quic};
 pub use signed::{
-    BundleFile, BundleFileError, BundleLoadError, Unsigned, read_bundle, read_bundle_file, section_piece, verify_head,
+    BundleFile, BundleFileError, BundleLoadError, UnverifiedHead, read_bundle, read_bundle_file, section_piece,
+    verify_head,
 };
 pub use signers::head_signed_under;
 pub(crate) use signers::{check_signer, first_signers};
@@ -150,7 +151,7 @@ pub struct Trust {
     /// Built at the first refusal that needs it, so that later ones do not search all tenants.
     own_cas: Arc<OnceLock<OwnCaIndex>>,
     refusals: Arc<Refusals>,
-    ending: Arc<Ending>,
+    ending: Arc<ExpiryTracker>,
     unproved: Arc<Unproved>,
 }
 
@@ -383,7 +384,7 @@ impl Trust {
     }
 
     /// Returns the clients whose certificates end soon, or have ended. All epochs share them.
-    pub(crate) fn ending(&self) -> &Ending {
+    pub(crate) fn ending(&self) -> &ExpiryTracker {
         &self.ending
     }
 

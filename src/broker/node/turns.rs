@@ -265,7 +265,7 @@ impl<F: Future> Future for InTurns<F> {
         let admitted = this.connection.payer();
         let watch = Stopwatch::start();
         // If the task panics, the turn is dropped with `has_ended` still set.
-        let mut turn = Turn { connection: &this.connection, admitted, watch, has_ended: true };
+        let mut turn = ActiveTurn { connection: &this.connection, admitted, watch, has_ended: true };
         let polled = this.task.as_mut().poll(&mut Context::from_waker(&this.waker));
         turn.has_ended = polled.is_ready();
         polled
@@ -285,14 +285,14 @@ impl<F> Drop for InTurns<F> {
 }
 
 /// Turn that ends when this is dropped, also after a panic.
-struct Turn<'c> {
+struct ActiveTurn<'c> {
     connection: &'c Arc<Connection>,
     admitted: Payer,
     watch: Stopwatch,
     has_ended: bool,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ActiveTurn<'_> {
     fn drop(&mut self) {
         self.connection.finish(self.admitted, self.watch.nanos(), self.has_ended);
     }

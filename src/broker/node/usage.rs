@@ -10,4 +10,4 @@ mod shelf;
 
 pub(crate) use meter::Meter;
 pub use report::{Question, Report, ReportGap, ReportRow, report};
-pub use shelf::{DIRECTORY, Shelf};
+pub use shelf::{DIRECTORY, RecordDirectory};

@@ -40,12 +40,12 @@ pub struct Record {
     /// Certificate and key of the ports with TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
     /// Its present problems.
-    pub problems: Vec<Trouble>,
+    pub problems: Vec<ProxyProblem>,
 }
 
 /// Problem of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct ProxyProblem {
     /// True if it keeps all devices of a port out.
     pub is_critical: bool,
     /// The cause, and the next step.
@@ -54,7 +54,7 @@ pub struct Trouble {
 
 /// A record in a directory.
 #[derive(Debug)]
-pub struct Found {
+pub struct RecordFile {
     /// Name of the proxy, after its first port.
     pub name: String,
     /// The file.
@@ -63,7 +63,7 @@ pub struct Found {
     pub record: Option<Record>,
 }
 
-impl Found {
+impl RecordFile {
     /// Returns true if its proxy runs.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -89,7 +89,7 @@ pub fn lock_of(record: &Path) -> PathBuf {
 
 /// Returns the records of all proxies of the broker with this `state_dir`.
 #[must_use]
-pub fn of_broker(state_dir: &Path) -> Vec<Found> {
+pub fn of_broker(state_dir: &Path) -> Vec<RecordFile> {
     let mut all = below(state_dir);
     if state_dir == Path::new(SERVICE_DIRECTORY) {
         all.extend(below(Path::new(SERVICE_PROXY_DIRECTORY)));
@@ -99,11 +99,11 @@ pub fn of_broker(state_dir: &Path) -> Vec<Found> {
 
 /// Returns the records in [`DIRECTORY`] of a directory, by their names.
 #[must_use]
-pub fn below(directory: &Path) -> Vec<Found> {
+pub fn below(directory: &Path) -> Vec<RecordFile> {
     let entries = directory.join(DIRECTORY).read_dir().into_iter().flatten().flatten();
     let find = |file: PathBuf| {
         let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_name(name))?.to_owned();
-        Some(Found { name, record: read(&file), file })
+        Some(RecordFile { name, record: read(&file), file })
     };
     // Each has a lock, and perhaps restored files.
     let mut all: Vec<_> = entries.take(3 * PROXY_RECORDS_MAX).filter_map(|entry| find(entry.path())).collect();

@@ -25,7 +25,7 @@ use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 use parking_lot::{FairMutex, FairMutexGuard, Mutex};
 
-pub use self::backup::{Standing, verify_export};
+pub use self::backup::{TenantState, verify_export};
 pub use self::check::Inspection;
 use self::maintenance::MaintenanceJob;
 use self::orphans::ORPHANS_HINT;

@@ -64,12 +64,12 @@ mod version;
 pub use archive::ImportTarget;
 pub use disk::{is_no_space, with_reserve};
 pub use embedded::NO_STORE_FILE;
-pub use encrypted::{EncryptedStore, Import, Inspection, Standing, verify_export};
+pub use encrypted::{EncryptedStore, Import, Inspection, TenantState, verify_export};
 pub use error::StoreError;
 pub use glocal_stream::store::DiskUse;
 pub use keys::Keys;
 pub use local::Local;
 pub use postgres::{
-    CellStatus, Database, DatabaseUrl, GuestUrl, Session, SessionError, Setup, TlsSource, UrlError, Wording,
+    CellStatus, Database, DatabaseUrl, GuestUrl, Session, SessionError, SettingNames, Setup, TlsSource, UrlError,
 };
 pub use role::Role;

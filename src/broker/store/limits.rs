@@ -117,7 +117,7 @@ pub(crate) const TAKEOVER_MS: u64 = 3000;
 /// Time without a write after which the active broker renews its lease, in milliseconds.
 pub(crate) const RENEW_MS: u64 = 500;
 /// Time between a standby's looks at the owner row, and after a failed step of the lease, in milliseconds.
-pub(crate) const LOOK_MS: u64 = 250;
+pub(crate) const POLL_INTERVAL_MS: u64 = 250;
 /// Longest wait for the addresses of a database's host, in milliseconds. A resolver asks its second server after 5 s.
 pub(crate) const LOOKUP_MS_MAX: u64 = 8000;
 /// Maximum number of addresses of one host that are tried. Each silent one delays a connection.

@@ -19,7 +19,7 @@ use crate::backend::Backend;
 use crate::embedded::Embedded;
 use crate::limits::{Limits, STORE_READS_MAX, STORE_RETRY_MS};
 use crate::postgres::Postgres;
-use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, Standing, StoreError};
+use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError, TenantState};
 
 /// This broker's encrypted store: in a directory of this machine, or in the database of its cell.
 ///
@@ -228,7 +228,7 @@ impl Local {
     ///
     /// # Errors
     /// The database does not open.
-    pub async fn standings(&self) -> Result<Vec<(TenantId, Standing)>, StoreError> {
+    pub async fn standings(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
         let has_files = self.encrypted.tables.embedded().is_some_and(|files| !files.is_absent());
         if has_files { self.run(EncryptedStore::standings).await } else { Ok(Vec::new()) }
     }

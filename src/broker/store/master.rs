@@ -29,14 +29,14 @@ pub(crate) struct Master {
     /// Held while the file is read, so that older content never replaces newer content.
     loading: Mutex<()>,
     keys: Mutex<Option<Arc<Keys>>>,
-    verdict: Mutex<Option<Verdict>>,
+    verdict: Mutex<Option<KeyFileCheck>>,
     /// Label of the last key that is known to be on stable storage.
     synced: Mutex<Vec<u8>>,
 }
 
 /// Result of the last look at the file.
 #[derive(Clone, Debug)]
-struct Verdict {
+struct KeyFileCheck {
     at: Instant,
     result: Result<(), StoreError>,
 }
@@ -54,7 +54,7 @@ impl Master {
 
     /// Returns the result of a recent [`Self::check`], without I/O.
     pub(crate) fn recent(&self) -> Option<Result<(), StoreError>> {
-        let Verdict { at, result } = self.verdict.lock().clone()?;
+        let KeyFileCheck { at, result } = self.verdict.lock().clone()?;
         (at.elapsed() < Duration::from_millis(STORE_RETRY_MS)).then_some(result)
     }
 
@@ -138,7 +138,7 @@ impl Master {
             // A failure of the database says nothing about the file.
             Err(_) => return result,
         };
-        *self.verdict.lock() = Some(Verdict { at: Instant::now(), result: verdict });
+        *self.verdict.lock() = Some(KeyFileCheck { at: Instant::now(), result: verdict });
         result
     }
 

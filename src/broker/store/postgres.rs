@@ -53,10 +53,10 @@ pub(crate) use self::reading::Snapshot;
 pub use self::session::{Session, SessionError};
 pub use self::setup::Setup;
 pub(crate) use self::setup::cell_keys;
-use self::setup::{LOOK, OwnerRow, version_for};
+use self::setup::{OwnerRow, POLL_INTERVAL, version_for};
 use self::statement::Call;
 use self::vacuum::{Churn, Group};
-pub use self::wording::Wording;
+pub use self::wording::SettingNames;
 use crate::edit::{self, Edits, Kinds};
 use crate::heads::TenantHead;
 use crate::lag::Lag;
@@ -251,7 +251,7 @@ impl Postgres {
     fn load(&self, token: FencingToken) -> Result<View, StoreError> {
         let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Short, age) };
-        let owner = OwnerRow::parse(&self.pool.call(LOOK, &[], &policy)?)?;
+        let owner = OwnerRow::parse(&self.pool.call(POLL_INTERVAL, &[], &policy)?)?;
         let (memtable, logged) = self.replay(token)?;
         if logged.rows != owner.log_rows {
             return Err(damaged_log());

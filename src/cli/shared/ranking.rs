@@ -19,7 +19,7 @@ use crate::shared::terminal::output;
 
 /// Flags for the order and the length of the lists.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Order {
+pub(crate) struct OrderArgs {
     /// Column by which the lists are sorted. 'messages' includes refused ones.
     #[arg(long, default_value = "messages")]
     #[arg(value_parser = PossibleValuesParser::new(Sort::ALL.map(Sort::as_str)).try_map(|name| name.parse::<Sort>()))]
@@ -29,7 +29,7 @@ pub(crate) struct Order {
     limit: Option<u16>,
 }
 
-impl Order {
+impl OrderArgs {
     /// Returns the query, with `rows` unless a flag gives their number.
     pub(crate) fn query(&self, rows: Option<u16>) -> Query {
         Query { sort: self.sort, limit: self.limit.or(rows).map_or(Query::default().limit, usize::from) }

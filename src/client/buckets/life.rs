@@ -22,7 +22,7 @@ pub(super) struct Point {
 
 /// State of a bucket as a reader knows it.
 #[derive(Clone, Debug)]
-pub(super) struct Life {
+pub(super) struct BucketState {
     created: SystemTime,
     /// Number of times that a mirror has emptied itself.
     restarts: u64,
@@ -31,7 +31,7 @@ pub(super) struct Life {
     resumed: Vec<Point>,
 }
 
-impl Life {
+impl BucketState {
     /// Reads the answer to `STREAM.INFO` with `glocal_resumed`.
     pub(super) fn of(info: &BucketInfo, answer: &Value) -> Self {
         let time = |value: Option<&Value>| parse_time(value?.as_str()?).ok();
@@ -73,10 +73,10 @@ mod tests {
 
     use super::*;
 
-    fn life(latest: (u64, u64), resumed: &[(u64, u64)]) -> Life {
+    fn life(latest: (u64, u64), resumed: &[(u64, u64)]) -> BucketState {
         let point =
             |(revision, seconds)| Point { revision, time: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) };
-        Life {
+        BucketState {
             created: SystemTime::UNIX_EPOCH,
             restarts: 0,
             latest: point(latest),
@@ -93,6 +93,6 @@ mod tests {
             assert_eq!(known.continues_in(&life((9, 90), &[resumed])), continues, "{resumed:?}");
         }
         assert!(!known.continues_in(&life((4, 40), &[])));
-        assert!(!known.continues_in(&Life { restarts: 1, ..life((9, 90), &[]) }));
+        assert!(!known.continues_in(&BucketState { restarts: 1, ..life((9, 90), &[]) }));
     }
 }

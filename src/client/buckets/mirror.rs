@@ -17,7 +17,7 @@ const ORIGIN_WAIT: Duration = Duration::from_secs(2);
 /// Longest wait for a mirror that is catching up. A busy one is behind for a moment again and again.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 /// Time between two looks at such a mirror.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Streams {
     /// Creates a bucket that mirrors the bucket `origin`, such as `config@home`. Changes nothing if it exists with
@@ -119,7 +119,7 @@ impl Bucket {
             if info.incomplete_mirror().is_none_or(|mirror| mirror.cause.is_some()) || Instant::now() >= ends_at {
                 return Ok(info);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -11,7 +11,7 @@ use glocal_core::jetstream::{ErrorKind, StatusLine};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::life::{Life, Point};
+use super::life::{BucketState, Point};
 use super::{Bucket, BucketError};
 use crate::error::{RequestError, StreamError};
 use crate::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
@@ -68,7 +68,7 @@ pub(super) struct Reader {
     /// Lowest sequence that the caller has not passed yet.
     next_seq: u64,
     /// State of the bucket that `next_seq` refers to; `None` before the first consumer.
-    known: Option<Life>,
+    known: Option<BucketState>,
     consumer: Option<Consumer>,
     /// Earliest time for the next consumer.
     opens_at: Instant,
@@ -242,7 +242,7 @@ impl Reader {
         }
         let answer = self.bucket.api("STREAM.INFO", json!({ "glocal_resumed": true })).await?;
         let info = self.bucket.describe(&answer)?;
-        let life = Life::of(&info, &answer);
+        let life = BucketState::of(&info, &answer);
         match &self.known {
             Some(known) if !known.continues_in(&life) => return Err(BucketError::Replaced(self.bucket.title())),
             None if self.selection.from == WatchFrom::Now => self.next_seq = info.revision.saturating_add(1),

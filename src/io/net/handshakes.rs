@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use glocal_core::quota::handshakes::{HandshakePool, NoPlace, Ticket};
-use glocal_core::quota::memory::{Aside, Pool};
+use glocal_core::quota::memory::{Pool, SetAside};
 use glocal_core::time::Time;
 use glocal_os::clock::Clock;
 use parking_lot::Mutex;
@@ -106,7 +106,7 @@ pub struct HandshakeSlot {
     remote: SocketAddr,
     /// Span that adds the address to the log lines of the certificate verifier.
     span: tracing::Span,
-    _memory: Option<Aside>,
+    _memory: Option<SetAside>,
 }
 
 impl Drop for HandshakeSlot {

@@ -84,7 +84,7 @@ impl Tunnel {
         let mut config = quinn::EndpointConfig::default();
         config.max_udp_payload_size(TUNNEL_PACKET_BYTES_MAX).map_err(io::Error::other)?;
         let closed = CancellationToken::new();
-        let runtime = Arc::new(Ending(closed.clone()));
+        let runtime = Arc::new(ScopedRuntime(closed.clone()));
         let for_quinn = Arc::clone(&socket);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, for_quinn, runtime)?;
         let unused = CancellationToken::new();
@@ -160,9 +160,9 @@ async fn write(mut output: impl AsyncWrite + Unpin, socket: &Socket) {
 
 /// Runtime whose tasks end with the stream. quinn would keep a closed connection for as long as its peer chooses.
 #[derive(Debug)]
-struct Ending(CancellationToken);
+struct ScopedRuntime(CancellationToken);
 
-impl quinn::Runtime for Ending {
+impl quinn::Runtime for ScopedRuntime {
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let closed = self.0.clone();
         tokio::spawn(async move {

@@ -41,9 +41,9 @@ use deliver_subjects::Announcer;
 use homes::may_be_site;
 use inboxes::Unannounced;
 use mesh::{EdgeState, Mesh};
-use presence::{Moved, Presences};
+use presence::{PresenceChange, Presences};
 use routing::Routing;
-use subscriptions::{Announcement, Reach, SubRecord, Subscriptions};
+use subscriptions::{Announcement, ReachedTenants, SubRecord, Subscriptions};
 
 pub use change::{Narrowed, Refused};
 pub use interest::{Interests, Message, RoutedControl};
@@ -191,7 +191,7 @@ impl Control {
             true if inboxes::is_announced(&permit) => Announcement::Inbox,
             true => Announcement::None,
         };
-        let reach = Reach::new(permit.scope(), tenants, announcement);
+        let reach = ReachedTenants::new(permit.scope(), tenants, announcement);
         let record = self.subscriptions.add(sub.tagged(tag), reach, tenants)?;
         if record.reach.is_everywhere() && self.interest.observe(&record.interest()) {
             self.mesh.topology.observe(true);
@@ -448,7 +448,7 @@ impl Control {
     }
 
     /// Updates the followed interest after the presence of brokers has changed.
-    fn moved(&mut self, moved: impl IntoIterator<Item = Moved>) {
+    fn moved(&mut self, moved: impl IntoIterator<Item = PresenceChange>) {
         for moved in moved {
             self.interest.moved(&mut self.mesh, &self.presence, moved);
         }

@@ -31,7 +31,7 @@ macro_rules! listeners {
             }
 
             /// Returns the condition on which it is open.
-            pub const fn opened(self) -> Opened {
+            pub const fn opened(self) -> OpenCondition {
                 match self { $(Self::$name => $opened,)* }
             }
 
@@ -50,25 +50,25 @@ macro_rules! listeners {
 
 listeners! {
     /// Native sessions over TLS.
-    Native: "broker_port", Tcp, Opened::Always { default: PORT_DEFAULT }, "tcp", Some("broker_address");
+    Native: "broker_port", Tcp, OpenCondition::Always { default: PORT_DEFAULT }, "tcp", Some("broker_address");
     /// Native sessions over QUIC.
-    Quic: "quic_port", Udp, Opened::Always { default: PORT_DEFAULT + 1 }, "quic", None;
+    Quic: "quic_port", Udp, OpenCondition::Always { default: PORT_DEFAULT + 1 }, "quic", None;
     /// Bridges from other brokers.
-    Bridge: "bridge_port", Udp, Opened::Always { default: PORT_DEFAULT }, "bridge", Some("bridge_address");
+    Bridge: "bridge_port", Udp, OpenCondition::Always { default: PORT_DEFAULT }, "bridge", Some("bridge_address");
     /// NATS clients over TLS.
-    Nats: "nats_port", Tcp, Opened::IfSet, "nats", Some("nats_address");
+    Nats: "nats_port", Tcp, OpenCondition::IfSet, "nats", Some("nats_address");
     /// NATS clients over WebSocket.
-    NatsWs: "nats_ws_port", Tcp, Opened::IfSet, "nats ws", Some("nats_ws_address");
+    NatsWs: "nats_ws_port", Tcp, OpenCondition::IfSet, "nats ws", Some("nats_ws_address");
     /// HTTP clients.
-    Http: "http_port", Tcp, Opened::IfSet, "http", None;
+    Http: "http_port", Tcp, OpenCondition::IfSet, "http", None;
     /// MQTT clients over TLS.
-    Mqtt: "mqtt_port", Tcp, Opened::IfSet, "mqtt", Some("mqtt_address");
+    Mqtt: "mqtt_port", Tcp, OpenCondition::IfSet, "mqtt", Some("mqtt_address");
     /// Tunnels, native sessions and, on the controller, machines that join or renew. The ALPN chooses.
-    Single: "single_port", Tcp, Opened::IfSet, "single", Some("single_address");
+    Single: "single_port", Tcp, OpenCondition::IfSet, "single", Some("single_address");
     /// HTTP proxy through which devices reach the controller's enrolment, and nothing else.
-    EnrollProxy: "enroll_proxy_port", Tcp, Opened::IfSet, "enroll proxy", None;
+    EnrollProxy: "enroll_proxy_port", Tcp, OpenCondition::IfSet, "enroll proxy", None;
     /// Machines that join or renew.
-    Enroll: "enroll_port", Tcp, Opened::ByController, "enroll", Some("enroll_address");
+    Enroll: "enroll_port", Tcp, OpenCondition::ByController, "enroll", Some("enroll_address");
 }
 
 /// Transport of a listener.
@@ -91,7 +91,7 @@ impl fmt::Display for Transport {
 
 /// Condition on which a listener is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Opened {
+pub enum OpenCondition {
     /// Every broker has it.
     Always {
         /// Port if the key is absent.
@@ -107,8 +107,8 @@ impl Listener {
     /// Returns the port that it has if its key is absent.
     pub const fn default_port(self) -> Option<u16> {
         match self.opened() {
-            Opened::Always { default } => Some(default),
-            Opened::IfSet | Opened::ByController => None,
+            OpenCondition::Always { default } => Some(default),
+            OpenCondition::IfSet | OpenCondition::ByController => None,
         }
     }
 
@@ -116,14 +116,14 @@ impl Listener {
     /// port.
     pub const fn lowest_port(self) -> u16 {
         match self.opened() {
-            Opened::Always { .. } | Opened::IfSet => 0,
-            Opened::ByController => 1,
+            OpenCondition::Always { .. } | OpenCondition::IfSet => 0,
+            OpenCondition::ByController => 1,
         }
     }
 
     /// Returns the listeners that a broker opens itself.
     pub fn of_broker() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|listener| listener.opened() != Opened::ByController)
+        Self::ALL.into_iter().filter(|listener| listener.opened() != OpenCondition::ByController)
     }
 }
 

@@ -30,7 +30,7 @@ pub enum Outcome {
 
 /// Thing of which a store had too little.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum StoreResource {
     /// The tenant's quota of stored bytes.
     Quota,
     /// The disk.
@@ -99,7 +99,7 @@ impl Outcome {
     }
 }
 
-impl Room {
+impl StoreResource {
     /// Returns the room whose lack causes an error of a store. Returns `None` if the error has another cause.
     #[must_use]
     #[rustfmt::skip]

@@ -34,7 +34,7 @@ pub use group::{GroupMatch, RemoteMembers};
 use leaf::Leaf;
 pub use leaf::RemoteInterest;
 use matching::Search;
-pub use matching::{Found, Match, SessionTarget};
+pub use matching::{Match, PartialMatch, SessionTarget};
 use trie::{Bookmark, Trie, Visitor};
 pub use unreached::{FarStreams, Unreached};
 pub use withheld::{Withheld, Withholding};
@@ -255,7 +255,7 @@ impl Table {
     /// filters that name their first token. So a subscriber to `>` receives only messages of clients.
     #[must_use]
     pub fn find(&self, class: Class, raw: RawName<'_>, section: &Section) -> Match {
-        let mut found = Found::new(&self.routes);
+        let mut found = PartialMatch::new(&self.routes);
         loop {
             match self.search(class, raw, section, found, &mut Work::default()) {
                 Ok(found) => return found,
@@ -273,9 +273,9 @@ impl Table {
         class: Class,
         raw: RawName<'_>,
         section: &Section,
-        found: Found,
+        found: PartialMatch,
         work: &mut Work,
-    ) -> Result<Match, Box<Found>> {
+    ) -> Result<Match, Box<PartialMatch>> {
         if is_for_home(raw.as_str()) {
             return Ok(found.without_subscribers(self));
         }

@@ -19,7 +19,7 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mesh::topology::{LinkError, LinkMessage};
 use glocal_core::name::{Class, QueueGroup};
 use glocal_core::policy::{Permit, Read};
-use glocal_core::queue::sched::{Order, Pushed, QueuedFrame};
+use glocal_core::queue::sched::{Placement, Pushed, QueuedFrame};
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::time::Time;
 use glocal_wire::control as wire;
@@ -532,7 +532,7 @@ impl Driver {
             let sent = link.inbox().push_batch(|lanes| {
                 while let Some(record) = queue.front() {
                     let (frame, handles) = interest::frame(record);
-                    let frame = QueuedFrame::new(frame.freeze()).pinned_as(Order::Leading);
+                    let frame = QueuedFrame::new(frame.freeze()).pinned_as(Placement::Leading);
                     let pushed = lanes.push(*tenant, Class::Ctrl, frame, &handles, &shared.brokers(), now);
                     if pushed == Pushed::DroppedNewest {
                         break;

@@ -181,7 +181,7 @@ pub const MQTT_WILL_WAIT_MS_MAX: u64 = 2_000;
 /// it out.
 pub const MQTT_WILL_CONFIRM_MS_MAX: u64 = 1_000;
 /// Interval at which a session looks at the edges during these waits, in milliseconds. Edges wake no session.
-pub const MQTT_WILL_LOOK_MS: u64 = 10;
+pub const MQTT_WILL_POLL_MS: u64 = 10;
 /// Maximum number of queued messages of a parked session, as in Mosquitto.
 pub const MQTT_PARKED_MESSAGES_MAX: usize = 1_000;
 

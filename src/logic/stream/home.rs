@@ -35,8 +35,8 @@ use glocal_core::time::{Time, Timers};
 
 use crate::Now;
 use crate::clock::earliest;
-use crate::keeper::{Address, Answer, Keeper, Operation, Quota, Rights, Sites, Step};
-pub use crate::keeper::{Lost, Totals};
+use crate::keeper::{Address, Answer, Keeper, Operation, Permissions, Quota, Sites, Step};
+pub use crate::keeper::{DropCounts, Totals};
 use crate::key::Key;
 use crate::limits::{
     COMMIT_QUANTUM_BYTES, HOME_SHARED_TURN_BYTES_MAX, HOME_TURN_BYTES_MAX, SPARSE_BYTES_MAX, STREAM_RETRY_MS,
@@ -98,13 +98,13 @@ pub struct Changes {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Operations that were dropped without an answer.
-    pub lost: Lost,
+    pub lost: DropCounts,
     /// Damaged rows, and tenants that are refused because of damage.
     pub damaged: u64,
 }
 
 impl Faults {
-    const fn add_lost(&mut self, lost: Lost) {
+    const fn add_lost(&mut self, lost: DropCounts) {
         self.lost.refused += lost.refused;
         self.lost.unavailable += lost.unavailable;
         self.lost.not_owed += lost.not_owed;
@@ -187,7 +187,7 @@ impl Home {
     /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it
     /// works. Without them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new
     /// schedules and dead letters when they are due.
-    pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Rights>) {
+    pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_rights(store);
         }

@@ -75,7 +75,7 @@ pub use bounds::refusals::RefusalReport;
 use bounds::refusals::Refusals;
 use bounds::rolling::Rolled;
 pub use bounds::survey::{Backlog, Queue, QueueState, Storage, StreamReport};
-pub use bounds::usage::{Lost, Totals};
+pub use bounds::usage::{DropCounts, Totals};
 use consuming::flow::Flow;
 pub use consuming::forward::ForwardReport;
 use consuming::listeners::Listeners;
@@ -87,7 +87,7 @@ pub use copies::source::{CopyReport, CopyState, CopySums};
 pub use domain::Sites;
 use gate::Gate;
 pub use glocal_core::delivery::replies::Address;
-pub use operation::{Answer, Author, Operation, Rights, Target};
+pub use operation::{Answer, Author, Operation, Permissions, Target};
 use publishing::atomic::AtomicBatches;
 use publishing::fast::FastBatches;
 use publishing::ids::Ids;
@@ -204,7 +204,7 @@ pub(crate) struct Keeper {
     /// store them.
     pub(crate) prefers_operations: bool,
     /// Losses since the start.
-    pub(crate) lost: Lost,
+    pub(crate) lost: DropCounts,
     pub(crate) output: Output,
     catalog: Catalog,
     sources: Sources,
@@ -264,7 +264,7 @@ impl Keeper {
             is_full: false,
             undecided_since: None,
             prefers_operations: false,
-            lost: Lost::default(),
+            lost: DropCounts::default(),
             output: Output::default(),
             catalog: Catalog::new(secret),
             sources: Sources::default(),

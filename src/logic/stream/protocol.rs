@@ -91,7 +91,7 @@
 //! origin. If the origin cannot tell which deletions the mirror has, or if a restore has undone one, the mirror gets
 //! [`Restart::Deletions`].
 //!
-//! Such a mirror deletes nothing for a client. It passes the purge of one subject on as [`Want::Purge`], which belongs
+//! Such a mirror deletes nothing for a client. It passes the purge of one subject on as [`RequestPurpose::Purge`], which belongs
 //! to no run and is never repeated. The origin checks the rights of that client, deletes only messages up to the
 //! position, and answers in JSON.
 //!
@@ -101,7 +101,7 @@
 //! to create a consumer and to acknowledge. The origin checks that by its current rules, at each request and for each
 //! batch. At each request it also checks that the creator may write the subjects that the copy stores.
 //!
-//! The first request creates a consumer at the origin. [`Want::End`] deletes it, and gets no answer. If that request is
+//! The first request creates a consumer at the origin. [`RequestPurpose::End`] deletes it, and gets no answer. If that request is
 //! lost, the consumer stays until a client deletes it, or until a later stream of the same name and store asks.
 
 use bytes::Bytes;
@@ -128,8 +128,8 @@ pub(crate) use packed::Packer;
 pub(crate) use parts::refusal;
 pub use parts::{Assembly, Reply};
 pub use position::Position;
-pub(crate) use position::{Erased, Horizon, Life, Lives, MatchCount, Report};
-pub use request::{Mode, Request, Start, Want};
+pub(crate) use position::{Erased, HistoryEpoch, Horizon, Lives, MatchCount, Report};
+pub use request::{Mode, Request, RequestPurpose, Start};
 
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.
 const VERSION: u8 = 1;

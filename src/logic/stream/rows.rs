@@ -17,7 +17,7 @@ use crate::codec::{Read, Write, unzigzag, zigzag};
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::key::Key;
 use crate::limits::RESERVE_PERIODS;
-use crate::protocol::{Erased, Life, Lives, Mode};
+use crate::protocol::{Erased, HistoryEpoch, Lives, Mode};
 
 mod quarantine;
 mod source;
@@ -291,7 +291,7 @@ pub(crate) struct CopyRow {
     /// Life of the origin in which the last batch was made.
     pub(crate) served: u64,
     /// Earlier lives in which the copy may stand. The first one is forgotten first.
-    pub(crate) lives: Vec<Life>,
+    pub(crate) lives: Vec<HistoryEpoch>,
     pub(crate) deletions: Deletions,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use glocal_core::access::bundle::Piece;
+use glocal_core::access::bundle::EncodedSection;
 use glocal_core::name::Label;
 
 use super::{Edge, World};
@@ -13,7 +13,7 @@ impl World {
     pub(super) fn hand(&mut self, node: usize, of: usize) {
         let mine: BTreeSet<Label> =
             self.edges.iter().filter(|edge| edge.ends.contains(&of)).map(|edge| edge.name.clone()).collect();
-        let fits = |piece: &Piece| piece.section.edges.iter().any(|edge| mine.contains(edge));
+        let fits = |piece: &EncodedSection| piece.section.edges.iter().any(|edge| mine.contains(edge));
         let pieces = self.listed().into_iter().filter(fits).collect();
         self.offer(node, self.newest.clone(), pieces, node == of);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{Piece, Section, SignedHead};
+use glocal_core::access::bundle::{EncodedSection, Section, SignedHead};
 use glocal_core::access::identity::KeyId;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
@@ -13,7 +13,12 @@ use super::{World, digest, name, signature};
 use crate::fabric;
 
 impl World {
-    pub(super) fn head(nodes: &[NodeId], ends: &[[usize; 2]], version: u64, pieces: &[Piece]) -> Option<SignedHead> {
+    pub(super) fn head(
+        nodes: &[NodeId],
+        ends: &[[usize; 2]],
+        version: u64,
+        pieces: &[EncodedSection],
+    ) -> Option<SignedHead> {
         let edges = ends.iter().enumerate().map(|(number, ends)| (name(number), *ends));
         let mut head = fabric::head("sim", nodes, edges)?;
         head.version = version;
@@ -28,7 +33,7 @@ impl World {
     }
 
     /// Returns the newest sections.
-    pub(super) fn listed(&self) -> Vec<Piece> {
+    pub(super) fn listed(&self) -> Vec<EncodedSection> {
         self.newest.head.sections.iter().filter_map(|entry| self.pieces.get(&entry.digest).cloned()).collect()
     }
 
@@ -70,7 +75,7 @@ impl World {
             section.edges = (0..ends.len()).filter(|_| is_steady || self.random.chance(60)).map(name).collect();
             self.named.entry(number).or_default().extend(section.edges.iter().cloned());
             let bytes = Bytes::from(encode_section(&section).ok()?);
-            let piece = Piece { section: Arc::new(section), digest: digest(&bytes), bytes };
+            let piece = EncodedSection { section: Arc::new(section), digest: digest(&bytes), bytes };
             self.pieces.insert(piece.digest, piece.clone());
             pieces.push(piece);
         }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use glocal_core::access::bundle::{Head, Holding};
+use glocal_core::access::bundle::{Head, HeldBundle};
 use glocal_core::limits::BUNDLE_AWAIT_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 
@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Checks the bundle that a broker is about to use. `complete` is true if it comes from the broker's own file.
-    pub(super) fn watch(&mut self, node: usize, next: &Holding, complete: bool) {
+    pub(super) fn watch(&mut self, node: usize, next: &HeldBundle, complete: bool) {
         let (now, held) = (self.date().0, &self.holdings[node]);
         for (number, tenant) in self.tenants.iter().enumerate() {
             let before = held.bundle().section(tenant.as_str()).is_some();

@@ -15,7 +15,7 @@ use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::{Time, UnixTime};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home, Track};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Sites, Target};
+use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Sites, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, Row, Rows, Source, Term};
 use serde_json::{Value, json};
@@ -111,7 +111,7 @@ struct World {
 
 struct Owner;
 
-impl Rights for Owner {
+impl Permissions for Owner {
     fn is_own(&self) -> bool {
         true
     }
@@ -120,7 +120,7 @@ impl Rights for Owner {
         true
     }
 
-    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
         Some(Arc::new(Self))
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Folder {
 }
 
 /// An open plain file, with its path for errors.
-pub(crate) struct Opened {
+pub(crate) struct OpenFile {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
@@ -67,12 +67,12 @@ impl Folder {
     }
 
     /// Opens a file for reading. Returns `None` if it is missing.
-    pub(crate) fn read(&self, name: &str) -> Result<Option<Opened>> {
+    pub(crate) fn read(&self, name: &str) -> Result<Option<OpenFile>> {
         missing_is_none(self.plain(name, OFlags::RDONLY)).map_err(ArchiveError::reading(&self.path_of(name)))
     }
 
     /// Opens a file for reading and appending, and makes it if it is missing.
-    pub(crate) fn append(&self, name: &str) -> Result<Opened> {
+    pub(crate) fn append(&self, name: &str) -> Result<OpenFile> {
         let open = || {
             let opened = self.plain(name, OFlags::RDWR | OFlags::APPEND | OFlags::CREATE)?;
             if opened.file.metadata()?.nlink() > 1 {
@@ -84,19 +84,19 @@ impl Folder {
     }
 
     /// Makes an empty file in place of any entry with this name.
-    pub(crate) fn create(&self, name: &str) -> Result<Opened> {
+    pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
         self.remove(name)?;
         self.plain(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)
             .map_err(ArchiveError::writing(&self.path_of(name)))
     }
 
     /// Begins a file that gets its name when it is complete.
-    pub(crate) fn draft(&self, name: &str) -> Result<Opened> {
-        Ok(Opened { path: self.path_of(name), ..self.create(DRAFT)? })
+    pub(crate) fn draft(&self, name: &str) -> Result<OpenFile> {
+        Ok(OpenFile { path: self.path_of(name), ..self.create(DRAFT)? })
     }
 
     /// Gives the draft its name, durably.
-    pub(crate) fn finish(&self, draft: &Opened, name: &str) -> Result<()> {
+    pub(crate) fn finish(&self, draft: &OpenFile, name: &str) -> Result<()> {
         let rename = || {
             draft.file.sync_all()?;
             renameat(&self.directory, DRAFT, &self.directory, name)?;
@@ -139,13 +139,13 @@ impl Folder {
         }
     }
 
-    fn plain(&self, name: &str, flags: OFlags) -> io::Result<Opened> {
+    fn plain(&self, name: &str, flags: OFlags) -> io::Result<OpenFile> {
         let file = self.entry(name, flags)?;
         let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Err(io::Error::other("it is no plain file"));
         }
-        Ok(Opened { file, path: self.path_of(name), bytes: metadata.len() })
+        Ok(OpenFile { file, path: self.path_of(name), bytes: metadata.len() })
     }
 
     fn entry(&self, name: &str, flags: OFlags) -> io::Result<File> {

@@ -7,7 +7,7 @@ use glocal_core::jetstream::is_name;
 use serde_json::Value;
 
 use crate::error::{ArchiveError, Result};
-use crate::folder::{Folder, Opened};
+use crate::folder::{Folder, OpenFile};
 use crate::json;
 use crate::limits::EXPORT_CONFIG_BYTES_MAX;
 use crate::names::{Kind, Names};
@@ -174,11 +174,11 @@ impl Files {
         json::write(&self.folder, &self.name(".json"), description)
     }
 
-    pub(crate) fn read(&self, list: List) -> Result<Opened> {
+    pub(crate) fn read(&self, list: List) -> Result<OpenFile> {
         self.folder.read(&self.name(list.suffix()))?.ok_or_else(|| missing(&self.path(list.suffix())))
     }
 
-    pub(crate) fn append(&self, list: List) -> Result<Opened> {
+    pub(crate) fn append(&self, list: List) -> Result<OpenFile> {
         self.folder.append(&self.name(list.suffix()))
     }
 
@@ -215,13 +215,13 @@ impl Files {
 }
 
 impl Values {
-    pub(crate) fn read(&self, name: &str) -> Result<Opened> {
+    pub(crate) fn read(&self, name: &str) -> Result<OpenFile> {
         let name = self.names.of(name);
         self.folder.read(&name)?.ok_or_else(|| missing(&self.folder.path_of(&name)))
     }
 
     /// Begins a file that needs [`Self::sync`].
-    pub(crate) fn create(&self, name: &str) -> Result<Opened> {
+    pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
         self.folder.create(&self.names.of(name))
     }
 
@@ -230,11 +230,11 @@ impl Values {
     }
 
     /// Begins a file that needs [`Self::finish`].
-    pub(crate) fn draft(&self, name: &str) -> Result<Opened> {
+    pub(crate) fn draft(&self, name: &str) -> Result<OpenFile> {
         self.folder.draft(&self.names.of(name))
     }
 
-    pub(crate) fn finish(&self, draft: &Opened, name: &str) -> Result<()> {
+    pub(crate) fn finish(&self, draft: &OpenFile, name: &str) -> Result<()> {
         self.folder.finish(draft, &self.names.of(name))
     }
 

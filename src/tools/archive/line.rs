@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::error::{ArchiveError, Result};
-use crate::folder::Opened;
+use crate::folder::OpenFile;
 use crate::json::{self, time_text};
 
 /// Longest line of a readable export, in bytes: the largest message, with six signs of JSON for each of its bytes.
@@ -114,7 +114,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    pub(crate) fn new(Opened { file, path, .. }: Opened) -> Self {
+    pub(crate) fn new(OpenFile { file, path, .. }: OpenFile) -> Self {
         Self { path, reader: BufReader::new(file), number: 0, read_bytes: 0, count: 0, last_seq: 0, bytes: 0 }
     }
 

@@ -40,7 +40,7 @@ pub(crate) fn gather(
     backup_key: Option<&Path>,
     host: &dyn Host,
 ) -> Result<Contents> {
-    let mut found = Found::new(inventory, backup_key, host)?;
+    let mut found = GatheredFiles::new(inventory, backup_key, host)?;
     // The controller's directory is locked, because a change of the fabric writes several files.
     let directory = found.fabric.clone().map(|fabric| Directory::new(fabric, found.state.clone()));
     let _turn = directory.as_ref().map(Directory::turn).transpose().map_err(BackupError::other)?;
@@ -111,7 +111,7 @@ pub fn resolved(path: &Path) -> PathBuf {
 }
 
 /// The files so far, and the directories that decide about their places.
-struct Found<'h> {
+struct GatheredFiles<'h> {
     host: &'h dyn Host,
     state: PathBuf,
     fabric: Option<PathBuf>,
@@ -123,7 +123,7 @@ struct Found<'h> {
     bytes: u64,
 }
 
-impl<'h> Found<'h> {
+impl<'h> GatheredFiles<'h> {
     fn new(inventory: &Inventory, backup_key: Option<&Path>, host: &'h dyn Host) -> Result<Self> {
         let real = |path: &Path| path.canonicalize().at(BackupError::File, path);
         let config = resolved(&inventory.config);

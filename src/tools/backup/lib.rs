@@ -57,7 +57,7 @@ pub use restore::{Backup, Restored};
 pub use review::Review;
 pub use save::{Job, Piped};
 pub use service::{CONTEXTS, Units};
-pub use shelf::Shelf;
+pub use shelf::BackupDirectory;
 pub use source::Source;
 
 /// Stands for standard output or standard input.

@@ -23,7 +23,7 @@ pub(crate) struct Saved {
 /// Returns the proxies of a broker, or the name of one whose files are not known.
 pub(crate) fn all(state: &Path) -> Vec<Result<Saved, String>> {
     let save =
-        |found: proxies::Found| found.record.and_then(|record| save(state, &found.name, record)).ok_or(found.name);
+        |found: proxies::RecordFile| found.record.and_then(|record| save(state, &found.name, record)).ok_or(found.name);
     proxies::below(state).into_iter().map(save).collect()
 }
 

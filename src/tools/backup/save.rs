@@ -18,7 +18,7 @@ use crate::gather::{gather, resolved};
 use crate::host::{Broker, Host, Progress};
 use crate::list::{EXPORT_SUFFIX, LIST, List, Part};
 use crate::service::Service;
-use crate::shelf::Shelf;
+use crate::shelf::BackupDirectory;
 use crate::sink::Sink;
 use crate::source::Source;
 use crate::{as_owner, disk, marks};
@@ -60,7 +60,7 @@ impl Job<'_> {
     ///
     /// # Errors
     /// The backup has failed, and the directory has no part of it under a valid name.
-    pub fn add_to(&self, shelf: &Shelf, verifies: bool) -> Result<(List, PathBuf)> {
+    pub fn add_to(&self, shelf: &BackupDirectory, verifies: bool) -> Result<(List, PathBuf)> {
         let last_order = shelf.last_order(self.key)?.max(marks::last_order(self.state));
         // The time in a backup's name has only whole seconds, so the command waits until the name is free.
         let mut created = now();

@@ -21,14 +21,14 @@ use crate::list::{LIST, List};
 const TIME: &str = "-00000000T000000Z";
 
 /// The backups of one broker in a directory. Only one command at a time has it.
-pub struct Shelf {
+pub struct BackupDirectory {
     path: PathBuf,
     /// Begin of the names of the broker's backups.
     prefix: String,
     _lock: File,
 }
 
-impl Shelf {
+impl BackupDirectory {
     /// Creates and locks the directory, and deletes what an interrupted command has left there.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Shelf {
     /// # Errors
     /// The directory cannot be read, or a backup cannot be deleted.
     pub fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize, host: &dyn Host) -> Result<Vec<PathBuf>> {
-        let mut kept = Kept::default();
+        let mut kept = Retention::default();
         kept.admits(list.is_whole(), keep);
         let mut deleted = Vec::new();
         let others = self.backups()?.into_iter().filter(|path| path != newest).collect();
@@ -157,12 +157,12 @@ fn date_of(path: &Path) -> Option<i64> {
 
 /// Numbers of the backups that stay, counted from the newest one.
 #[derive(Default)]
-struct Kept {
+struct Retention {
     all: usize,
     whole: usize,
 }
 
-impl Kept {
+impl Retention {
     /// Returns true if the next older backup stays. Backups of a damaged store never displace a whole one.
     fn admits(&mut self, is_whole: bool, keep: usize) -> bool {
         let newer = if is_whole { self.whole } else { self.all };
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn backups_of_a_damaged_store_displace_only_each_other() {
         let stays = |are_whole: &[bool]| {
-            let mut kept = Kept::default();
+            let mut kept = Retention::default();
             are_whole.iter().map(|is_whole| kept.admits(*is_whole, 2)).collect::<Vec<_>>()
         };
         assert_eq!(stays(&[true, true, true]), [true, true, false]);

@@ -15,10 +15,10 @@ use glocal_wire::data::{DataHead, DataKind};
 use rustls::AlertDescription;
 
 use super::brokers::Brokers;
-use super::cast::Cast;
+use super::cast::DemoClients;
 use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL, OPERATOR, REGION_A, REGION_B, SUPERUSER, label, tenant};
 use super::raw::{self, End};
-use super::story::Story;
+use super::story::Transcript;
 use super::traffic::{and_not_delivered, expect, refused, refused_publish, refused_subscribe};
 
 /// Metric of refused certificates.
@@ -28,7 +28,7 @@ const REFUSED: &str = "glocal_handshakes_refused";
 struct Field<'a> {
     brokers: &'a Brokers,
     fabric: &'a Fabric,
-    cast: &'a Cast,
+    cast: &'a DemoClients,
     /// Stolen CA of region-a.
     ca_a: Forge,
     /// Stolen CA of region-b.
@@ -36,7 +36,12 @@ struct Field<'a> {
 }
 
 /// Tries all attacks.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    fabric: &Fabric,
+    cast: &DemoClients,
+) -> anyhow::Result<()> {
     let ca = |region| anyhow::Ok(Forge::open(&fabric.out, &label(region)?)?);
     let field = Field { brokers, fabric, cast, ca_a: ca("region-a")?, ca_b: ca("region-b")? };
     story.section("Attacks: composite destinations (1, 2), a tenant inside the message (8)")?;
@@ -87,7 +92,7 @@ fn bridge_hello() -> Control {
 }
 
 impl Field<'_> {
-    async fn names(&self, story: &mut Story) -> anyhow::Result<()> {
+    async fn names(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let alice = self.cast.player(ALICE)?;
         let composite = "T.tenantA.live.demo.x,T.tenantB.live.demo.y";
         let written = refused_publish(self.brokers, alice, composite, "composite-destination").await;
@@ -117,7 +122,7 @@ impl Field<'_> {
         Ok("ignored: anna of tenantA received it unchanged, bob and berta of tenantB received nothing".to_owned())
     }
 
-    async fn bridges(&self, story: &mut Story) -> anyhow::Result<()> {
+    async fn bridges(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let alice = || {
             let (certificate, key) = self.fabric.identity(ALICE);
             Some(Identity { certificate: PemSource::File(certificate), key: PemSource::File(key) })
@@ -166,7 +171,7 @@ impl Field<'_> {
         }
     }
 
-    async fn without_certificate(&self, story: &mut Story) -> anyhow::Result<()> {
+    async fn without_certificate(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let hello = after_hello(SUPERUSER, |_| Ok(()))?;
         let ready = self.brokers.ready(REGION_A)?;
         let failed = "glocal_handshakes_failed";
@@ -189,7 +194,7 @@ impl Field<'_> {
         Ok(())
     }
 
-    async fn odd(&self, story: &mut Story) -> anyhow::Result<()> {
+    async fn odd(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let own = tenant("tenantA")?;
         let mallory = label("mallory")?;
         for (what, oddity, reason) in [
@@ -220,7 +225,7 @@ impl Field<'_> {
         story.attack(" 9 CN='mallory,O=cresco-system', then subscribe 'T.*.>'", &kept)
     }
 
-    async fn stolen_ca(&self, story: &mut Story) -> anyhow::Result<()> {
+    async fn stolen_ca(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let a = label("region-a")?;
         let b = label("region-b")?;
         let mallory = label("mallory")?;

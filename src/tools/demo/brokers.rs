@@ -29,7 +29,7 @@ const START: Duration = Duration::from_secs(15);
 /// Maximum wait for a condition in a running fabric.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 /// Interval between checks of a condition.
-pub(super) const LOOK: Duration = Duration::from_millis(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Contents of a broker's ready file.
 #[derive(Clone, Debug, Deserialize)]
@@ -111,7 +111,7 @@ impl Brokers {
                 anyhow::bail!("it ended with {status}: {}", log.lines().last().unwrap_or("no reason given"));
             }
             anyhow::ensure!(Instant::now() < deadline, "it is not ready after {} s", START.as_secs());
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -130,7 +130,7 @@ impl Brokers {
                 return Ok(edges);
             }
             anyhow::ensure!(Instant::now() < deadline, "not every edge is up: {}", serde_json::to_value(edges)?);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -161,7 +161,7 @@ impl Brokers {
                 return Ok(line.to_owned());
             }
             anyhow::ensure!(Instant::now() < deadline, "{node} logged no line with {}", words.join(" and "));
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -189,7 +189,7 @@ impl Brokers {
                 return Ok(now);
             }
             anyhow::ensure!(Instant::now() < deadline, "{node} did not count it: {name}{{{label}}} is {now}");
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -19,7 +19,7 @@ const FILTER: &str = "demo.>";
 const MARK: &str = "demo.mark";
 
 /// One connected client.
-pub(super) struct Player {
+pub(super) struct DemoClient {
     /// Name, region and tenant.
     pub(super) agent: Agent,
     /// Connection of the client.
@@ -28,9 +28,9 @@ pub(super) struct Player {
 }
 
 /// All connected clients.
-pub(super) struct Cast {
+pub(super) struct DemoClients {
     /// The clients, in the order of their connections.
-    pub(super) players: Vec<Player>,
+    pub(super) players: Vec<DemoClient>,
     numbers: AtomicU64,
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn connect(
     Client::connect(options).await.with_context(|| agent.address())
 }
 
-impl Player {
+impl DemoClient {
     /// Returns a client that only sends.
     pub(super) fn without_subscription(agent: Agent, client: Client) -> Self {
         Self { agent, client, subscription: Mutex::default() }
@@ -145,7 +145,7 @@ pub(super) async fn next(subscription: &mut Subscription) -> anyhow::Result<Mess
         .context("the connection has ended")
 }
 
-impl Cast {
+impl DemoClients {
     /// Connects all clients, alternating between TLS/TCP and QUIC. All except amos and the superuser subscribe to the
     /// common names. Returns when every broker knows all subscriptions.
     pub(super) async fn gather(brokers: &Brokers, fabric: &Fabric) -> anyhow::Result<Self> {
@@ -156,7 +156,7 @@ impl Cast {
                 ADMIN | AMOS => None,
                 _ => Some(client.subscribe(FILTER, None).await?),
             };
-            cast.players.push(Player { agent, client, subscription: Mutex::new(subscription) });
+            cast.players.push(DemoClient { agent, client, subscription: Mutex::new(subscription) });
         }
         for from in &cast.players {
             for to in &cast.players {
@@ -171,7 +171,7 @@ impl Cast {
     }
 
     /// Returns the connection of one client.
-    pub(super) fn player(&self, agent: Agent) -> anyhow::Result<&Player> {
+    pub(super) fn player(&self, agent: Agent) -> anyhow::Result<&DemoClient> {
         self.players.iter().find(|p| p.agent == agent).with_context(|| format!("{} is not connected", agent.address()))
     }
 
@@ -182,7 +182,7 @@ impl Cast {
 
     /// Waits until the broker of `from` knows all subscriptions of `to`. Changes of a tenant's interest arrive in
     /// order, so it is sufficient to wait for a new subscription.
-    pub(super) async fn reach(&self, from: &Player, to: &Player) -> anyhow::Result<()> {
+    pub(super) async fn reach(&self, from: &DemoClient, to: &DemoClient) -> anyhow::Result<()> {
         let subject = format!("sync.{}", self.number());
         let last = to.client.subscribe(&subject, None).await?;
         let reached = from.send_until_known(&subject, "").await;

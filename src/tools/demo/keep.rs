@@ -11,7 +11,7 @@ use glocal_protocol::{Invitation, Request};
 
 use super::brokers::{Brokers, ask, program};
 use super::plan::{AGENTS, ALICE, Fabric, GLOBAL, REGION_A};
-use super::story::Story;
+use super::story::Transcript;
 use super::{Context, Folder};
 
 /// Environment variable for the folder of contexts.
@@ -27,7 +27,7 @@ for pid in $pids; do while ours "$pid"; do sleep 0.1; done; done
 
 /// Saves the contexts, keeps the brokers running and prints the commands.
 pub(super) fn hand_over(
-    story: &mut Story,
+    story: &mut Transcript,
     brokers: &mut Brokers,
     fabric: &Fabric,
     folder: &Folder,

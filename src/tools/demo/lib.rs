@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use crate::brokers::{Brokers, PATIENCE, class_sum, drops};
-use crate::cast::{Cast, Traffic};
+use crate::cast::{DemoClients, Traffic};
 use crate::plan::{Fabric, GLOBAL, NODES};
-pub use crate::story::Story;
+pub use crate::story::Transcript;
 use crate::story::short;
 
 mod attacks;
@@ -100,7 +100,7 @@ impl Folder {
 ///
 /// # Errors
 /// An error if the fabric cannot be made, or the host fails. Dropping the future stops the brokers.
-pub async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Result<bool> {
+pub async fn play(story: &mut Transcript, folder: &Folder, keep: bool) -> anyhow::Result<bool> {
     story.section("A fabric: one global and two regions, each a process, mutual TLS between all")?;
     let began = Instant::now();
     let fabric = Fabric::make(&folder.path)?;
@@ -111,7 +111,7 @@ pub async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Res
     if !bring_up(story, &mut brokers).await? {
         return story.finish(&[]);
     }
-    let cast = Cast::gather(&brokers, &fabric).await;
+    let cast = DemoClients::gather(&brokers, &fabric).await;
     let came = cast.as_ref().map(|cast| format!("{} connected, each to its own region's broker", cast.players.len()));
     story.step("clients of tenantA, tenantB, tenantC and a superuser", &came.map_err(|e| anyhow::anyhow!("{e:#}")))?;
     let Ok(cast) = cast else { return story.finish(&[]) };
@@ -134,7 +134,7 @@ pub async fn play(story: &mut Story, folder: &Folder, keep: bool) -> anyhow::Res
 }
 
 /// Waits for the brokers and their bridges. Returns false if a broker does not start, or a bridge does not connect.
-async fn bring_up(story: &mut Story, brokers: &mut Brokers) -> anyhow::Result<bool> {
+async fn bring_up(story: &mut Transcript, brokers: &mut Brokers) -> anyhow::Result<bool> {
     let mut good = true;
     for node in NODES {
         let ready = brokers.await_ready(node).await;
@@ -160,7 +160,7 @@ async fn bring_up(story: &mut Story, brokers: &mut Brokers) -> anyhow::Result<bo
 }
 
 /// Counters of one broker.
-struct Counted {
+struct BrokerCounters {
     node: &'static str,
     published: u64,
     delivered: u64,
@@ -171,7 +171,7 @@ struct Counted {
     handshakes_refused: u64,
 }
 
-impl Counted {
+impl BrokerCounters {
     async fn ask(brokers: &Brokers, node: &'static str) -> anyhow::Result<Self> {
         let status = brokers.status(node).await?;
         Ok(Self {
@@ -199,17 +199,21 @@ impl Counted {
 }
 
 /// Compares the counters of brokers and clients after the last message has arrived.
-async fn books(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<Vec<(&'static str, u64)>> {
+async fn books(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    cast: &DemoClients,
+) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let deadline = Instant::now() + PATIENCE;
     // The counters are read one after the other while the last messages may be under way, so they are read until they
     // agree.
     let (counted, traffic) = loop {
         let mut counted = Vec::new();
         for node in NODES {
-            counted.push(Counted::ask(brokers, node).await?);
+            counted.push(BrokerCounters::ask(brokers, node).await?);
         }
         let traffic = cast.traffic();
-        let sum = |of: fn(&Counted) -> u64| counted.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&BrokerCounters) -> u64| counted.iter().map(of).sum::<u64>();
         let settled = sum(|c| c.delivered) == traffic.received && sum(|c| c.relayed_in) == sum(|c| c.relayed_out);
         if settled || Instant::now() > deadline {
             break (counted, traffic);
@@ -219,7 +223,7 @@ async fn books(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Res
     for node in &counted {
         story.step(&format!("glocal status: {}", node.node), &node.line())?;
     }
-    let sum = |of: fn(&Counted) -> u64| counted.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&BrokerCounters) -> u64| counted.iter().map(of).sum::<u64>();
     let equal = |what: &str, gave: u64, got: u64| match gave == got {
         true => Ok(format!("{what}: {gave} = {got}")),
         false => Err(anyhow::anyhow!("{what}: {gave} IS NOT {got}")),

@@ -6,16 +6,21 @@ use glocal_client::Scheme;
 use glocal_core::deny::Deny;
 
 use super::brokers::{Brokers, class_sum};
-use super::cast::{Cast, Player, connect, next};
+use super::cast::{DemoClient, DemoClients, connect, next};
 use super::plan::{ADMIN, Fabric, GLOBAL, SARA, SEALED, SVEN};
-use super::story::Story;
+use super::story::Transcript;
 use super::traffic::refused_subscribe;
 
 const SUBJECT: &str = "payroll.may";
 const PAYLOAD: &str = "for no relay to read";
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    fabric: &Fabric,
+    cast: &DemoClients,
+) -> anyhow::Result<()> {
     story.section("A sealed tenant: region-a encrypts, region-b decrypts, the global broker only carries")?;
     story.step(&format!("{SEALED} {} → '{SUBJECT}'", SARA.address()), &send(brokers, fabric).await)?;
     story.step(&format!("glocal status: {GLOBAL}"), &relayed(brokers).await)?;
@@ -28,7 +33,7 @@ async fn send(brokers: &Brokers, fabric: &Fabric) -> anyhow::Result<String> {
     let sara = connect(brokers, fabric, SARA, Scheme::Tls).await?;
     let sven = connect(brokers, fabric, SVEN, Scheme::Tls).await?;
     let mut inbox = sven.subscribe(SUBJECT, None).await?;
-    let sara = Player::without_subscription(SARA, sara);
+    let sara = DemoClient::without_subscription(SARA, sara);
     // Only the last message finds the subscriber.
     sara.send_until_known(SUBJECT, PAYLOAD).await?;
     let message = next(&mut inbox).await?;

@@ -10,9 +10,9 @@ use glocal_client::{Publish, Subscription};
 use glocal_core::name::Class;
 
 use super::brokers::Brokers;
-use super::cast::{Cast, Player, next};
+use super::cast::{DemoClient, DemoClients, next};
 use super::plan::{ALICE, ANNA, Agent, BERTA, BOB, Fabric, GLOBAL, REGION_B, weight};
-use super::story::Story;
+use super::story::Transcript;
 
 const EDGE: &str = "edge-b";
 const RATE: &str = "1 Mbit/s";
@@ -22,7 +22,12 @@ const MESSAGES: usize = 120;
 const MESSAGE_BYTES: usize = 1000;
 
 /// Runs all steps, and then removes the limit of the edge.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    fabric: &Fabric,
+    cast: &DemoClients,
+) -> anyhow::Result<()> {
     story.section("A slow second hop: tenants share it by weight")?;
     let heavy = Burst::prepare(cast, ALICE, ANNA).await?;
     let light = Burst::prepare(cast, BOB, BERTA).await?;
@@ -60,12 +65,12 @@ fn describe_share(arrivals: &[Instant], first: &[Instant]) -> String {
 
 /// The publisher and the subscriber of one tenant.
 struct Burst<'a> {
-    sender: &'a Player,
+    sender: &'a DemoClient,
     subscription: Subscription,
 }
 
 impl<'a> Burst<'a> {
-    async fn prepare(cast: &'a Cast, from: Agent, to: Agent) -> anyhow::Result<Self> {
+    async fn prepare(cast: &'a DemoClients, from: Agent, to: Agent) -> anyhow::Result<Self> {
         let sender = cast.player(from)?;
         let receiver = cast.player(to)?;
         let subscription = receiver.client.subscribe(SUBJECT, None).await?;

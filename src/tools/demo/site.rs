@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use glocal_client::{AckPolicy, ConsumerConfig, CopyInfo, Publish, Source, StreamConfig, Streams};
 
-use super::brokers::{Brokers, LOOK, PATIENCE};
-use super::cast::Cast;
+use super::brokers::{Brokers, PATIENCE, POLL_INTERVAL};
+use super::cast::DemoClients;
 use super::plan::{ALICE, ANNA, Fabric, GLOBAL, REGION_A, SITE};
-use super::story::{Story, short};
+use super::story::{Transcript, short};
 
 const STREAM: &str = "readings";
 const SUBJECT: &str = "readings.press";
@@ -17,7 +17,12 @@ const SUBJECT: &str = "readings.press";
 const READINGS: u32 = 100;
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    fabric: &Fabric,
+    cast: &DemoClients,
+) -> anyhow::Result<()> {
     story.section("A site: region-a keeps storing while it is cut off, and the home catches up by itself")?;
     let alice = cast.player(ALICE)?.client.streams(PATIENCE);
     let anna = cast.player(ANNA)?.client.streams(PATIENCE);
@@ -88,6 +93,6 @@ async fn await_copy(home: &Streams, state: &str, messages: u64) -> anyhow::Resul
             return Ok(copy.clone());
         }
         ensure!(Instant::now() < deadline, "the copy is {}, and the home has {stored} messages", copy.state);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,7 +10,7 @@ use super::Host;
 const WHAT_WIDTH: usize = 67;
 
 /// Output and results so far.
-pub struct Story {
+pub struct Transcript {
     host: Box<dyn Host>,
     json: bool,
     colour: bool,
@@ -22,7 +22,7 @@ pub struct Story {
     repelled: usize,
 }
 
-impl Story {
+impl Transcript {
     /// Makes an empty output. With `json`, each line is an object.
     #[must_use]
     pub fn new(host: Box<dyn Host>, json: bool) -> Self {

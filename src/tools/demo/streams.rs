@@ -9,9 +9,9 @@ use glocal_client::{
 };
 
 use super::brokers::{Brokers, PATIENCE};
-use super::cast::{Cast, connect};
+use super::cast::{DemoClients, connect};
 use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL};
-use super::story::{Story, short};
+use super::story::{Transcript, short};
 
 const SUBJECT: &str = "invoices.new";
 const GOOD_JOB: &str = "print invoice 1001";
@@ -20,7 +20,12 @@ const DELIVERIES: u32 = 3;
 const LEASE: Duration = Duration::from_millis(100);
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, fabric: &Fabric, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(
+    story: &mut Transcript,
+    brokers: &Brokers,
+    fabric: &Fabric,
+    cast: &DemoClients,
+) -> anyhow::Result<()> {
     story.section("A work queue: published in region-a, stored at the global broker, processed in region-b")?;
     let streams = |agent| cast.player(agent).map(|player| player.client.streams(PATIENCE));
     let alice = streams(ALICE)?;

@@ -7,15 +7,15 @@ use glocal_client::{Denied, Message, PublishError, RequestError, SubscribeError,
 use glocal_core::name::Class;
 
 use super::brokers::{Brokers, PATIENCE, class_sum};
-use super::cast::{Cast, Player, next};
+use super::cast::{DemoClient, DemoClients, next};
 use super::plan::{ADMIN, ALICE, AMOS, ANNA, Agent, BERTA, BOB, CAROL, CHRIS, CLEO, GLOBAL, REGION_B, SUPERUSER};
-use super::story::{Story, short};
+use super::story::{Transcript, short};
 
 /// Number of messages to the queue group.
 const JOBS: usize = 40;
 
 /// Runs all steps.
-pub(super) async fn run(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
+pub(super) async fn run(story: &mut Transcript, brokers: &Brokers, cast: &DemoClients) -> anyhow::Result<()> {
     story.section("Identity: the broker takes it from the certificate, not from the client's messages")?;
     for player in &cast.players {
         let who = whoami(player);
@@ -47,7 +47,7 @@ pub(super) async fn run(story: &mut Story, brokers: &Brokers, cast: &Cast) -> an
     doors(story, brokers, cast).await
 }
 
-fn whoami(player: &Player) -> anyhow::Result<String> {
+fn whoami(player: &DemoClient) -> anyhow::Result<String> {
     let session = player.client.whoami();
     let agent = player.agent;
     let role = if agent.tenant == SUPERUSER { "SUPERUSER" } else { "TENANT" };
@@ -63,7 +63,7 @@ fn whoami(player: &Player) -> anyhow::Result<String> {
 }
 
 /// Sends one message and checks its delivery.
-async fn hello(cast: &Cast, from: Agent, to: Agent, class: Class) -> anyhow::Result<String> {
+async fn hello(cast: &DemoClients, from: Agent, to: Agent, class: Class) -> anyhow::Result<String> {
     let text = format!("hello {}", cast.number());
     let sent = Instant::now();
     let sending = cast.player(from)?.send(class, "demo.hello", &text);
@@ -92,7 +92,7 @@ pub(super) fn expect(message: &Message, subject: &str, text: &str, from: Agent) 
     Ok(())
 }
 
-async fn request_reply(story: &mut Story, cast: &Cast) -> anyhow::Result<()> {
+async fn request_reply(story: &mut Transcript, cast: &DemoClients) -> anyhow::Result<()> {
     let alice = cast.player(ALICE)?;
     let anna = cast.player(ANNA)?;
     let bob = cast.player(BOB)?;
@@ -122,7 +122,7 @@ async fn request_reply(story: &mut Story, cast: &Cast) -> anyhow::Result<()> {
 }
 
 /// Checks that exactly one member of a queue group receives each message.
-async fn queue(cast: &Cast) -> anyhow::Result<String> {
+async fn queue(cast: &DemoClients) -> anyhow::Result<String> {
     let amos = cast.player(AMOS)?;
     let alice = cast.player(ALICE)?;
     let anna = cast.player(ANNA)?;
@@ -156,7 +156,7 @@ async fn queue(cast: &Cast) -> anyhow::Result<String> {
     Ok(format!("each done once: {had_a} by {}, {had_b} by {}", alice.name(), anna.name()))
 }
 
-async fn superuser(cast: &Cast) -> anyhow::Result<String> {
+async fn superuser(cast: &DemoClients) -> anyhow::Result<String> {
     let admin = cast.player(ADMIN)?;
     let mut all = admin.client.subscribe("T.*.>", None).await?;
     let mut took = Vec::new();
@@ -182,7 +182,7 @@ async fn superuser(cast: &Cast) -> anyhow::Result<String> {
 }
 
 /// Waits until an observer receives messages of `from`. Acknowledgements do not count observers.
-async fn await_observer(from: &Player, all: &mut Subscription, subject: &str) -> anyhow::Result<()> {
+async fn await_observer(from: &DemoClient, all: &mut Subscription, subject: &str) -> anyhow::Result<()> {
     let deadline = Instant::now() + PATIENCE;
     let wanted = format!("T.{}.ctrl.{subject}", from.agent.tenant);
     while Instant::now() < deadline {
@@ -198,7 +198,7 @@ async fn await_observer(from: &Player, all: &mut Subscription, subject: &str) ->
 }
 
 /// Checks that tenantC crosses only the edge that allows it.
-async fn edge_filter(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
+async fn edge_filter(story: &mut Transcript, brokers: &Brokers, cast: &DemoClients) -> anyhow::Result<()> {
     let relayed_in =
         async |node| anyhow::Ok(class_sum(&brokers.status(node).await?, Some("tenantC"), |of| of.relayed_in));
     let relayed_out =
@@ -233,7 +233,7 @@ async fn edge_filter(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyho
 }
 
 /// Tries to use names of other tenants with ordinary clients.
-async fn doors(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Result<()> {
+async fn doors(story: &mut Transcript, brokers: &Brokers, cast: &DemoClients) -> anyhow::Result<()> {
     for (agent, filter, code) in [
         (ALICE, "T.tenantB.>", "cross-tenant"),
         (BERTA, "T.tenantA.live.demo.>", "cross-tenant"),
@@ -256,7 +256,7 @@ async fn doors(story: &mut Story, brokers: &Brokers, cast: &Cast) -> anyhow::Res
 }
 
 /// Returns the line of an attempt if no client of either tenant has received its message.
-pub(super) async fn and_not_delivered(cast: &Cast, line: anyhow::Result<String>) -> anyhow::Result<String> {
+pub(super) async fn and_not_delivered(cast: &DemoClients, line: anyhow::Result<String>) -> anyhow::Result<String> {
     // All clients are checked even after a failure, so that no stray message is left for a later step.
     let mut quiet = Ok(());
     for (who, marked_by) in [(BOB, BERTA), (BERTA, BOB), (ALICE, AMOS), (ANNA, AMOS)] {
@@ -269,7 +269,7 @@ pub(super) async fn and_not_delivered(cast: &Cast, line: anyhow::Result<String>)
 /// Tries a forbidden subscription. Returns the line in the broker's log.
 pub(super) async fn refused_subscribe(
     brokers: &Brokers,
-    player: &Player,
+    player: &DemoClient,
     filter: &str,
     code: &str,
 ) -> anyhow::Result<String> {
@@ -283,7 +283,7 @@ pub(super) async fn refused_subscribe(
 /// Tries a forbidden publish. Returns the line in the broker's log.
 pub(super) async fn refused_publish(
     brokers: &Brokers,
-    player: &Player,
+    player: &DemoClient,
     subject: &str,
     code: &str,
 ) -> anyhow::Result<String> {
@@ -294,7 +294,7 @@ pub(super) async fn refused_publish(
 /// Tries a forbidden publish of any message. Returns the line in the broker's log.
 pub(super) async fn refused(
     brokers: &Brokers,
-    player: &Player,
+    player: &DemoClient,
     publish: glocal_client::Publish,
     code: &str,
 ) -> anyhow::Result<String> {
@@ -306,7 +306,7 @@ pub(super) async fn refused(
     }
 }
 
-async fn logged(brokers: &Brokers, player: &Player, denied: &Denied, code: &str) -> anyhow::Result<String> {
+async fn logged(brokers: &Brokers, player: &DemoClient, denied: &Denied, code: &str) -> anyhow::Result<String> {
     anyhow::ensure!(denied.code == code, "refused as {}, not as {code}", denied.code);
     let access = denied.access.as_str();
     let uid = player.client.whoami().uid.clone();

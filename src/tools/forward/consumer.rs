@@ -34,7 +34,7 @@ const COUNTED_KEY: &str = "forward_counted";
 pub(crate) type To<'t> = Option<&'t FabricTenant>;
 
 /// The consumer that the user has asked for.
-pub(crate) struct Wanted {
+pub(crate) struct ConsumerSpec {
     pub(crate) stream: String,
     pub(crate) site: Option<String>,
     pub(crate) name: String,
@@ -140,7 +140,7 @@ impl Consumer {
 }
 
 /// Reason why the source delivers nothing.
-pub(crate) enum Trouble {
+pub(crate) enum StallReason {
     /// It may pass by itself, or by a change at the broker.
     Passing(StreamError),
     /// Somebody has stopped the consumer on purpose.
@@ -149,13 +149,13 @@ pub(crate) enum Trouble {
     Lasting(Problem),
 }
 
-impl From<StreamError> for Trouble {
+impl From<StreamError> for StallReason {
     fn from(error: StreamError) -> Self {
         Self::Passing(error)
     }
 }
 
-impl Wanted {
+impl ConsumerSpec {
     /// Returns the stream in words for the user.
     pub(crate) fn title(&self) -> String {
         let site = self.site.as_ref().map(|site| format!(" at {site}")).unwrap_or_default();
@@ -175,7 +175,7 @@ impl Wanted {
 
     /// Creates the consumer while the database cannot be opened, so that the store can report its backlog and its
     /// losses. An existing one stays unchanged. Returns true if the consumer suits this forward.
-    pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, Trouble> {
+    pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => Ok(old.config.description == RESERVED || self.difference(&old.config, &stream, None).is_none()),
@@ -190,10 +190,10 @@ impl Wanted {
     }
 
     /// Finds, makes or updates the consumer.
-    pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, Trouble> {
+    pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         if to.is_some() {
-            self.check_subjects(&stream).map_err(Trouble::Lasting)?;
+            self.check_subjects(&stream).map_err(StallReason::Lasting)?;
         }
         let answer = match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => match self.difference(&old.config, &stream, to) {
@@ -205,7 +205,7 @@ impl Wanted {
                 Some(difference) => {
                     let cause = format!("the consumer {} of {} exists, and {difference}", self.name, self.title());
                     let hint = "give this forward its own with --consumer NAME, or change that one with --update";
-                    return Err(Trouble::Lasting(Problem::new(cause, hint)));
+                    return Err(StallReason::Lasting(Problem::new(cause, hint)));
                 }
             },
             Err(error) if error.kind() == Some(ErrorKind::ConsumerNotFound) => {
@@ -218,7 +218,7 @@ impl Wanted {
         let info = answer.map_err(|error| self.trouble(error))?;
         if !is_safe(&info.config, &stream, to) {
             let cause = format!("the consumer {} of {} could lose messages", self.name, self.title());
-            return Err(Trouble::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
+            return Err(StallReason::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
         }
         // `--update` applies only once. Two running forwards with different filters would otherwise change the consumer
         // back and forth for ever.
@@ -261,15 +261,15 @@ impl Wanted {
     }
 
     /// Refuses to give a consumer a filter in the form of MQTT, unless the stream's own subjects have slashes.
-    fn check_filters(&self, stream: &StreamInfo) -> Result<(), Trouble> {
+    fn check_filters(&self, stream: &StreamInfo) -> Result<(), StallReason> {
         let has_slashes = stream.config.subjects.iter().any(|subject| subject.contains('/'));
         let Some(filter) = self.mistaken.as_ref().filter(|_| !has_slashes) else { return Ok(()) };
         let hint = format!("nothing was changed; write --topic {}", shell_word(filter));
-        Err(Trouble::Lasting(Problem::usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
+        Err(StallReason::Lasting(Problem::usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.
-    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: To<'_>) -> Result<(), Trouble> {
+    async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: To<'_>) -> Result<(), StallReason> {
         // A table drops each repeat, however late it comes.
         if to.is_none() {
             return Ok(());
@@ -277,7 +277,7 @@ impl Wanted {
         if self.used_in == Some(stream.created) {
             let cause = format!("its consumer {} was deleted", self.name);
             let hint = "end this command; when it is started again, it begins with the oldest message";
-            return Err(Trouble::Held(Problem::new(cause, hint)));
+            return Err(StallReason::Held(Problem::new(cause, hint)));
         }
         if self.is_named {
             return Ok(());
@@ -290,7 +290,7 @@ impl Wanted {
         let cause =
             format!("the consumer {} of {} already forwards these messages to this receiver", twin.name, self.title());
         let hint = format!("continue from its position with --consumer {}; another name sends all again", twin.name);
-        Err(Trouble::Lasting(Problem::new(cause, hint)))
+        Err(StallReason::Lasting(Problem::new(cause, hint)))
     }
 
     fn new_config(&self, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
@@ -366,7 +366,7 @@ impl Wanted {
     }
 
     /// Tells the mistakes of the user from the refusals that may pass.
-    fn trouble(&self, error: StreamError) -> Trouble {
+    fn trouble(&self, error: StreamError) -> StallReason {
         let hint = match error.kind() {
             Some(ErrorKind::FilterOutside) => {
                 "each --filter must match subjects of the stream; 'glocal stream info' shows them"
@@ -377,9 +377,9 @@ impl Wanted {
                  --consumer workers --update"
             }
             Some(ErrorKind::InvalidConsumerConfig) => "give this forward its own consumer with --consumer NAME",
-            _ => return Trouble::Passing(error),
+            _ => return StallReason::Passing(error),
         };
-        Trouble::Lasting(Problem::new(format!("{}: {error}", self.title()), hint))
+        StallReason::Lasting(Problem::new(format!("{}: {error}", self.title()), hint))
     }
 }
 

@@ -40,9 +40,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use glocal_core::name::{RawFilter, TenantId};
-pub use glocal_store::{Database, GuestUrl, Wording};
+pub use glocal_store::{Database, GuestUrl, SettingNames};
 
-use self::consumer::Wanted;
+use self::consumer::ConsumerSpec;
 use self::database::Writer;
 use self::end::End;
 pub use self::host::{Host, Problem};
@@ -154,7 +154,7 @@ impl Forward {
         Route { stream: self.stream.clone(), filters: [&self.filters[..], &self.topics[..]].concat(), prefix }
     }
 
-    fn wanted(&self, route: &Route, destination: Destination<'_>, mistaken: Option<String>) -> Wanted {
+    fn wanted(&self, route: &Route, destination: Destination<'_>, mistaken: Option<String>) -> ConsumerSpec {
         let parts = match &self.receiver {
             Receiver::Tenant { context, into, .. } => [context.as_deref(), into.as_ref().map(TenantId::as_str)],
             Receiver::Database(_) => [Some("sql"), None],
@@ -165,7 +165,7 @@ impl Forward {
             Destination::Tenant(to) => format!("forwards to tenant {}{renaming}", to.place().tenant),
             Destination::Table(writer) => format!("forwards to {}", writer.title()),
         };
-        Wanted {
+        ConsumerSpec {
             stream: self.stream.clone(),
             site: self.site.clone(),
             name: self.consumer.clone().unwrap_or(default_name),

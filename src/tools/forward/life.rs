@@ -9,12 +9,12 @@ const TTL_HEADER: &str = "Nats-TTL";
 
 /// Limits of one message, in seconds from its storing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Life {
+pub(crate) struct Lifetime {
     expiry: Option<u64>,
     ttl: Option<u64>,
 }
 
-impl Life {
+impl Lifetime {
     pub(crate) fn of(headers: &Headers) -> Self {
         let seconds = |text: &str| text.parse().ok().or_else(|| Some(duration_ns(text)? / 1_000_000_000));
         let [expiry, ttl] = [EXPIRY_HEADER, TTL_HEADER].map(|name| headers.value(name).and_then(seconds));
@@ -45,11 +45,11 @@ mod tests {
 
     #[test]
     fn a_message_crosses_with_the_rest_of_its_life() {
-        let life = Life::of(&Headers::decode(b"NATS/1.0\r\nGlocal-Mqtt-Expiry: 60\r\nNats-TTL: 2m\r\n\r\n"));
+        let life = Lifetime::of(&Headers::decode(b"NATS/1.0\r\nGlocal-Mqtt-Expiry: 60\r\nNats-TTL: 2m\r\n\r\n"));
         let mut headers = Headers::new();
         life.add_rest(&mut headers, 20_000, true);
         assert_eq!(headers.iter().collect::<Vec<_>>(), [(EXPIRY_HEADER, "40"), (TTL_HEADER, "100")]);
         assert_eq!([59_999, 60_000].map(|age_ms| life.is_over(age_ms)), [false, true]);
-        assert_eq!(Life::of(&Headers::decode(b"NATS/1.0\r\nNats-TTL: never\r\n\r\n")), Life::default());
+        assert_eq!(Lifetime::of(&Headers::decode(b"NATS/1.0\r\nNats-TTL: never\r\n\r\n")), Lifetime::default());
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::host::{Host, Problem};
-use crate::losses::Lost;
+use crate::losses::LossCounts;
 
 /// Interval of the line about a backlog.
 const PROGRESS: Duration = Duration::from_secs(10);
@@ -151,11 +151,11 @@ impl<'h> Log<'h> {
     }
 
     /// Counts messages that the stream has deleted before they crossed.
-    pub(crate) fn lost(&self, lost: Lost) {
+    pub(crate) fn lost(&self, lost: LossCounts) {
         self.missed.set(self.missed.get() + lost.missed);
         self.maybe_missed.set(self.maybe_missed.get() + lost.maybe_missed);
         let now = Instant::now();
-        if lost == Lost::default() || self.tells_loss_at.get().is_some_and(|time| now < time) {
+        if lost == LossCounts::default() || self.tells_loss_at.get().is_some_and(|time| now < time) {
             return;
         }
         self.tells_loss_at.set(Some(now + PROGRESS));

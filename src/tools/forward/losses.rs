@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// Numbers of sequences whose messages have not crossed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lost {
+pub(crate) struct LossCounts {
     pub(crate) missed: u64,
     pub(crate) maybe_missed: u64,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Losses {
     passed: Vec<Range<u64>>,
     /// Sequences that this process has got and given up. The stream delivers them again, if it still has them.
     abandoned: BTreeSet<u64>,
-    lost: Lost,
+    lost: LossCounts,
 }
 
 impl Losses {
@@ -103,7 +103,7 @@ impl Losses {
     }
 
     /// Returns the losses since the last call.
-    pub(crate) fn take(&mut self) -> Lost {
+    pub(crate) fn take(&mut self) -> LossCounts {
         std::mem::take(&mut self.lost)
     }
 }
@@ -122,7 +122,7 @@ mod tests {
             losses.note_survey(&ROLLED);
             losses.note_delivery(96, 6);
             losses.note_first_seq(96);
-            assert_eq!(losses.take(), Lost { missed, maybe_missed });
+            assert_eq!(losses.take(), LossCounts { missed, maybe_missed });
         }
     }
 
@@ -134,7 +134,7 @@ mod tests {
             losses.note_delivery(96, 6);
             losses.note_delivery(100, delivery);
             losses.note_first_seq(98);
-            assert_eq!(losses.take(), Lost { missed: lost.0, maybe_missed: lost.1 });
+            assert_eq!(losses.take(), LossCounts { missed: lost.0, maybe_missed: lost.1 });
         }
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let mut losses = Losses::new(true);
         losses.note_survey(&Survey { first_seq: 1, has_pending: false, ..ROLLED });
         losses.note_survey(&ROLLED);
-        assert_eq!((losses.take(), losses.position()), (Lost::default(), 105));
+        assert_eq!((losses.take(), losses.position()), (LossCounts::default(), 105));
     }
 
     #[test]
@@ -152,6 +152,6 @@ mod tests {
         (1..=5).for_each(|seq| losses.note_delivery(seq, seq));
         losses.note_abandoned(vec![4, 5]);
         losses.note_survey(&Survey { first_seq: 5, ..ROLLED });
-        assert_eq!(losses.take(), Lost { missed: 1, maybe_missed: 0 });
+        assert_eq!(losses.take(), LossCounts { missed: 1, maybe_missed: 0 });
     }
 }

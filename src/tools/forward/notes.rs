@@ -8,7 +8,7 @@ use glocal_client::{Class, Client, Publish};
 use glocal_core::jetstream::forward::{Cause, NO_NOTE, NOTE_HEADER, NOTE_LIFE_MS, Note};
 use tokio::time::{sleep, timeout};
 
-use crate::consumer::{Wanted, is_tracked, streams_at};
+use crate::consumer::{ConsumerSpec, is_tracked, streams_at};
 use crate::end::End;
 use crate::log::Log;
 
@@ -30,8 +30,8 @@ pub(crate) struct Notes<'f> {
 }
 
 impl<'f> Notes<'f> {
-    pub(crate) fn new(from: &'f End<'f>, wanted: &Wanted, log: &'f Log<'f>) -> Self {
-        let Wanted { site, stream, name, .. } = wanted;
+    pub(crate) fn new(from: &'f End<'f>, wanted: &ConsumerSpec, log: &'f Log<'f>) -> Self {
+        let ConsumerSpec { site, stream, name, .. } = wanted;
         Self {
             from,
             log,

@@ -14,7 +14,7 @@ use glocal_core::limits::{CLIENT_IN_FLIGHT_DEFAULT, COPY_WINDOW_BYTES_MAX};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::life::Life;
+use crate::life::Lifetime;
 use crate::log::Log;
 use crate::undecided::{Refused, Undecided};
 
@@ -39,7 +39,7 @@ pub(crate) struct Lease {
     pub(crate) pulled: Pulled,
     pub(crate) stored_ns: u64,
     pub(crate) client: Client,
-    pub(crate) life: Life,
+    pub(crate) life: Lifetime,
     /// Age of the message at its delivery, by the clock of its store.
     pub(crate) age_ms: u64,
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::queue::{LEASE, PULL_WAIT};
 
 /// Interval at which the source looks at a consumer whose leases it waits for.
-const GLANCE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of pulls in a row without a repeat, after which the rest has expired, or another running forward has it.
 const VAIN_PULLS: u32 = 5;
 
@@ -54,10 +54,10 @@ impl Repeats {
     /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins
     /// them again.
     pub(crate) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
-        let lease = first.config.ack_wait.unwrap_or(LEASE) + GLANCE;
+        let lease = first.config.ack_wait.unwrap_or(LEASE) + POLL_INTERVAL;
         let mut leases_end = Instant::now() + lease;
         // The broker may not know yet that the last connection has ended, and then still serves its pull.
-        let old_pull_ends = Instant::now() + PULL_WAIT + 2 * GLANCE;
+        let old_pull_ends = Instant::now() + PULL_WAIT + 2 * POLL_INTERVAL;
         let mut info = first.clone();
         loop {
             let now = Instant::now();
@@ -66,7 +66,7 @@ impl Repeats {
             if !has_leases && !may_get_leases {
                 return Ok(Self { owed: info.num_ack_pending, frontier: info.delivered.stream_seq, ..Self::default() });
             }
-            sleep(GLANCE).await;
+            sleep(POLL_INTERVAL).await;
             let delivered = info.delivered;
             info = streams.consumer_info(&first.stream_name, &first.name).await?;
             if info.delivered == delivered {

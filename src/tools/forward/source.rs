@@ -7,13 +7,13 @@ use glocal_core::home::ACK_PREFIX;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::consumer::{Consumer, Trouble, Wanted, streams_at};
+use crate::consumer::{Consumer, ConsumerSpec, StallReason, streams_at};
 use crate::database::{Writer, table_in};
 use crate::end::{End, Pauses};
 use crate::host::{Host, Problem};
-use crate::life::Life;
+use crate::life::Lifetime;
 use crate::log::{Log, Notice, Side};
-use crate::losses::{Losses, Lost};
+use crate::losses::{LossCounts, Losses};
 use crate::notes::Notes;
 use crate::queue::{LEASE, Lease, PULL_WAIT, Queue};
 use crate::repeats::{Repeats, Step};
@@ -46,7 +46,7 @@ pub(crate) struct Source<'f> {
     from: &'f End<'f>,
     to: Destination<'f>,
     route: &'f Route,
-    wanted: Wanted,
+    wanted: ConsumerSpec,
     queue: &'f Queue,
     notes: &'f Notes<'f>,
     log: &'f Log<'f>,
@@ -77,7 +77,7 @@ struct Run {
 }
 
 /// Reason why a run has ended without an error.
-enum Ending {
+enum StopReason {
     /// Some delivered messages were not sent.
     Gap,
     Empty,
@@ -110,7 +110,7 @@ impl<'f> Source<'f> {
         from: &'f End<'f>,
         to: Destination<'f>,
         route: &'f Route,
-        wanted: Wanted,
+        wanted: ConsumerSpec,
         queue: &'f Queue,
         notes: &'f Notes<'f>,
         log: &'f Log<'f>,
@@ -138,18 +138,18 @@ impl<'f> Source<'f> {
         loop {
             let client = self.from.client().await;
             match self.attempt(&client, until_empty).await {
-                Ok(Ending::Empty) => return Ok(()),
-                Ok(Ending::Gap) => {}
-                Err(Trouble::Lasting(error)) => return Err(error),
+                Ok(StopReason::Empty) => return Ok(()),
+                Ok(StopReason::Gap) => {}
+                Err(StallReason::Lasting(error)) => return Err(error),
                 // The next attempt to connect tells why a connection has ended.
-                Err(Trouble::Passing(_)) if !client.is_connected() => {}
-                Err(Trouble::Passing(error)) => {
+                Err(StallReason::Passing(_)) if !client.is_connected() => {}
+                Err(StallReason::Passing(error)) => {
                     if self.notes.set_unreadable(is_refusal(&error)) {
                         self.notes.refresh().await;
                     }
                     self.waits(&cause(self.log.host, &client, error));
                 }
-                Err(Trouble::Held(error)) => self.waits(&error),
+                Err(StallReason::Held(error)) => self.waits(&error),
             }
             self.pauses.pause().await;
         }
@@ -161,7 +161,7 @@ impl<'f> Source<'f> {
     }
 
     /// Prepares the consumer for a run.
-    async fn begin(&mut self, client: &Client) -> Result<Run, Trouble> {
+    async fn begin(&mut self, client: &Client) -> Result<Run, StallReason> {
         let streams = streams_at(client, self.wanted.site.as_deref())?;
         let table = match self.to {
             Destination::Table(writer) => Some(self.await_table(writer, client, &streams).await?),
@@ -189,7 +189,7 @@ impl<'f> Source<'f> {
         consumer.note_counted(&streams, self.losses.position()).await;
         if info.pause_remaining.is_some() {
             let cause = format!("its consumer {} is paused", info.name);
-            return Err(Trouble::Held(Problem::new(cause, "'glocal stream pause --resume' ends the pause")));
+            return Err(StallReason::Held(Problem::new(cause, "'glocal stream pause --resume' ends the pause")));
         }
         // A table has no order to keep.
         let repeats = if to.is_some() { Repeats::await_leases(&streams, info).await? } else { Repeats::default() };
@@ -212,7 +212,7 @@ impl<'f> Source<'f> {
         writer: &Writer<'_>,
         client: &Client,
         streams: &Streams,
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, StallReason> {
         if writer.schema().is_none() {
             writer.begin(self.wanted.history(streams).await?);
         }
@@ -249,21 +249,21 @@ impl<'f> Source<'f> {
     fn tell_losses(&mut self, are_real: bool) {
         let lost = self.losses.take();
         if are_real {
-            self.has_unnoted |= lost != Lost::default();
+            self.has_unnoted |= lost != LossCounts::default();
             self.log.lost(lost);
         }
     }
 
-    async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<Ending, Trouble> {
+    async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<StopReason, StallReason> {
         let mut run = self.begin(client).await?;
         loop {
             let room = tokio::select! {
                 room = self.queue.room() => room,
                 () = client.closed() => return Err(StreamError::from(RequestError::Disconnected).into()),
             };
-            let Some(room) = room else { return Ok(Ending::Gap) };
+            let Some(room) = room else { return Ok(StopReason::Gap) };
             let wait = if until_empty { LAST_WAIT } else { PULL_WAIT };
-            let Some(count) = self.pull(&mut run, room, wait).await? else { return Ok(Ending::Gap) };
+            let Some(count) = self.pull(&mut run, room, wait).await? else { return Ok(StopReason::Gap) };
             run.check_acknowledgements()?;
             if self.losses.has_passed_some() && run.shows_losses {
                 self.losses.note_first_seq(run.streams.stream_info(&self.wanted.stream).await?.state.first_seq);
@@ -279,11 +279,11 @@ impl<'f> Source<'f> {
                 Step::Pause => sleep(RATE_PAUSE).await,
                 Step::Again { was_in_vain } => {
                     self.skips_repeats = was_in_vain;
-                    return Ok(Ending::Gap);
+                    return Ok(StopReason::Gap);
                 }
             }
             if until_empty && count == 0 && self.is_done(&mut run).await? {
-                return Ok(Ending::Empty);
+                return Ok(StopReason::Empty);
             }
             if run.surveyed.0.elapsed() > SURVEY {
                 let consumer = self.survey(&mut run).await?;
@@ -335,7 +335,7 @@ impl<'f> Source<'f> {
             return Ok(self.take_as_it_is(run, pulled, stored_ns).await);
         };
         let headers = pulled.message.headers();
-        let life = Life::of(&headers);
+        let life = Lifetime::of(&headers);
         let lease = Lease { pulled, stored_ns, client: run.client.clone(), life, age_ms: run.age_ms(stored_ns) };
         if self.queue.is_confirmed(&lease) {
             lease.finish().await;
@@ -357,7 +357,7 @@ impl<'f> Source<'f> {
 
     /// Works as [`Self::take`] for a table, which records every message, also an expired one.
     async fn take_as_it_is(&self, run: &Run, pulled: Pulled, stored_ns: u64) -> bool {
-        let lease = Lease { pulled, stored_ns, client: run.client.clone(), life: Life::default(), age_ms: 0 };
+        let lease = Lease { pulled, stored_ns, client: run.client.clone(), life: Lifetime::default(), age_ms: 0 };
         if !self.route.wants(lease.pulled.message.subject()) {
             return self.pass_unwanted(run, &lease).await;
         }

@@ -41,7 +41,7 @@ pub struct Endpoint {
 
 /// Purpose of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct Wants {
+pub struct ConnectionPurpose {
     /// Class of published messages.
     pub class: Class,
     /// True if a lost connection is dialled again.
@@ -50,7 +50,7 @@ pub struct Wants {
     pub window: usize,
 }
 
-impl Wants {
+impl ConnectionPurpose {
     /// Returns a connection whose loss ends the measurement.
     pub const fn once(class: Class) -> Self {
         Self { class, reconnect: false, window: CLIENT_IN_FLIGHT_DEFAULT }
@@ -59,7 +59,7 @@ impl Wants {
 
 impl Endpoint {
     /// Returns the options of the client library.
-    fn options(&self, wants: Wants) -> ConnectOptions {
+    fn options(&self, wants: ConnectionPurpose) -> ConnectOptions {
         let mut options = self.options.clone();
         options.client_name = concat!("glocal-bench/", env!("CARGO_PKG_VERSION")).to_owned();
         options.default_class = wants.class;
@@ -72,7 +72,7 @@ impl Endpoint {
     }
 
     /// Connects.
-    pub async fn connect(&self, wants: Wants) -> anyhow::Result<Link> {
+    pub async fn connect(&self, wants: ConnectionPurpose) -> anyhow::Result<Link> {
         let options = self.options(wants);
         Ok(if self.is_nats {
             Link::Nats(NatsLink::connect(options, wants).await?)

@@ -19,7 +19,7 @@ use crate::pace::{Clock, Schedule};
 use crate::watch::{Watch, late_line, starved};
 
 /// Time between two checks for arrivals.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Longest time until the first message arrives.
 const FIRST: Duration = Duration::from_secs(20);
 /// Flow of messages that are not counted; those of the phases begin at 1.
@@ -123,7 +123,7 @@ impl<'a> Victim<'a> {
         let mut payload = vec![0x2e; self.trickle.size];
         for number in 0..count {
             let due = schedule.due(number);
-            if due > reported_at + LOOK {
+            if due > reported_at + POLL_INTERVAL {
                 progress(number);
                 reported_at = Instant::now();
             }
@@ -160,10 +160,10 @@ impl<'a> Victim<'a> {
                 break;
             }
             progress("waiting for what is late", arrived, published);
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         // A repeated message comes after the first.
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let flows = std::mem::replace(&mut *self.arrivals.flows(), Flows::of(WARM_UP));
         Ok(Phase { published, flows, ticks_late, tool_late })
     }

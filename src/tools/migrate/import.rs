@@ -24,7 +24,7 @@ pub struct Import {
 
 /// Answer to `BEGIN`.
 #[derive(Deserialize)]
-struct Begun {
+struct BeginResponse {
     state: StreamState,
     #[serde(default)]
     migration: Marks,
@@ -56,7 +56,7 @@ impl Import {
         let target = Target::new(client, streams, timeout);
         let body =
             json!({ "origin": stream.created, "config": stream.config, "import": { "foreign_seq": foreign_seq } });
-        let Begun { state, migration } = target.migrate("BEGIN", &stream, body).await?;
+        let BeginResponse { state, migration } = target.migrate("BEGIN", &stream, body).await?;
         // Retained values get new sequences, so all of them are sent again.
         let last_seq = if stream.name() == RETAINED_STREAM { 0 } else { state.last_seq };
         Ok(migration.opened_at.is_none().then_some(Self {

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::server::Greeting;
+use crate::server::DialledInfo;
 
 /// Description of the consumers with which the command reads.
 pub(crate) const OWN_DESCRIPTION: &str = "glocal migrate";
@@ -69,7 +69,7 @@ impl Stream {
 
     /// Notes where the stream is, as seen from the dialled server. A client cannot tell a gateway from the link of a
     /// leaf, so only that server and its cluster count as near.
-    pub(crate) fn seen_from(self, dialled: &Greeting) -> Self {
+    pub(crate) fn seen_from(self, dialled: &DialledInfo) -> Self {
         let is_in_cluster = |cluster: &Cluster| {
             cluster.leader == dialled.server_name || (!cluster.name.is_empty() && cluster.name == dialled.cluster)
         };

@@ -35,7 +35,7 @@ mod writers;
 
 pub use error::MigrateError;
 pub use import::{Import, Message};
-pub use passes::{Event, Migration, Moved, MovedConsumer, Selection};
+pub use passes::{Event, Migration, MovedConsumer, Selection, StreamResult};
 pub use plan::{Need, Plan, Stage, StreamPlan};
 pub use server::{Login, SYSTEM_CA_LISTS, Server, SetupError, Tls};
 pub use survey::{Note, NoteKind};

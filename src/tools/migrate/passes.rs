@@ -16,7 +16,7 @@ use serde::Serialize;
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::{Consumer, Stream, StreamState};
-use crate::reader::{Reader, Wanted};
+use crate::reader::{MessageParts, Reader};
 use crate::schedules::Schedules;
 use crate::server::Server;
 use crate::target::Target;
@@ -65,7 +65,7 @@ pub struct Event<'s> {
 
 /// Result for one stream.
 #[derive(Debug, Serialize)]
-pub struct Moved {
+pub struct StreamResult {
     /// Name of the stream.
     pub stream: String,
     /// True if an earlier run has opened the stream. Its figures are then those of the tenant today.
@@ -172,7 +172,7 @@ impl Migration {
     ///
     /// # Errors
     /// [`MigrateError`]. No stream is opened before all have their messages and consumers.
-    pub async fn finish(&mut self) -> Result<Vec<Moved>, MigrateError> {
+    pub async fn finish(&mut self) -> Result<Vec<StreamResult>, MigrateError> {
         self.catch_up().await?;
         let mut equal = Vec::new();
         let mut moved = Vec::new();
@@ -182,7 +182,7 @@ impl Migration {
             let copied = self.target.begin(&stream).await?;
             if let Some(opened_at) = copied.migration.opened_at {
                 let left_behind = count_published(&mut self.account, &stream, opened_at).await?;
-                moved.push(Moved { was_open: true, left_behind, ..Moved::of(name, &copied.state) });
+                moved.push(StreamResult { was_open: true, left_behind, ..StreamResult::of(name, &copied.state) });
             } else if let Some(one) = self.make_equal(&stream).await? {
                 equal.push(one);
             } else {
@@ -235,7 +235,7 @@ impl Migration {
     ) -> Result<(), MigrateError> {
         let total = stream.state.messages.min(length(&unread));
         let mut event = Event { stream: stream.name(), is_comparing: true, done: 0, total };
-        let mut reader = Reader::open(&mut self.account, stream, unread, Wanted::Headers).await?;
+        let mut reader = Reader::open(&mut self.account, stream, unread, MessageParts::Headers).await?;
         loop {
             let messages = reader.next(&mut self.account).await?;
             if messages.is_empty() {
@@ -350,7 +350,7 @@ impl Migration {
         let unread = there.unread_after(here.last_seq);
         let total = there.messages.min(length(&unread));
         let mut event = Event { stream: stream.name(), is_comparing: false, done: 0, total };
-        let mut reader = Reader::open(&mut self.account, stream, unread, Wanted::Everything).await?;
+        let mut reader = Reader::open(&mut self.account, stream, unread, MessageParts::Everything).await?;
         let mut messages = reader.next(&mut self.account).await?;
         while !messages.is_empty() {
             let count = messages.len() as u64;
@@ -371,7 +371,7 @@ impl Migration {
         let mut event = Event { stream: stream.name(), is_comparing: true, done: 0, total: stream.state.messages };
         let mut sender = self.target.sender(stream.name(), here.last_seq);
         let mut next = *here.sequences().start();
-        let mut reader = Reader::open(&mut self.account, stream, here.sequences(), Wanted::Headers).await?;
+        let mut reader = Reader::open(&mut self.account, stream, here.sequences(), MessageParts::Headers).await?;
         while next <= here.last_seq {
             let messages = reader.next(&mut self.account).await?;
             let end = messages.is_empty().then_some(here.last_seq + 1);
@@ -407,10 +407,12 @@ impl Migration {
             || now.config != stream.config)
     }
 
-    async fn place_consumers(&self, equal: &Equal) -> Result<Moved, MigrateError> {
+    async fn place_consumers(&self, equal: &Equal) -> Result<StreamResult, MigrateError> {
         let Equal { stream, consumers, cancelled_schedules, .. } = equal;
-        let mut moved =
-            Moved { cancelled_schedules: *cancelled_schedules, ..Moved::of(stream.name().to_owned(), &stream.state) };
+        let mut moved = StreamResult {
+            cancelled_schedules: *cancelled_schedules,
+            ..StreamResult::of(stream.name().to_owned(), &stream.state)
+        };
         for consumer in consumers {
             let pending = self.target.place(stream, consumer).await?;
             let unfinished = consumer.num_pending.saturating_add(consumer.num_ack_pending);
@@ -420,7 +422,7 @@ impl Migration {
     }
 }
 
-impl Moved {
+impl StreamResult {
     const fn of(stream: String, state: &StreamState) -> Self {
         let StreamState { messages, first_seq, last_seq, .. } = *state;
         Self {

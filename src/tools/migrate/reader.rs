@@ -11,14 +11,14 @@ use glocal_stream::protocol::Message;
 
 use self::gets::Gets;
 use self::pulls::Pulls;
-use self::ways::{Way, ways};
+use self::ways::{ReadMethod, ways};
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::Stream;
 
 /// Parts of a message that the caller needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wanted {
+pub(crate) enum MessageParts {
     Everything,
     /// All but the payload. The server may add a header with its size.
     Headers,
@@ -45,15 +45,15 @@ impl<'s> Reader<'s> {
         account: &mut Account,
         stream: &'s Stream,
         unread: RangeInclusive<u64>,
-        wanted: Wanted,
+        wanted: MessageParts,
     ) -> Result<Self, MigrateError> {
         if unread.is_empty() {
             return Ok(Self { stream, unread, source: Method::Nothing });
         }
         for way in ways(stream, unread.end() - unread.start(), account.message_bytes_max()) {
             let source = match way {
-                Way::Gets(kind) => Method::Gets(Gets::new(kind)),
-                Way::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
+                ReadMethod::Gets(kind) => Method::Gets(Gets::new(kind)),
+                ReadMethod::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
                     Ok(pulls) => Method::Pulls(pulls),
                     // A limit or a permission forbids the consumer.
                     Err(error @ MigrateError::Api { .. }) if !error.is_outage() => continue,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-pub(crate) use self::link::{Delivery, Greeting, ServerConnection};
+pub(crate) use self::link::{Delivery, DialledInfo, ServerConnection};
 pub use self::login::Login;
 pub use self::tls::{SYSTEM_CA_LISTS, Tls};
 

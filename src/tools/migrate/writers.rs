@@ -9,7 +9,7 @@ use glocal_stream::protocol::Message;
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::Stream;
-use crate::reader::{Reader, Wanted};
+use crate::reader::{MessageParts, Reader};
 
 /// Returns the number of messages that clients have published after a sequence.
 pub(crate) async fn count_published(account: &mut Account, stream: &Stream, after: u64) -> Result<u64, MigrateError> {
@@ -19,7 +19,8 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
     }
     let writes_itself =
         stores_events(stream) || stream.has("allow_msg_schedules") || stream.has("subject_delete_marker_ttl");
-    let mut reader = match Reader::open(account, stream, stream.state.unread_after(after), Wanted::Headers).await {
+    let mut reader = match Reader::open(account, stream, stream.state.unread_after(after), MessageParts::Headers).await
+    {
         Err(MigrateError::TooLargeForLink { .. }) => return Ok(all),
         result => result?,
     };

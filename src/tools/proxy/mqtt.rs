@@ -22,7 +22,7 @@ use std::sync::Arc;
 use glocal_client::Address;
 use glocal_net::sockets;
 use glocal_os::descriptors;
-use glocal_protocol::proxies::Trouble;
+use glocal_protocol::proxies::ProxyProblem;
 use tokio::net::TcpListener;
 
 use self::devices::Devices;
@@ -31,7 +31,7 @@ use self::logins::Logins;
 use self::relay::Relay;
 use self::report::Report;
 use self::server_certificate::ServerCertificate;
-use crate::{ProxyError, Tell};
+use crate::{Notify, ProxyError};
 
 pub use self::devices::BROKER as BROKER_FILE;
 pub use self::gate::Port;
@@ -84,7 +84,7 @@ impl Proxy {
     ///
     /// # Errors
     /// [`ProxyError`].
-    pub async fn start(settings: Settings, tell: Tell) -> Result<Self, ProxyError> {
+    pub async fn start(settings: Settings, tell: Notify) -> Result<Self, ProxyError> {
         descriptors::raise_limit();
         let report = Arc::new(Report::new(tell));
         let logins = Arc::new(Logins::load(settings.logins.clone(), tell)?);
@@ -137,7 +137,7 @@ impl Proxy {
 }
 
 impl Parts {
-    fn troubles(&self) -> Vec<Trouble> {
+    fn troubles(&self) -> Vec<ProxyProblem> {
         let of_certificate = self.certificate.iter().flat_map(|certificate| certificate.troubles());
         of_certificate
             .chain(self.report.troubles())
@@ -147,8 +147,8 @@ impl Parts {
     }
 }
 
-const fn warning(text: String) -> Trouble {
-    Trouble { is_critical: false, text }
+const fn warning(text: String) -> ProxyProblem {
+    ProxyProblem { is_critical: false, text }
 }
 
 fn listen(address: SocketAddr) -> Result<(TcpListener, SocketAddr), ProxyError> {

@@ -11,7 +11,7 @@ use glocal_core::quota::memory::{MemoryBounds, Pool};
 use glocal_core::time::Time;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Home};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights};
+use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota};
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 
 use super::{Model, apply};
@@ -56,7 +56,7 @@ pub(super) fn exercise(rows: Model) -> usize {
 
 struct Everything;
 
-impl Rights for Everything {
+impl Permissions for Everything {
     fn is_own(&self) -> bool {
         true
     }

@@ -1,7 +1,7 @@
 //! Bundles of both layouts have the contents of their plans.
 
 use glocal_core::access::bundle::{
-    AgentRule, EdgeEntry, EdgeTerms, EdgeTraffic, GracePeriods, Grant, Holding, Home, IssuerEntry, MqttTerms,
+    AgentRule, EdgeEntry, EdgeTerms, EdgeTraffic, GracePeriods, Grant, HeldBundle, Home, IssuerEntry, MqttTerms,
     Revocation, Section, Site, StreamTerms, TrafficByEnd,
 };
 use glocal_core::access::identity::KeyId;
@@ -27,9 +27,9 @@ impl Sample {
         read_bundle_file(&self.path(file), &roots, 0, self.now).unwrap()
     }
 
-    pub(super) fn holding(&self, file: &str) -> Holding {
+    pub(super) fn holding(&self, file: &str) -> HeldBundle {
         let file = self.bundle_file(file);
-        Holding::new(file.signed, file.pieces).unwrap().restored(file.earlier, self.now).unwrap()
+        HeldBundle::new(file.signed, file.pieces).unwrap().restored(file.earlier, self.now).unwrap()
     }
 
     fn has_vault(&self) -> bool {

@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 use glocal_store::{Import, ImportTarget, Keys, Local};
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::key::Kind;
 use glocal_stream::store::{KeyRange, Store as _, TenantChanges};
 use serde_json::Value;
@@ -31,7 +31,7 @@ const BLOCK_BYTES: usize = 4096;
 
 struct Everything;
 
-impl Rights for Everything {
+impl Permissions for Everything {
     fn is_own(&self) -> bool {
         true
     }
@@ -44,7 +44,7 @@ impl Rights for Everything {
         true
     }
 
-    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
         Some(Arc::new(Self))
     }
 }

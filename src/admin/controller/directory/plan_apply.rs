@@ -14,7 +14,7 @@ use glocal_fabric::files::FileError;
 use glocal_fabric::{Above, Plan};
 
 use super::restored::Missed;
-use super::{Change, ChangeError, Changed, Directory, Preview, Turn};
+use super::{Change, ChangeError, Changed, Directory, DirectoryLock, Preview};
 use crate::edit::{dropped_cas, dropped_grants, removals};
 
 /// An apply that has not changed anything yet.
@@ -80,7 +80,7 @@ impl<'d> PlanApply<'d> {
     ///
     /// # Errors
     /// [`PlanApplyError::Refused`] or [`PlanApplyError::Overruled`].
-    pub fn check(&self, turn: &Turn<'_>) -> Result<Preview, PlanApplyError> {
+    pub fn check(&self, turn: &DirectoryLock<'_>) -> Result<Preview, PlanApplyError> {
         let preview = turn.preview(self.change.clone()).map_err(PlanApplyError::Refused)?;
         if !self.is_repair() && !preview.overruled.is_empty() {
             return Err(PlanApplyError::Overruled(preview.overruled));
@@ -101,7 +101,7 @@ impl<'d> PlanApply<'d> {
     ///
     /// # Errors
     /// [`PlanApplyError::Unreadable`] or [`PlanApplyError::ConcurrentChange`].
-    pub fn dry_run(self, turn: &Turn<'_>, preview: &mut Preview) -> Result<Vec<String>, PlanApplyError> {
+    pub fn dry_run(self, turn: &DirectoryLock<'_>, preview: &mut Preview) -> Result<Vec<String>, PlanApplyError> {
         let before = self.baseline(turn)?;
         let warnings = &mut preview.applied.warnings;
         warnings.extend(before.restart_warning(&preview.bundle));
@@ -113,7 +113,7 @@ impl<'d> PlanApply<'d> {
     ///
     /// # Errors
     /// Any [`PlanApplyError`] except `Overruled`.
-    pub fn commit(self, turn: &Turn<'_>) -> Result<(Changed, Vec<String>), PlanApplyError> {
+    pub fn commit(self, turn: &DirectoryLock<'_>) -> Result<(Changed, Vec<String>), PlanApplyError> {
         let before = self.baseline(turn)?;
         let mut changed = turn.apply(self.change).map_err(PlanApplyError::Refused)?;
         let after = self.directory.bundle()?;
@@ -122,7 +122,7 @@ impl<'d> PlanApply<'d> {
     }
 
     /// Reads the state before the change. The turn proves that no other change is running.
-    fn baseline(&self, _turn: &Turn<'_>) -> Result<Baseline, PlanApplyError> {
+    fn baseline(&self, _turn: &DirectoryLock<'_>) -> Result<Baseline, PlanApplyError> {
         if list_removals(self.directory, &self.plan)? != self.removals {
             return Err(PlanApplyError::ConcurrentChange);
         }

@@ -3,7 +3,7 @@
 use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Applied, Plan};
 
-use super::{BUNDLE, Change, ChangeError, Checked, Turn, configured, read_bundle, reports};
+use super::{BUNDLE, Change, ChangeError, CheckedChange, DirectoryLock, configured, read_bundle, reports};
 
 /// Result that a change would have.
 #[derive(Debug)]
@@ -16,14 +16,14 @@ pub struct Preview {
     pub overruled: Vec<String>,
 }
 
-impl Turn<'_> {
+impl DirectoryLock<'_> {
     /// Makes all checks of [`Self::apply`].
     ///
     /// # Errors
     /// The same.
     pub fn preview(&self, change: Change) -> Result<Preview, ChangeError> {
         let directory = self.directory;
-        let Checked { old, plan, options, .. } = self.check(change)?;
+        let CheckedChange { old, plan, options, .. } = self.check(change)?;
         let (mut applied, bundle) = glocal_fabric::apply::preview_bundle(&plan, &directory.fabric, &options)?;
         let bundle = bundle.map_or_else(|| read_bundle(&directory.path(BUNDLE)), Ok)?;
         applied.warnings.extend(plan.gap_warnings());

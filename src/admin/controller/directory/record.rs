@@ -46,7 +46,7 @@ struct Entry {
 
 /// The record of a change that is not complete yet.
 #[must_use]
-pub(super) enum Begun {
+pub(super) enum PendingRecord {
     Empty,
     File(PathBuf),
     Lines { by: String, items: Vec<String> },
@@ -54,7 +54,7 @@ pub(super) enum Begun {
 
 impl Directory {
     /// Records a change in the controller's log, with its author. `what` is one line without secrets, such as
-    /// `began a rekey`. [`super::Turn::apply`] records plans and revocations itself.
+    /// `began a rekey`. [`super::DirectoryLock::apply`] records plans and revocations itself.
     ///
     /// # Errors
     /// [`FileError`] if a local command cannot leave the record for the controller.
@@ -76,11 +76,11 @@ impl Directory {
     }
 
     /// Begins the record of an apply. The caller has the turn.
-    pub(super) fn begin_record(&self, items: Vec<String>) -> Result<Begun, FileError> {
+    pub(super) fn begin_record(&self, items: Vec<String>) -> Result<PendingRecord, FileError> {
         Ok(match &self.author {
-            _ if items.is_empty() => Begun::Empty,
-            Author::User => Begun::File(self.leave(items, BEGUN)?),
-            Author::Named(by) => Begun::Lines { by: by.clone(), items },
+            _ if items.is_empty() => PendingRecord::Empty,
+            Author::User => PendingRecord::File(self.leave(items, BEGUN)?),
+            Author::Named(by) => PendingRecord::Lines { by: by.clone(), items },
         })
     }
 
@@ -128,7 +128,7 @@ impl Directory {
     }
 }
 
-impl Begun {
+impl PendingRecord {
     /// Notes that the change is complete.
     pub(super) fn finish(self) -> Result<(), FileError> {
         match self {

@@ -18,14 +18,14 @@ use glocal_fabric::pki::Ca;
 use glocal_fabric::rekey::{self, NewRoot, Phase, Rekey};
 use glocal_fabric::{FileError, Plan};
 
-use super::{Change, ChangeError, Changed, Directory, Turn, UNFINISHED, tokens, write};
+use super::{Change, ChangeError, Changed, Directory, DirectoryLock, UNFINISHED, tokens, write};
 
 const REKEYED: &str = "rekeyed";
 const WITH_ROOT: &[u8] = b"root\n";
 
 /// The part of a rekey that a holder has followed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Followed {
+pub(crate) enum RekeyProgress {
     Nothing,
     Certificate,
     CertificateAndRoot,
@@ -56,19 +56,22 @@ impl Directory {
         Ok(!newest.nodes.iter().flat_map(|node| &node.issuers).any(|issuer| old.contains(issuer)))
     }
 
-    pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> Followed {
+    pub(crate) fn followed(&self, rekey: &Rekey, key: KeyId) -> RekeyProgress {
         match std::fs::read(self.follower_path(rekey, key)) {
-            Ok(text) if text == WITH_ROOT => Followed::CertificateAndRoot,
-            Ok(_) => Followed::Certificate,
-            Err(_) => Followed::Nothing,
+            Ok(text) if text == WITH_ROOT => RekeyProgress::CertificateAndRoot,
+            Ok(_) => RekeyProgress::Certificate,
+            Err(_) => RekeyProgress::Nothing,
         }
     }
 
-    pub(crate) fn note_followed(&self, rekey: &Rekey, key: KeyId, followed: Followed) -> Result<(), FileError> {
+    pub(crate) fn note_followed(&self, rekey: &Rekey, key: KeyId, followed: RekeyProgress) -> Result<(), FileError> {
         if self.followed(rekey, key) >= followed {
             return Ok(());
         }
-        write(&self.follower_path(rekey, key), if followed == Followed::CertificateAndRoot { WITH_ROOT } else { &[] })
+        write(
+            &self.follower_path(rekey, key),
+            if followed == RekeyProgress::CertificateAndRoot { WITH_ROOT } else { &[] },
+        )
     }
 
     fn follower_path(&self, rekey: &Rekey, key: KeyId) -> PathBuf {
@@ -76,7 +79,7 @@ impl Directory {
     }
 }
 
-impl Turn<'_> {
+impl DirectoryLock<'_> {
     /// Makes new CAs and bundle keys. [`Self::sign_rekey`] must be called after this and every later step of a rekey.
     ///
     /// # Errors
@@ -159,7 +162,7 @@ impl Turn<'_> {
             };
             let first = tokens::first_leaf(directory, key);
             let is_recorded = first.is_some_and(|first| first.node.as_ref() == Some(&node.id));
-            if !is_recorded && directory.followed(rekey, key) == Followed::Nothing {
+            if !is_recorded && directory.followed(rekey, key) == RekeyProgress::Nothing {
                 glocal_files::remove(&file).map_err(FileError::at(&file))?;
             }
         }

@@ -52,7 +52,7 @@ pub(crate) fn last_seen(directory: &Directory, node: &NodeId) -> Option<UnixTime
 
 /// State of a broker other than the controller, as far as the directory knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Membership {
     /// It has reported this version.
     Reported(u64),
     /// It has not reported, but may run: it has copied files, has joined, or may have joined after a backup.
@@ -63,7 +63,7 @@ pub enum Standing {
     NotJoined,
 }
 
-impl Standing {
+impl Membership {
     /// Returns true if the broker may run with an older bundle than `version`, and can still get this one.
     pub const fn may_lack(self, version: u64) -> bool {
         match self {
@@ -76,22 +76,22 @@ impl Standing {
 
 /// Returns the state of a broker other than the controller.
 #[must_use]
-pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> Standing {
+pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &NodePlan) -> Membership {
     if let Some(report) = read(directory, &node.id) {
-        return Standing::Reported(report.version);
+        return Membership::Reported(report.version);
     }
     let revoked_before = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true);
     // A join fetches the first bundle, and so shows its certificate. The first report follows only when the broker
     // runs.
     let has_joined = shown_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
     if has_joined || is_unknown(directory, node) {
-        Standing::Silent
+        Membership::Silent
     } else if revoked_before.is_some() {
-        Standing::Revoked
+        Membership::Revoked
     } else if node.join {
-        Standing::NotJoined
+        Membership::NotJoined
     } else {
-        Standing::Silent
+        Membership::Silent
     }
 }
 

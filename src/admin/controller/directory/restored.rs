@@ -13,7 +13,7 @@ use glocal_core::access::bundle::{Bundle, Head, Section};
 use glocal_core::name::Label;
 use glocal_fabric::{FileError, Plan, diff};
 
-use super::{BUNDLE, ChangeError, Directory, PLAN, Turn, read_bundle, reports};
+use super::{BUNDLE, ChangeError, Directory, DirectoryLock, PLAN, read_bundle, reports};
 use crate::edit::Draft;
 
 const STAMP: &str = "stamp";
@@ -30,7 +30,7 @@ pub struct Missed {
     newest: Bundle,
 }
 
-/// Result of [`Turn::recover`], in words.
+/// Result of [`DirectoryLock::recover`], in words.
 #[derive(Debug, Default)]
 pub struct Recovery {
     /// Changes that the directory has missed. Empty if the plan stays as it is.
@@ -41,7 +41,7 @@ pub struct Recovery {
     pub unheard: Vec<String>,
 }
 
-impl Turn<'_> {
+impl DirectoryLock<'_> {
     /// Writes the [missed](Directory::missed) changes into `plan.toml`, and applies nothing.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 //! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest
 //! bundle is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
 
-use glocal_core::access::bundle::{Bundle, Holding, Piece};
+use glocal_core::access::bundle::{Bundle, EncodedSection, HeldBundle};
 use glocal_core::name::TenantId;
 use glocal_fabric::amend::Amendment;
 use glocal_fabric::apply::now;
@@ -17,9 +17,9 @@ use glocal_node::trust::head_signed_under;
 use glocal_pki::Roots;
 use glocal_wire::bundle::Envelope;
 
-use super::{AMENDED, BUNDLE, Change, ChangeError, Changed, Directory, Turn, read_bundle, write};
+use super::{AMENDED, BUNDLE, Change, ChangeError, Changed, Directory, DirectoryLock, read_bundle, write};
 
-impl Turn<'_> {
+impl DirectoryLock<'_> {
     /// Signs a bundle with these revocations, whatever the plan lacks. `change` has the operator's other options.
     ///
     /// # Errors
@@ -146,7 +146,7 @@ impl Directory {
 }
 
 /// Returns a broker's bundle in force as a file, with the chosen sections.
-pub(crate) fn envelope_of(holding: &Holding, is_chosen: impl Fn(&Piece) -> bool) -> Envelope {
+pub(crate) fn envelope_of(holding: &HeldBundle, is_chosen: impl Fn(&EncodedSection) -> bool) -> Envelope {
     let signed = holding.signed();
     let sections = holding.pieces().filter(|piece| is_chosen(piece)).map(|piece| piece.bytes.to_vec()).collect();
     Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections)

@@ -64,7 +64,7 @@ pub(crate) struct Issued {
 
 /// The terms of a token. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct TokenSettings {
     /// Kind and name of its certificates.
     #[serde(flatten)]
     pub purpose: Purpose,
@@ -97,7 +97,7 @@ pub struct Creator {
     pub not_after: Option<i64>,
 }
 
-impl Terms {
+impl TokenSettings {
     pub(crate) fn enroller(&self) -> Enroller {
         self.by.as_ref().map_or(Enroller::Operator, |by| Enroller::Administrator(by.name.clone()))
     }
@@ -134,7 +134,7 @@ pub struct Record {
     /// SHA-256 of the secret, in hex digits.
     pub digest: String,
     /// Its terms.
-    pub terms: Terms,
+    pub terms: TokenSettings,
     path: PathBuf,
 }
 
@@ -176,7 +176,7 @@ pub fn end_open(directory: &Directory, end: UnixTime) -> Result<usize, FileError
     let mut ended = 0;
     for mut record in list(directory)? {
         if record.terms.expires > end.0 && record.count()? < record.terms.uses as usize {
-            record.set_terms(Terms { expires: end.0, ..record.terms.clone() })?;
+            record.set_terms(TokenSettings { expires: end.0, ..record.terms.clone() })?;
             ended += 1;
         }
     }
@@ -184,7 +184,7 @@ pub fn end_open(directory: &Directory, end: UnixTime) -> Result<usize, FileError
 }
 
 /// Stores a new token.
-pub(crate) fn create(directory: &Directory, digest: String, terms: Terms) -> Result<Record, FileError> {
+pub(crate) fn create(directory: &Directory, digest: String, terms: TokenSettings) -> Result<Record, FileError> {
     let path = directory.path(TOKENS).join(&digest);
     store(&path.join(TERMS), &terms)?;
     Ok(Record { digest, terms, path })
@@ -350,7 +350,7 @@ impl Record {
     }
 
     /// Replaces the terms. The caller must have the [`turn`].
-    pub(crate) fn set_terms(&mut self, terms: Terms) -> Result<(), FileError> {
+    pub(crate) fn set_terms(&mut self, terms: TokenSettings) -> Result<(), FileError> {
         store(&self.path.join(TERMS), &terms)?;
         self.terms = terms;
         Ok(())

@@ -18,7 +18,7 @@ use glocal_node::trust::{BundleFileError, Roots, head_signed_under, read_bundle_
 use glocal_os::clock::unix_now;
 
 use super::credentials::{self, credentials, first_roots, new_certificate, of_file, store_successors, take_waiting};
-use super::{LOOK, PAUSE_MAX, bundle_of, store_files};
+use super::{PAUSE_MAX, POLL_INTERVAL, bundle_of, store_files};
 use crate::directory::write;
 
 /// Longest wait of a first start for the controller.
@@ -61,7 +61,7 @@ impl fmt::Display for Wait {
 
 /// Renews and fetches while the certificate is not valid or all bundles have expired. Returns true if that was so.
 pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
-    let mut pause = LOOK;
+    let mut pause = POLL_INTERVAL;
     let mut has_waited = false;
     loop {
         // Each attempt reads the clock again. The files may be right, and the clock not yet set.
@@ -81,7 +81,7 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
         wait.borrow_mut().failure = Some(failure);
         has_waited = true;
         tokio::time::sleep(pause).await;
-        pause = Backoff { first: LOOK, longest: PAUSE_MAX }.after(pause);
+        pause = Backoff { first: POLL_INTERVAL, longest: PAUSE_MAX }.after(pause);
     }
 }
 

@@ -13,7 +13,7 @@ use glocal_node::ops::problems::{self, Report};
 use glocal_protocol::health::{Health, Problem, Reason};
 
 /// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
-const HEALTH_LOOK_MS_MIN: u64 = 5_000;
+const HEALTH_CHECK_MS_MIN: u64 = 5_000;
 /// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep
 /// growing.
 const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
@@ -21,9 +21,9 @@ const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
 /// two minutes.
 const HEALTH_RENAMING_MS_MIN: u64 = 60_000;
 
-const LOOK: Duration = Duration::from_millis(HEALTH_LOOK_MS_MIN);
-const PAUSE_MAX: Duration = Duration::from_millis(crate::limits::HEALTH_LOOK_MS_MAX);
-const BACKOFF: Backoff<Duration> = Backoff { first: super::LOOK, longest: PAUSE_MAX };
+const POLL_INTERVAL: Duration = Duration::from_millis(HEALTH_CHECK_MS_MIN);
+const PAUSE_MAX: Duration = Duration::from_millis(crate::limits::HEALTH_CHECK_MS_MAX);
+const BACKOFF: Backoff<Duration> = Backoff { first: super::POLL_INTERVAL, longest: PAUSE_MAX };
 /// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;
 
@@ -50,18 +50,18 @@ pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, 
 /// Sends reports for ever.
 pub(super) async fn keep_reporting(context: &Context) {
     let mut sent: Option<Draft> = None;
-    let mut pause = super::LOOK;
+    let mut pause = super::POLL_INTERVAL;
     loop {
         tokio::time::sleep(pause).await;
         let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let began = Instant::now();
         let looked = if receiver == 0 { None } else { problems::report(context).await };
         let Some(report) = looked else {
-            (sent, pause) = (None, super::LOOK);
+            (sent, pause) = (None, super::POLL_INTERVAL);
             context.controller.enrolment.set_warning("health", None);
             continue;
         };
-        let usual = (began.elapsed() * PAUSE_FACTOR).clamp(LOOK, PAUSE_MAX);
+        let usual = (began.elapsed() * PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX);
         let draft = Draft { report, receiver, made: context.clock.now() };
         if sent.as_ref().is_some_and(|sent| !draft.is_news_after(sent)) {
             pause = usual;

@@ -9,7 +9,7 @@ use glocal_enroll::api::NodeFiles;
 use glocal_node::context::Context;
 use tokio::sync::watch;
 
-use super::{LOOK, credentials, rest};
+use super::{POLL_INTERVAL, credentials, rest};
 
 /// The controller's new address, while the broker's certificate names another one.
 pub(super) type Move = watch::Sender<Option<HostPort>>;
@@ -39,7 +39,7 @@ pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
 /// Renews at each new address until the controller no longer announces it.
 pub(super) async fn keep_following(context: &Context, pending: &Move) {
     let mut moves = pending.subscribe();
-    let mut pause = LOOK;
+    let mut pause = POLL_INTERVAL;
     loop {
         let address = moves.borrow_and_update().clone();
         let is_pending = address.is_some();
@@ -52,8 +52,8 @@ pub(super) async fn keep_following(context: &Context, pending: &Move) {
         let warning = failure.map(|error| format!("this broker keeps the controller's earlier address: {error}"));
         context.controller.enrolment.set_warning("move", warning);
         pause = tokio::select! {
-            _ = moves.changed() => LOOK,
-            () = tokio::time::sleep(pause), if is_pending => Backoff { first: LOOK, longest: rest::retry_max(context) }.after(pause),
+            _ = moves.changed() => POLL_INTERVAL,
+            () = tokio::time::sleep(pause), if is_pending => Backoff { first: POLL_INTERVAL, longest: rest::retry_max(context) }.after(pause),
         };
     }
 }

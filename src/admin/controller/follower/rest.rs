@@ -12,7 +12,7 @@ use glocal_core::limits::{METERED_CALL_SECONDS, METERED_RETRY_MS_MAX};
 use glocal_node::context::Context;
 use tokio::sync::watch;
 
-use super::{Fetched, LOOK, PAUSE_MAX};
+use super::{Fetched, PAUSE_MAX, POLL_INTERVAL};
 
 /// Longest wait for the sections of a new head before a call.
 const SECTIONS_WAIT: Duration = Duration::from_secs(3);
@@ -55,7 +55,7 @@ pub(super) fn retry_max(context: &Context) -> Duration {
 /// Waits until [`is_possible`] returns `wanted`.
 pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
     while is_possible(context, fetched).await != wanted {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

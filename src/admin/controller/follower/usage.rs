@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::USAGE_SAMPLE_MS;
-use glocal_core::usage::{Day, Ending, Heading};
+use glocal_core::usage::{Day, Heading, RecordEnd};
 use glocal_enroll::{EnrollError, api};
 use glocal_node::context::Context;
-use glocal_node::usage::Shelf;
+use glocal_node::usage::RecordDirectory;
 
 use super::kept::Kept;
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
@@ -22,7 +22,7 @@ use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 const USAGE_UPLOAD_BYTES_PER_SECOND: u64 = 500;
 
 /// Interval at which the broker looks at its files.
-const LOOK: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
+const POLL_INTERVAL: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::USAGE_RETRY_SECONDS_MAX);
 
 /// What the controller has.
@@ -49,9 +49,9 @@ pub(super) async fn keep_sending(context: &Context) {
     let receiver = || context.controller.enrolment.health_to.load(Ordering::Relaxed);
     let mut sent = Sent::default();
     let mut kept = Kept::new(context);
-    let (mut last_receiver, mut pause, mut due) = (0, LOOK, Instant::now());
+    let (mut last_receiver, mut pause, mut due) = (0, POLL_INTERVAL, Instant::now());
     loop {
-        tokio::time::sleep(super::LOOK).await;
+        tokio::time::sleep(super::POLL_INTERVAL).await;
         let present = receiver();
         let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
         if present != 0 && present != last_receiver {
@@ -65,9 +65,9 @@ pub(super) async fn keep_sending(context: &Context) {
         }
         let failure = send(context, &mut sent, &mut kept, is_metered).await.err();
         pause = match &failure {
-            None => LOOK,
+            None => POLL_INTERVAL,
             Some(EnrollError::Refused(_)) => PAUSE_MAX,
-            Some(_) => Backoff { first: LOOK, longest: PAUSE_MAX }.after(pause),
+            Some(_) => Backoff { first: POLL_INTERVAL, longest: PAUSE_MAX }.after(pause),
         };
         due = Instant::now() + pause;
         if let Some(error) = failure {
@@ -79,7 +79,7 @@ pub(super) async fn keep_sending(context: &Context) {
 async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: bool) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     let of_files = |cause| EnrollError::File { path: state_dir.clone(), cause };
-    let shelf = Shelf::own(&state_dir);
+    let shelf = RecordDirectory::own(&state_dir);
     let mut controller = || {
         let options = super::credentials(&context.config(), context.trust().roots())?;
         super::credentials::controller(&context.config(), &options).map(|controller| kept.share(context, controller))
@@ -121,7 +121,7 @@ async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: b
 }
 
 fn collect(
-    shelf: &Shelf,
+    shelf: &RecordDirectory,
     lacking: Vec<String>,
     sent: Option<(Heading, Instant)>,
     is_metered: bool,
@@ -145,7 +145,7 @@ fn collect(
     if upload.text.is_empty() && !may_repeat {
         return Ok(upload);
     }
-    let current = shelf.current()?.and_then(Result::ok).filter(|record| record.heading.ending == Ending::Open);
+    let current = shelf.current()?.and_then(Result::ok).filter(|record| record.heading.ending == RecordEnd::Open);
     if let Some(record) = current.filter(|record| sent.is_none_or(|(heading, _)| heading != record.heading)) {
         upload.text += &record.text();
         upload.open = Some(record.heading);

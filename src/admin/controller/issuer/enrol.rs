@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::tokens::TokenState;
 use super::{Issuer, Refusal, key_id};
-use crate::directory::tokens::{self, Record, Terms, Use};
+use crate::directory::tokens::{self, Record, TokenSettings, Use};
 use crate::names::{Holder, holder_of};
 
 const UNUSUAL_ENCODING: &str = "the key of the request has no standard encoding; make the request with another program";
@@ -151,7 +151,7 @@ impl Issuer<'_> {
 
     /// Returns the holder with the name that the sender has chosen. The name must fit the token's pattern, must not be
     /// an administrator's, and must not have been revoked since the token was made.
-    fn chosen_holder(&self, terms: &Terms, name: &Label) -> Result<Holder, Refusal> {
+    fn chosen_holder(&self, terms: &TokenSettings, name: &Label) -> Result<Holder, Refusal> {
         let forbidden = |text: String| Err(Refusal::Forbidden(text));
         let pattern = &terms.purpose.name;
         let parts = pattern.strip_suffix('*').and_then(|stem| stem.rsplit_once('/'));

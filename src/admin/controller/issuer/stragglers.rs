@@ -15,12 +15,12 @@ use rustls_pki_types::CertificateDer;
 
 use super::retired::{Provenance, place_of};
 use super::{Issuer, Refusal};
-use crate::directory::rekey::Followed;
+use crate::directory::rekey::RekeyProgress;
 use crate::directory::{agents, reports, tokens};
 
 /// The step that a holder lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lack {
+pub enum MissingStep {
     /// It has not renewed its certificate.
     Renewal,
     /// It has renewed, but has not said that it has the new root.
@@ -39,7 +39,7 @@ pub struct Straggler {
     /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of an agent.
     pub name: String,
     /// Its next step.
-    pub lack: Lack,
+    pub lack: MissingStep,
     /// Time of the last call that the controller has noted.
     pub last_seen: Option<UnixTime>,
 }
@@ -63,7 +63,7 @@ impl Issuer<'_> {
                 continue;
             };
             let full_name = format!("{}/{place}", name.tenant);
-            if leaf.key().is_some_and(|key| self.directory.followed(rekey, key) > Followed::Nothing) {
+            if leaf.key().is_some_and(|key| self.directory.followed(rekey, key) > RekeyProgress::Nothing) {
                 followers.insert(full_name.clone());
             }
             let lack = if keys.insert(leaf.key()) { self.lack(rekey, &leaf)? } else { None };
@@ -77,7 +77,7 @@ impl Issuer<'_> {
             });
         }
         // A client that has joined again no longer needs its unrecorded key.
-        found.retain(|one| one.lack != Lack::Token || !followers.contains(&one.name));
+        found.retain(|one| one.lack != MissingStep::Token || !followers.contains(&one.name));
         Ok(found.into_iter().collect())
     }
 
@@ -92,7 +92,7 @@ impl Issuer<'_> {
             let newest = read_certificates(&self.directory.path("root/root.pem"))?.pop();
             let newest = newest.and_then(|root| glocal_pki::key_of(&root)).map(root_name);
             let has_root = roots.unwrap_or_default().split(',').any(|name| Some(name) == newest.as_deref());
-            let followed = if has_root { Followed::CertificateAndRoot } else { Followed::Certificate };
+            let followed = if has_root { RekeyProgress::CertificateAndRoot } else { RekeyProgress::Certificate };
             Ok::<_, Refusal>(self.directory.note_followed(&rekey, key, followed)?)
         };
         if let Err(error) = note() {
@@ -107,27 +107,29 @@ impl Issuer<'_> {
         let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
         let lack = match shown {
             Some(leaf) => self.lack(rekey, &leaf)?,
-            None if node.join => Some(Lack::Renewal),
-            None => Some(Lack::Files),
+            None if node.join => Some(MissingStep::Renewal),
+            None => Some(MissingStep::Files),
         };
         let last_seen = reports::last_seen(self.directory, &node.id);
         Ok(lack.map(|lack| Straggler { is_agent: false, name: node.id.to_string(), lack, last_seen }))
     }
 
-    fn lack(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<Lack>, Refusal> {
+    fn lack(&self, rekey: &Rekey, leaf: &Chain) -> Result<Option<MissingStep>, Refusal> {
         let Some(key) = leaf.key() else { return Ok(None) };
         let followed = self.directory.followed(rekey, key);
-        if followed == Followed::CertificateAndRoot || (followed == Followed::Certificate && !rekey.replaces_root) {
+        if followed == RekeyProgress::CertificateAndRoot
+            || (followed == RekeyProgress::Certificate && !rekey.replaces_root)
+        {
             return Ok(None);
         }
         Ok(match self.provenance(leaf.leaf())? {
             Provenance::Revoked => None,
-            _ if followed == Followed::Certificate => Some(Lack::Root),
-            Provenance::Recorded => Some(Lack::Renewal),
-            Provenance::Copied => Some(Lack::Files),
+            _ if followed == RekeyProgress::Certificate => Some(MissingStep::Root),
+            Provenance::Recorded => Some(MissingStep::Renewal),
+            Provenance::Copied => Some(MissingStep::Files),
             // `rekey` lists the contexts of the controller's machine itself, and their old keys are meant to end.
             Provenance::Exposed => None,
-            Provenance::Unknown => Some(Lack::Token),
+            Provenance::Unknown => Some(MissingStep::Token),
         })
     }
 

@@ -16,7 +16,7 @@ use glocal_fabric::removed::Removed;
 use glocal_fabric::words::some;
 
 use super::{Issuer, Refusal};
-use crate::directory::tokens::{self, Creator, Record, Terms};
+use crate::directory::tokens::{self, Creator, Record, TokenSettings};
 use crate::names::{Holder, holder_of};
 
 /// Time for which the record of an expired token is kept, in seconds. It lists the agents that the token has enrolled.
@@ -97,7 +97,7 @@ impl Issuer<'_> {
         };
         let secret = Secret(pki::random()?);
         let token = self.token(&holder, secret)?;
-        let terms = Terms { purpose, uses, created: self.now.0, expires, by, extras };
+        let terms = TokenSettings { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
         // After a failure nobody learns the secret, so no token works without an entry in the audit log.
         self.directory.record(&creation(&record))?;
@@ -135,7 +135,7 @@ impl Issuer<'_> {
         let mut record = record.ok_or_else(|| Refusal::NotFound("there is no token with this id".to_owned()))?;
         let turn = tokens::turn(self.directory)?;
         // A thief of an administrator's key must not be able to hide the agents that it has enrolled.
-        record.set_terms(Terms { expires: record.terms.expires.min(self.now.0), ..record.terms.clone() })?;
+        record.set_terms(TokenSettings { expires: record.terms.expires.min(self.now.0), ..record.terms.clone() })?;
         if record.count()? == 0 {
             record.delete()?;
         }
@@ -176,7 +176,7 @@ impl Issuer<'_> {
         })
     }
 
-    fn is_revoked(&self, terms: &Terms) -> Result<bool, Refusal> {
+    fn is_revoked(&self, terms: &TokenSettings) -> Result<bool, Refusal> {
         let holder = holder_of(&terms.purpose)?;
         let place = holder.place();
         let tenant = match &holder {
@@ -284,7 +284,7 @@ impl Issuer<'_> {
 
 /// Returns the creation of a token in words, without its secret.
 fn creation(record: &Record) -> String {
-    let Terms { purpose, uses, expires, extras, .. } = &record.terms;
+    let TokenSettings { purpose, uses, expires, extras, .. } = &record.terms;
     let kind = if purpose.broker { "broker" } else { "client" };
     let days = extras.days.map(|days| format!(", certificates for {days} days")).unwrap_or_default();
     let names = if extras.chosen_names { ", chosen names" } else { "" };

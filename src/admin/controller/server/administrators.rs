@@ -164,7 +164,7 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
         let is_site = |node: &&NodePlan| !node.is_controller() && issuer.plan.serves(node, tenant);
         for node in issuer.plan.nodes.iter().filter(is_site) {
             match reports::standing(issuer.directory, issuer.plan, issuer.bundle, node) {
-                reports::Standing::Revoked => reach.revoked.push(node.id.to_string()),
+                reports::Membership::Revoked => reach.revoked.push(node.id.to_string()),
                 standing if standing.may_lack(version) => reach.pending.push(node.id.to_string()),
                 _ => {}
             }

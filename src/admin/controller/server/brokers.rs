@@ -32,7 +32,7 @@ use crate::issuer::Refusal;
 /// most ten answers and reports in a second.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which a waiting request looks for a new plan. A plan can change addresses without changing the bundle.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Answers with a broker's files as soon as they differ from those with the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
@@ -124,7 +124,7 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
                 return Ok(None);
             }
             tokio::select! {
-                _ = tokio::time::timeout(LOOK, changes.changed()) => {}
+                _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()) => {}
                 _ = asked.changed() => {}
             }
         }

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::Controller;
-use super::queues::{Queue, Turn};
+use super::queues::{Queue, QueueHead};
 use crate::issuer::Refusal;
 
 pub(super) type Response = hyper::Response<Full<Bytes>>;
@@ -40,7 +40,7 @@ pub(super) struct Caller {
     /// Notified after each answer that leaves the connection open. The next request has its whole time.
     pub(super) kept: Notify,
     /// The turn of an administrator. It lasts until the answer is read, so unread answers do not pile up.
-    pub(super) turn: OnceLock<Turn>,
+    pub(super) turn: OnceLock<QueueHead>,
 }
 
 /// A request.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use glocal_core::access::bundle::Holding;
+use glocal_core::access::bundle::HeldBundle;
 use glocal_core::listener::Listener;
 use glocal_core::name::{HostPort, NodeId};
 use glocal_enroll::api::NodeFiles;
@@ -24,7 +24,7 @@ use crate::issuer::Refusal;
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) plan: Arc<Plan>,
-    pub(super) holding: Arc<Holding>,
+    pub(super) holding: Arc<HeldBundle>,
 }
 
 /// All that one broker should have.

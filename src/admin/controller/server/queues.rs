@@ -62,10 +62,10 @@ impl Queue {
 
 /// The queues that have requests.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Queues(Arc<Mutex<BTreeMap<Queue, Line>>>);
+pub(super) struct Queues(Arc<Mutex<BTreeMap<Queue, WaitQueue>>>);
 
 #[derive(Debug, Default)]
-struct Line {
+struct WaitQueue {
     requests: usize,
     /// This lock is granted in the order of the calls.
     first: Arc<tokio::sync::Mutex<()>>,
@@ -73,7 +73,7 @@ struct Line {
 
 /// The first place in a queue. The next request gets it when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct QueueHead {
     _first: OwnedMutexGuard<()>,
     _place: QueueGuard,
 }
@@ -86,10 +86,10 @@ struct QueueGuard {
 
 impl Queues {
     /// Waits for the first place in a queue. A full queue refuses at once.
-    pub(super) async fn turn(&self, queue: Queue) -> Result<Turn, Refusal> {
+    pub(super) async fn turn(&self, queue: Queue) -> Result<QueueHead, Refusal> {
         let first = self.enter(&queue)?;
         let place = QueueGuard { queues: self.clone(), queue };
-        Ok(Turn { _first: first.lock_owned().await, _place: place })
+        Ok(QueueHead { _first: first.lock_owned().await, _place: place })
     }
 
     fn enter(&self, queue: &Queue) -> Result<Arc<tokio::sync::Mutex<()>>, Refusal> {

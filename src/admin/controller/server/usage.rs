@@ -9,11 +9,11 @@ use glocal_core::name::NodeId;
 use glocal_core::usage::{Day, Record, split_records};
 use glocal_fabric::FileError;
 use glocal_fabric::words::some;
-use glocal_node::usage::Shelf;
+use glocal_node::usage::RecordDirectory;
 
 use super::Controller;
 use super::call::{Call, Response, json};
-use super::queues::{Queue, Turn};
+use super::queues::{Queue, QueueHead};
 use crate::directory::served;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Answers with the names of the broker's finished records, from the day in the query on.
 pub(super) async fn list(call: Call) -> Result<Response, Refusal> {
     let (broker, from, _turn) = admit(&call).await?;
-    let shelf = Shelf::of(&call.controller.context.config().state_dir, &broker);
+    let shelf = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
     call.controller.decide(move |_| Ok(json(&shelf.finished(from).map_err(of_shelf)?))).await
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn list(call: Call) -> Result<Response, Refusal> {
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let (broker, from, turn) = admit(&call).await?;
     let body = call.body(USAGE_RECORD_BYTES_MAX).await?;
-    let shelf = Shelf::of(&call.controller.context.config().state_dir, &broker);
+    let shelf = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
     let settled = call.parameter("settled").and_then(|version| version.parse().ok());
     let controller = Arc::clone(&call.controller);
     let store = move |issuer: Issuer<'_>| {
@@ -92,7 +92,7 @@ impl Controller {
     }
 }
 
-async fn admit(call: &Call) -> Result<(NodeId, Day, Turn), Refusal> {
+async fn admit(call: &Call) -> Result<(NodeId, Day, QueueHead), Refusal> {
     let broker = call.broker().map_err(Refusal::of_certificate)?;
     let from = call.parameter("from").and_then(Day::parse).unwrap_or_default();
     // The turn comes before the body, so the controller holds one body of each broker.

@@ -1,7 +1,7 @@
 use glocal_fabric::pki::Ca;
 
 use super::*;
-use crate::directory::reports::{self, Report, Standing};
+use crate::directory::reports::{self, Membership, Report};
 use crate::edit::removals;
 
 fn add_plant(fabric: &Fabric) {
@@ -294,7 +294,7 @@ fn a_tenant_is_not_sealed_while_one_of_its_brokers_is_too_old() {
     assert_refused(fabric.edit(|draft| draft.seal(&id("acme"), &[node("hq/broker")]).unwrap()), "a sealed tenant");
 }
 
-fn standing(fabric: &Fabric, name: &str) -> Standing {
+fn standing(fabric: &Fabric, name: &str) -> Membership {
     fabric.after(0, |at| reports::standing(at.directory, at.plan, at.bundle, at.plan.node(&node(name)).unwrap()))
 }
 
@@ -302,23 +302,26 @@ fn standing(fabric: &Fabric, name: &str) -> Standing {
 fn after_a_restore_a_broker_without_a_report_may_run() {
     let fabric = Fabric::new();
     add_plant(&fabric);
-    assert_eq!(standing(&fabric, "plant/b1"), Standing::NotJoined);
+    assert_eq!(standing(&fabric, "plant/b1"), Membership::NotJoined);
     std::fs::write(fabric.directory.path("stamp"), "of another disk").unwrap();
     assert_refused(fabric.edit(|_| {}), "was copied or restored");
-    assert_eq!(standing(&fabric, "plant/b1"), Standing::Silent);
+    assert_eq!(standing(&fabric, "plant/b1"), Membership::Silent);
 
     fabric.directory.renew_stamp(&fabric.directory.applied().unwrap()).unwrap();
     fabric.edit(|draft| draft.add_broker(&broker("plant/new", "new.example"), &[id("acme")], None).unwrap()).unwrap();
-    assert_eq!(["plant/b1", "plant/new"].map(|name| standing(&fabric, name)), [Standing::Silent, Standing::NotJoined]);
+    assert_eq!(
+        ["plant/b1", "plant/new"].map(|name| standing(&fabric, name)),
+        [Membership::Silent, Membership::NotJoined]
+    );
     reports::note(&fabric.directory, &node("plant/b1"), &Report { version: 7, extensions: Vec::new() }).unwrap();
-    assert_eq!(standing(&fabric, "plant/b1"), Standing::Reported(7));
+    assert_eq!(standing(&fabric, "plant/b1"), Membership::Reported(7));
 
     // The operator repeats a broker that was added after the backup.
     let turn = fabric.directory.turn().unwrap();
     let mut draft = turn.draft().unwrap();
     draft.add_broker(&broker("plant/late", "late.example"), &[id("acme")], None).unwrap();
     turn.apply(Change { plan: Some(draft.text()), is_repair: true, ..Change::default() }).unwrap();
-    assert_eq!(standing(&fabric, "plant/late"), Standing::Silent);
+    assert_eq!(standing(&fabric, "plant/late"), Membership::Silent);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use glocal_pki::succession::{is_self_signed, succession};
 use glocal_pki::{Roots, Usage};
 
 use super::*;
-use crate::issuer::Lack;
+use crate::issuer::MissingStep;
 
 impl Fabric {
     fn root(&self) -> Ca {
@@ -44,7 +44,7 @@ impl Fabric {
         bundle.admit_client(&verified.leaf, verified.issuer, Connection::New, now()).map(drop)
     }
 
-    fn stragglers(&self) -> Vec<(String, Lack)> {
+    fn stragglers(&self) -> Vec<(String, MissingStep)> {
         let rekey = self.directory.rekey().unwrap().unwrap();
         self.after(0, |issuer| issuer.stragglers(&rekey)).unwrap().into_iter().map(|one| (one.name, one.lack)).collect()
     }
@@ -99,10 +99,10 @@ fn no_certificate_of_a_thief_crosses_over() {
     assert_refused(fabric.renew(10, &forged(&stolen, "revoked", &revoked_key), &revoked_key), "revoked");
     assert_refused(fabric.renew(10, &exposed, &exposed_key), "has lain on the controller's machine");
     let press = "acme/hq/press".to_owned();
-    assert_eq!(fabric.stragglers(), [(press.clone(), Lack::Renewal), (press, Lack::Token)]);
+    assert_eq!(fabric.stragglers(), [(press.clone(), MissingStep::Renewal), (press, MissingStep::Token)]);
     let (again, _) = fabric.joined("acme/hq/press");
     fabric.after(0, |issuer| issuer.note_follower(again.leaf(), None));
-    assert!(fabric.stragglers().iter().all(|(_, lack)| *lack != Lack::Token), "a new token is the remedy");
+    assert!(fabric.stragglers().iter().all(|(_, lack)| *lack != MissingStep::Token), "a new token is the remedy");
 }
 
 #[test]
@@ -154,10 +154,10 @@ fn the_keys_in_the_directory_are_replaced_and_a_key_that_was_taken_away_stays() 
     let renewed = fabric.renew(0, &away, &away_key).unwrap();
     assert_eq!(
         fabric.stragglers(),
-        [("acme/hq/away".to_owned(), Lack::Renewal), ("acme/hq/here".to_owned(), Lack::Files)]
+        [("acme/hq/away".to_owned(), MissingStep::Renewal), ("acme/hq/here".to_owned(), MissingStep::Files)]
     );
     fabric.after(0, |issuer| issuer.note_follower(renewed.leaf(), Some("0011223344556677")));
-    assert_eq!(fabric.stragglers()[0].1, Lack::Root);
+    assert_eq!(fabric.stragglers()[0].1, MissingStep::Root);
 
     fabric.finish_rekey();
     let (copied, copied_key) = holder("here");

@@ -16,7 +16,7 @@ use rcgen::KeyPair;
 use rustls_pki_types::CertificateDer;
 
 use self::leaves::{Leaves, is_ageing};
-use self::signing::Known;
+use self::signing::EarlierBundles;
 use super::{Action, Applied, Item, Options, Write};
 use crate::bundle::{self, Issuers};
 use crate::error::ApplyError;
@@ -193,7 +193,7 @@ impl Work<'_> {
 
     /// Reads or makes the bundle, and the files of brokers and agents. Returns `None` after a conflict about the
     /// bundle.
-    fn files(&mut self, authorities: &Authorities, known: &Known) -> Result<Option<Applied>, ApplyError> {
+    fn files(&mut self, authorities: &Authorities, known: &EarlierBundles) -> Result<Option<Applied>, ApplyError> {
         let plan = self.plan;
         let Authorities { root, regions } = authorities;
         let keys = self.issuers(authorities)?;

@@ -8,8 +8,8 @@ fn rule(access: &str, keys: &str) -> String {
     format!("[[rule]]\nregion = 'hq'\nagent = 'a'\neffect = 'allow'\naccess = '{access}'\n{keys}\n")
 }
 
-fn new_home() -> Held {
-    Held { usage: json!({ "changes": true }), ..Held::default() }
+fn new_home() -> HomeState {
+    HomeState { usage: json!({ "changes": true }), ..HomeState::default() }
 }
 
 /// Result of a file.
@@ -17,7 +17,7 @@ fn new_home() -> Held {
 struct Applied {
     rules: Vec<AgentRule>,
     warnings: Vec<String>,
-    held: Held,
+    held: HomeState,
 }
 
 impl Applied {
@@ -26,12 +26,12 @@ impl Applied {
     }
 }
 
-fn apply(held: &Held, text: &str) -> Result<Applied, String> {
+fn apply(held: &HomeState, text: &str) -> Result<Applied, String> {
     let (mut file, declared) = parse_tenant_file(text, "f", Declared::read).map_err(|errors| errors.to_string())?;
     let steps = Steps::between(held, &declared);
-    let known = Known { held, declared: &declared, steps: &steps };
+    let known = PurposeScope { held, declared: &declared, steps: &steps };
     let warnings = known.expand(&mut file).map_err(|errors| errors.to_string())?;
-    let held = Held { streams: steps.streams, consumers: steps.consumers, ..new_home() };
+    let held = HomeState { streams: steps.streams, consumers: steps.consumers, ..new_home() };
     Ok(Applied { rules: file.part.rules, warnings, held })
 }
 
@@ -113,7 +113,7 @@ fn mistakes_name_their_line_and_the_next_step() {
     }
     let of_objects = [more, &rule("read", "bucket = 'b'\nkind = 'object'")].concat();
     assert!(apply(&new_home(), &of_objects).unwrap().filters(false).contains(&"$O.b.>"));
-    assert!(apply(&Held::default(), &of_objects).unwrap_err().contains("before 0.9.0"));
+    assert!(apply(&HomeState::default(), &of_objects).unwrap_err().contains("before 0.9.0"));
 }
 
 #[test]

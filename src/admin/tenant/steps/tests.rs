@@ -3,17 +3,17 @@ use glocal_fabric::plan::parse_tenant_file;
 
 use super::*;
 
-fn steps(held: &Held, text: &str) -> Steps {
+fn steps(held: &HomeState, text: &str) -> Steps {
     Steps::between(held, &parse_tenant_file(text, "acme.toml", Declared::read).unwrap().1)
 }
 
 /// Returns what a home has after these files.
-fn after(texts: &[&str]) -> Held {
+fn after(texts: &[&str]) -> HomeState {
     let limits = json!({ "bytes": 1 << 30, "streams": 4, "consumers": 3 });
-    let mut held = Held { usage: json!({ "limits": limits, "changes": true }), ..Held::default() };
+    let mut held = HomeState { usage: json!({ "limits": limits, "changes": true }), ..HomeState::default() };
     for text in texts {
         let Steps { streams, consumers, .. } = steps(&held, text);
-        held = Held { streams, consumers, ..held };
+        held = HomeState { streams, consumers, ..held };
         // The home fills in this default.
         for config in held.streams.values_mut() {
             config.duplicate_window.get_or_insert(config.max_age.unwrap_or(MINUTES).min(MINUTES));
@@ -22,7 +22,7 @@ fn after(texts: &[&str]) -> Held {
     held
 }
 
-fn lines(held: &Held, text: &str) -> Vec<String> {
+fn lines(held: &HomeState, text: &str) -> Vec<String> {
     steps(held, text).steps.into_iter().flat_map(|step| step.lines).collect()
 }
 

@@ -10,7 +10,7 @@ use crate::answer::{self, Answer, BYTES};
 use crate::call::Call;
 use crate::conditions::ResourceState;
 use crate::failure::Failure;
-use crate::range::{self, Wanted};
+use crate::range::{self, ByteSelection};
 
 /// Description of a value or an object.
 pub(super) struct Stored {
@@ -37,9 +37,9 @@ impl Stored {
             return Ok(Plan::Ready(self.describe(answer, None)));
         }
         Ok(match range::wanted(&call.headers, self.size, &self.tag) {
-            Wanted::All => Plan::Send(None),
-            Wanted::Part(range) => Plan::Send(Some(range)),
-            Wanted::Beyond => {
+            ByteSelection::All => Plan::Send(None),
+            ByteSelection::Part(range) => Plan::Send(Some(range)),
+            ByteSelection::Beyond => {
                 let failure = Failure::new(416, format!("the range has none of the {} bytes", self.size));
                 let answer = answer::failed(&call.link.memory, failure);
                 Plan::Ready(answer::with(answer, CONTENT_RANGE, &format!("bytes */{}", self.size)))

@@ -60,7 +60,7 @@ struct Slot {
 
 /// Number of connections that a tenant has opened in the current minute.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pace {
+struct ConnectRate {
     minute: Time,
     count: u32,
 }
@@ -73,7 +73,7 @@ pub(super) struct TenantConnections {
     point: AttachPoint,
     carried: Dedicated,
     slots: HashMap<TenantKey, Slot>,
-    paces: HashMap<TenantKey, Pace>,
+    paces: HashMap<TenantKey, ConnectRate>,
     /// Admitted connections that start when the routes of the edge are updated.
     starting: Vec<(Attach, CancellationToken)>,
     /// Connections to admit in the next round.
@@ -237,7 +237,7 @@ impl TenantConnections {
         let now = self.context.clock.now();
         let pace = self.paces.entry(tenant).or_default();
         if now >= pace.minute.plus_millis(MINUTE_MS) {
-            *pace = Pace { minute: now, count: 0 };
+            *pace = ConnectRate { minute: now, count: 0 };
         }
         pace.count += 1;
         pace.count > TENANT_ATTACHES_PER_MINUTE_MAX

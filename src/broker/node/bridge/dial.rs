@@ -22,7 +22,7 @@ use super::{Candidate, duplicate, note, run};
 use crate::accept::canonical;
 use crate::context::Context;
 use crate::context::edges::status::{EdgeStatus, Failure};
-use crate::trust::tls::pace::{self, Timers, Way};
+use crate::trust::tls::pace::{self, PacketTransport, Timers};
 
 /// Starts a dialler for each edge of the node, and for each edge that a reload adds.
 pub(crate) fn start_diallers(context: &Context) {
@@ -277,7 +277,7 @@ pub(super) async fn connect_udp(
     timers: Timers,
     advice: &str,
 ) -> Result<quinn::Connection, Ended> {
-    pace::ask(&mut config, Way::Udp, timers).map_err(|error| Ended::new(Failure::Unreachable, error))?;
+    pace::ask(&mut config, PacketTransport::Udp, timers).map_err(|error| Ended::new(Failure::Unreachable, error))?;
     connect(endpoint, config, remote, name).await.unwrap_or_else(|| {
         let text = format!(
             "no answer from UDP port {} of {}; check that the peer runs, that this is its bridge_port, and that firewalls let UDP pass{advice}",

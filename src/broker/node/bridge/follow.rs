@@ -8,7 +8,7 @@
 use std::sync::{Arc, Weak};
 
 use glocal_config::{Config, TenantSet};
-use glocal_core::access::bundle::{Holding, Piece};
+use glocal_core::access::bundle::{EncodedSection, HeldBundle};
 use glocal_core::mesh::edge::Pace;
 use glocal_core::name::TenantId;
 use glocal_core::queue::inbox::Lanes as _;
@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::context::edges::status::Failure;
 use crate::context::reloader::{BundleRefusal, Refused};
 use crate::trust::tls::pace::Timers;
-use crate::trust::{BundleFileError, Unsigned, section_piece, verify_head};
+use crate::trust::{BundleFileError, UnverifiedHead, section_piece, verify_head};
 
 /// Maximum number of sections that are applied together.
 const PIECES: usize = 256;
@@ -50,8 +50,8 @@ pub(super) struct Follower<'b> {
     /// Configuration at the last check.
     config: Arc<Config>,
     /// Bundle at the last check.
-    holding: Weak<Holding>,
-    pieces: Vec<Piece>,
+    holding: Weak<HeldBundle>,
+    pieces: Vec<EncodedSection>,
     /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
     excused: Option<(u64, u64)>,
     /// Timers that this end has asked for in its dial; `None` if the peer has dialled.
@@ -178,7 +178,7 @@ impl<'b> Follower<'b> {
     }
 
     /// Queues what the peer must hear of the bundle in force.
-    fn tell_of(&mut self, holding: &Arc<Holding>, now: Time) {
+    fn tell_of(&mut self, holding: &Arc<HeldBundle>, now: Time) {
         self.gossip.look(holding, configured(self.context, self.link), now);
         if self.peer_takes_patches {
             self.gossip.note_base(holding);
@@ -187,7 +187,7 @@ impl<'b> Follower<'b> {
 
     /// Ends the bridge if the edge has become metered since the dial, or is no longer metered. A connection cannot
     /// change its timers.
-    fn check_timing(&self, holding: &Holding) -> Result<(), Ended> {
+    fn check_timing(&self, holding: &HeldBundle) -> Result<(), Ended> {
         match self.asked.map(|timers| timers.pace == Pace::Metered) {
             Some(asked) if asked != holding.bundle().is_metered(self.link.edge().name()) => {
                 let change = if asked { "is no longer metered" } else { "has become metered" };
@@ -329,7 +329,7 @@ impl<'b> Follower<'b> {
         let trust = self.context.trust();
         let config = context.config();
         let verified = Envelope::decode(bytes).map_err(BundleFileError::from).and_then(|envelope| {
-            let unsigned = Unsigned {
+            let unsigned = UnverifiedHead {
                 certificate: envelope.bundle_key_cert.into(),
                 head: envelope.head.into(),
                 signature: envelope.signature.into(),
@@ -348,7 +348,7 @@ impl<'b> Follower<'b> {
     }
 
     /// Decodes a section. The current head must list it, and the edge must allow its tenant.
-    fn on_section(&self, bytes: bytes::Bytes, digest: [u8; 32]) -> Result<Piece, Refused> {
+    fn on_section(&self, bytes: bytes::Bytes, digest: [u8; 32]) -> Result<EncodedSection, Refused> {
         let holding = self.context.reloader.holding();
         let piece = match section_piece(&holding.signed().head, bytes) {
             Ok(Some(piece)) if piece.digest == digest => piece,

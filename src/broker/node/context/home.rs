@@ -19,18 +19,18 @@ use glocal_core::access::bundle::{Section, Store};
 use glocal_core::count::Counter;
 use glocal_core::keys::TenantKey;
 use glocal_core::name::{NodeId, TenantId};
-use glocal_core::quota::memory::Aside;
-use glocal_engine::inquiry::stored::Order;
+use glocal_core::quota::memory::SetAside;
+use glocal_engine::inquiry::stored::EndCommand;
 use glocal_engine::inquiry::usage::Query;
 use glocal_engine::shared::Shared;
-use glocal_store::{Database, Local, Wording};
+use glocal_store::{Database, Local, SettingNames};
 use glocal_stream::home::{Faults, Survey};
 use glocal_stream::keeper::{SessionsReport, Totals};
 use glocal_stream::store::report;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use self::endings::Endings;
+use self::endings::PendingEndRequests;
 use self::growth::Growth;
 use self::left_streams::{LeftStreams, is_store_of};
 use self::missing_streams::MissingStreams;
@@ -50,7 +50,7 @@ pub struct Streams {
     pub(crate) missing: MissingStreams,
     pub(crate) left: LeftStreams,
     pub(crate) growth: Mutex<Growth>,
-    pub(crate) endings: Endings,
+    pub(crate) endings: PendingEndRequests,
     store_bytes: usize,
     requests: mpsc::Sender<Request>,
     /// Commits that have succeeded.
@@ -102,7 +102,7 @@ pub(crate) enum Request {
     /// Asks for the first MQTT sessions of a tenant.
     Sessions(TenantKey, Query, oneshot::Sender<Option<SessionsReport>>),
     /// Ends MQTT sessions. The answer goes to [`Streams::endings`].
-    End(Order),
+    End(EndCommand),
     /// Answered after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
@@ -117,7 +117,7 @@ impl Streams {
             missing: MissingStreams::load(&config.state_dir),
             left: LeftStreams::default(),
             growth: Mutex::default(),
-            endings: Endings::default(),
+            endings: PendingEndRequests::default(),
             store_bytes: memory::store_bytes(config),
             requests,
             commits: Counter::default(),
@@ -147,7 +147,7 @@ impl Streams {
     }
 
     /// Sets the memory of the open store aside.
-    pub(crate) fn set_aside(&self, shared: &Shared) -> Aside {
+    pub(crate) fn set_aside(&self, shared: &Shared) -> SetAside {
         shared.tenants().memory().set_aside(self.store_bytes)
     }
 
@@ -194,7 +194,7 @@ impl Streams {
     }
 
     /// Passes an order to the task. The order is dropped if the task has ended.
-    pub(crate) async fn end_sessions(&self, order: Order) {
+    pub(crate) async fn end_sessions(&self, order: EndCommand) {
         _ = self.requests.send(Request::End(order)).await;
     }
 
@@ -226,12 +226,12 @@ pub fn key_file(config: &Config) -> PathBuf {
 /// Returns the database of the broker's cell, if it has one, without I/O.
 #[must_use]
 pub fn database(config: &Config) -> Option<Database> {
-    config.stream_store.clone().map(|store| database_with(store, Leniency::default(), &Wording::CELL))
+    config.stream_store.clone().map(|store| database_with(store, Leniency::default(), &SettingNames::CELL))
 }
 
 /// Returns the means to connect to a database, without I/O. Their errors name the settings with this wording.
 #[must_use]
-pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static Wording) -> Database {
+pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static SettingNames) -> Database {
     let (url, password_file) = (store.url.clone(), store.password_file.clone());
     let tls = move || database_tls(&store, leniency, wording).map_err(|(key, text)| format!("{key}: {text}"));
     Database { url, password_file, tls: Arc::new(tls), wording }
@@ -241,7 +241,7 @@ pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static W
 pub(crate) fn database_tls(
     store: &StreamStore,
     leniency: Leniency,
-    wording: &'static Wording,
+    wording: &'static SettingNames,
 ) -> Result<rustls::ClientConfig, (&'static str, String)> {
     let verifier =
         DatabaseVerifier::load(&store.ca, leniency, wording).map_err(|error| (wording.ca, report(&error)))?;

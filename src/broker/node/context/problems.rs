@@ -12,23 +12,23 @@ use parking_lot::Mutex;
 
 use self::absences::Absences;
 use self::incidents::Incidents;
-use super::home::recent::Recent;
+use super::home::recent::RecentCounts;
 
 /// Memory of the earlier looks.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct ProblemHistory {
     /// `None` until the saved absences are read.
     pub(crate) absences: Mutex<Option<Absences>>,
     pub(crate) incidents: Mutex<Incidents>,
     /// Missed messages of each copy.
-    pub(crate) missed: Recent,
+    pub(crate) missed: RecentCounts,
     /// Losses of each queue of MQTT messages for another store.
-    pub(crate) peer_losses: Recent,
+    pub(crate) peer_losses: RecentCounts,
     /// The latest survey, and the time at which it was asked for.
     survey: Mutex<(Time, Arc<Survey>)>,
 }
 
-impl Watch {
+impl ProblemHistory {
     /// Keeps a survey that was asked for at `began`, unless a later one has overtaken it.
     pub(crate) fn note_survey(&self, survey: Survey, began: Time) {
         let mut latest = self.survey.lock();

@@ -11,7 +11,7 @@ pub(crate) mod resigner;
 use std::sync::Arc;
 
 use glocal_config::Config;
-use glocal_core::access::bundle::{Holding, TenantChanges};
+use glocal_core::access::bundle::{HeldBundle, TenantChanges};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_engine::shared::Shared;
@@ -30,9 +30,9 @@ pub use resigner::Resigner;
 #[derive(Debug)]
 pub struct Reloader {
     /// An update holds this lock from its first check to its last effect.
-    pub(crate) held: tokio::sync::Mutex<Held>,
+    pub(crate) held: tokio::sync::Mutex<UpdateState>,
     /// Copy of the current bundle for readers.
-    pub(crate) holding: Live<Holding>,
+    pub(crate) holding: Live<HeldBundle>,
     /// Values of `-D` at the start. Each reload applies them again.
     pub(crate) overrides: Vec<(String, String)>,
     resigner: Option<Resigner>,
@@ -48,10 +48,10 @@ pub struct Reloader {
 
 /// State that only the running update may use.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct UpdateState {
     /// Configuration as it was read, before its edges were completed from the bundle.
     pub(crate) raw: Arc<Config>,
-    pub(crate) holding: Holding,
+    pub(crate) holding: HeldBundle,
     /// Links of all edges since the start, including retired ones. The index is the edge's key.
     pub(crate) links: Vec<Arc<Link>>,
     /// Epoch of the policy in force.
@@ -66,12 +66,12 @@ impl Reloader {
     /// Creates the reloader. The state in `files` must be older than the contents that were read.
     pub(crate) fn new(
         raw: Arc<Config>,
-        holding: Holding,
+        holding: HeldBundle,
         shared: &Shared,
         files: Files,
         signer: Option<BundleSigner>,
     ) -> Self {
-        let held = Held {
+        let held = UpdateState {
             raw,
             holding: holding.clone(),
             links: shared.links().iter().cloned().collect(),
@@ -93,7 +93,7 @@ impl Reloader {
     }
 
     /// Returns the current bundle with its sections.
-    pub fn holding(&self) -> Arc<Holding> {
+    pub fn holding(&self) -> Arc<HeldBundle> {
         self.holding.now()
     }
 

@@ -24,7 +24,7 @@ use super::audit::rows_to_audit;
 use super::tenants::Subjects;
 
 /// Result of a job.
-pub(super) enum Done {
+pub(super) enum JobResult {
     Listed(Result<Vec<TenantId>, OwnError>),
     /// The tables of these tenants are marked as unopened.
     Marked(Vec<TenantKey>),
@@ -68,7 +68,7 @@ impl Task {
             let control = self.context.control.clone();
             self.jobs.spawn(async move {
                 control.apply(ended).await;
-                Done::Nothing
+                JobResult::Nothing
             });
         }
     }
@@ -85,7 +85,7 @@ impl Task {
         let store = Arc::clone(store);
         self.jobs.spawn(async move {
             store.caught_up().await;
-            Done::CaughtUp
+            JobResult::CaughtUp
         });
     }
 
@@ -98,12 +98,13 @@ impl Task {
                 self.jobs.spawn(async move {
                     let result = store.own(&id).await;
                     let rows = if result.is_ok() { rows_to_audit(&*store, &id).await } else { None };
-                    Done::Owned(tenant, result, rows)
+                    JobResult::Owned(tenant, result, rows)
                 });
             }
             Action::Read(tenant, ranges) => {
                 let Some(id) = self.id(tenant) else { return };
-                self.jobs.spawn(async move { Done::Read(tenant, store.read(&id, &ranges, STREAM_READ_BYTES).await) });
+                self.jobs
+                    .spawn(async move { JobResult::Read(tenant, store.read(&id, &ranges, STREAM_READ_BYTES).await) });
             }
             Action::Commit(track, changes) => {
                 let named = |Changes { tenant, term, deleted, written }| {
@@ -111,7 +112,9 @@ impl Task {
                 };
                 // A tenant keeps its number until the node ends, so each has an id.
                 let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
-                self.begin_commit(async move { Done::Stored(track, store.commit_in(track, changes).await) }.boxed());
+                self.begin_commit(
+                    async move { JobResult::Stored(track, store.commit_in(track, changes).await) }.boxed(),
+                );
             }
             Action::Subscribe(tenant, filters, origins) => {
                 self.context.shared.reliable.home.note_bucket_origins(tenant, origins);
@@ -128,7 +131,7 @@ impl Task {
 
     /// Hands a commit to the store's thread at once. A task of its own would wake another worker at its start and at
     /// its end.
-    fn begin_commit(&mut self, commit: BoxFuture<'static, Done>) {
+    fn begin_commit(&mut self, commit: BoxFuture<'static, JobResult>) {
         self.commits.push(commit);
         if let Some(Some(done)) = self.commits.next().now_or_never() {
             self.on_done(done);
@@ -136,7 +139,7 @@ impl Task {
     }
 
     /// Applies commands at a tenant's expense. `done` follows when they have taken effect.
-    pub(super) fn command(&mut self, tenant: TenantKey, commands: Vec<Command>, done: Done) {
+    pub(super) fn command(&mut self, tenant: TenantKey, commands: Vec<Command>, done: JobResult) {
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
             control.apply_for(tenant, commands).await;
@@ -144,12 +147,12 @@ impl Task {
         });
     }
 
-    pub(super) fn on_done(&mut self, done: Done) {
+    pub(super) fn on_done(&mut self, done: JobResult) {
         match done {
-            Done::Listed(listed) => self.on_listed(listed),
-            Done::Marked(tenants) => self.on_marked(tenants),
-            Done::Unmarked => self.unmarkings -= 1,
-            Done::Owned(tenant, result, rows) => {
+            JobResult::Listed(listed) => self.on_listed(listed),
+            JobResult::Marked(tenants) => self.on_marked(tenants),
+            JobResult::Unmarked => self.unmarkings -= 1,
+            JobResult::Owned(tenant, result, rows) => {
                 if result.is_err() {
                     self.subscribe(tenant, Subjects::Unreadable);
                 }
@@ -158,7 +161,7 @@ impl Task {
                 }
                 self.home.owned(tenant, result, self.now());
             }
-            Done::Read(tenant, rows) => {
+            JobResult::Read(tenant, rows) => {
                 if rows.is_err() {
                     self.subscribe(tenant, Subjects::Unreadable);
                 }
@@ -167,7 +170,7 @@ impl Task {
                 self.home.read(tenant, rows, self.now());
                 self.count(tenant);
             }
-            Done::Stored(track, result) => {
+            JobResult::Stored(track, result) => {
                 let streams = &self.context.streams;
                 if result.is_ok() {
                     streams.commits.add(1);
@@ -178,18 +181,18 @@ impl Task {
                 }
                 self.home.stored(track, &result, self.now());
             }
-            Done::CaughtUp => {
+            JobResult::CaughtUp => {
                 self.is_behind = false;
                 self.home.set_behind(false);
             }
-            Done::Subscribed(tenant, answers) => {
+            JobResult::Subscribed(tenant, answers) => {
                 self.await_interest(tenant, answers);
                 self.on_subscribed(tenant);
             }
-            Done::Announced(tenant, answers) => self.release(tenant, answers),
-            Done::Interested(tenant, answers) => self.on_interested(tenant, answers),
-            Done::TermAnnounced => self.is_announcing_term = false,
-            Done::Nothing => {}
+            JobResult::Announced(tenant, answers) => self.release(tenant, answers),
+            JobResult::Interested(tenant, answers) => self.on_interested(tenant, answers),
+            JobResult::TermAnnounced => self.is_announcing_term = false,
+            JobResult::Nothing => {}
         }
     }
 }

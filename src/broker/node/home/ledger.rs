@@ -13,7 +13,7 @@ use glocal_stream::keeper::Totals;
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     sums: Counts,
-    tenants: BTreeMap<TenantKey, Seen>,
+    tenants: BTreeMap<TenantKey, SummedCounts>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +28,7 @@ struct Counts {
 
 /// Counts of one tenant that are in the sums.
 #[derive(Debug, Default)]
-struct Seen {
+struct SummedCounts {
     highest: Counts,
     /// True if the next counts come from other rows, and may begin lower.
     starts_again: bool,

@@ -14,8 +14,8 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::UnixTime;
 use glocal_engine::session::home_port::{Port, Report, Response, StreamCopyRequest};
 use glocal_engine::shared::caller::Caller;
-use glocal_engine::shared::home_queues::{Arrival, News, Request, StreamCopyAnswer, Taken};
-use glocal_stream::keeper::{Answer, Author, Operation, Rights, Target};
+use glocal_engine::shared::home_queues::{Arrival, HomeEvents, Request, StreamCopyAnswer, TenantArrivals};
+use glocal_stream::keeper::{Answer, Author, Operation, Permissions, Target};
 
 use super::Task;
 use crate::context::Context;
@@ -28,7 +28,7 @@ impl Task {
         !is_behind && (self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
     }
 
-    pub(super) fn on_news(&mut self, news: News) {
+    pub(super) fn on_news(&mut self, news: HomeEvents) {
         self.backlog.extend(news.tenants);
         if news.is_rerouted {
             self.follow_routes();
@@ -68,7 +68,7 @@ impl Task {
             if !self.has_room(tenant) {
                 return true;
             }
-            let Taken { arrivals, since, left_since, is_left, is_overfull } =
+            let TenantArrivals { arrivals, since, left_since, is_left, is_overfull } =
                 self.context.shared.reliable.home.take(tenant);
             // The tenant may have got another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
@@ -244,7 +244,7 @@ fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer)
 }
 
 /// Returns the rights of the store that has this port.
-pub(super) fn rights_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Rights> {
+pub(super) fn rights_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Permissions> {
     Arc::new(Checks { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
 }
 
@@ -275,7 +275,7 @@ impl Checks {
     }
 }
 
-impl Rights for Checks {
+impl Permissions for Checks {
     fn is_own(&self) -> bool {
         self.passes(Access::Write, &self.subject, self.caller.check_own())
     }
@@ -308,7 +308,7 @@ impl Rights for Checks {
         self.passes(Access::Write, &self.subject, self.caller.check_administrator())
     }
 
-    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Permissions>> {
         let caller = self.caller.as_agent(&self.context.shared, creator)?;
         Some(Arc::new(Self { context: Arc::clone(&self.context), caller, subject: Arc::clone(&self.subject) }))
     }

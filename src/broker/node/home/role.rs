@@ -16,7 +16,7 @@ use glocal_store::Role;
 use glocal_stream::Now;
 use glocal_stream::home::Action;
 
-use super::{Done, Task};
+use super::{JobResult, Task};
 use crate::context::home::store_mismatch;
 use crate::limits::CELL_LINGER_MS;
 
@@ -73,7 +73,7 @@ impl Task {
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
             control.apply(vec![Command::Term(term)]).await;
-            Done::TermAnnounced
+            JobResult::TermAnnounced
         });
     }
 
@@ -87,10 +87,10 @@ impl Task {
         let stop = self.context.stop.clone();
         self.jobs.spawn(async move {
             if !linger.is_zero() && stop.run_until_cancelled(tokio::time::sleep(linger)).await.is_none() {
-                return Done::Nothing;
+                return JobResult::Nothing;
             }
             join_all(closings.into_iter().map(|(tenant, close)| control.apply_for(tenant, vec![close]))).await;
-            Done::Nothing
+            JobResult::Nothing
         });
     }
 

@@ -11,7 +11,7 @@ use glocal_engine::driver::Command;
 use glocal_engine::inquiry::usage::{Query, Sort};
 use glocal_stream::keeper::SessionsReport;
 
-use super::{Done, Task};
+use super::{JobResult, Task};
 
 /// Changes of one session store's subscription filters (*interests*) on their way into the routing table.
 #[derive(Default)]
@@ -126,7 +126,7 @@ impl Task {
         if !interests.commands.is_empty() {
             interests.is_applying = true;
             let commands = std::mem::take(&mut interests.commands);
-            return self.command(key, commands, Done::Interested(key, answers));
+            return self.command(key, commands, JobResult::Interested(key, answers));
         }
         if std::mem::take(&mut interests.opens) {
             self.on_notice(key, Notice::State(StoreState::Open));

@@ -17,7 +17,7 @@ use glocal_stream::keeper::{Answer, Quota, SiteBroker, Sites};
 
 use super::messages::rights_of;
 use super::sessions::Interests;
-use super::{Done, Task};
+use super::{JobResult, Task};
 use crate::context::home::served_store;
 
 /// Longest time that a home waits until other brokers know the subjects of its streams, in milliseconds.
@@ -85,7 +85,7 @@ impl Task {
             self.opening.remove(&tenant);
             let Some(mut served) = self.served.remove(&tenant) else { continue };
             if let Some(command) = served.port.set_lost_streams(false) {
-                self.command(tenant, vec![command], Done::Nothing);
+                self.command(tenant, vec![command], JobResult::Nothing);
             }
             let (close, unsent) = served.port.close();
             closings.push((tenant, close));
@@ -104,13 +104,13 @@ impl Task {
         let context = Arc::clone(&self.context);
         self.jobs.spawn(async move {
             context.streams.left.review(context.streams.store(), &context.trust).await;
-            Done::Nothing
+            JobResult::Nothing
         });
         let is_store = self.context.shared.tenants().iter().any(|tenant| self.store_in(&tenant.section()).is_some());
         if is_store {
             let store = Arc::clone(self.context.streams.store());
             self.listings += 1;
-            self.jobs.spawn(async move { Done::Listed(store.tenants().await) });
+            self.jobs.spawn(async move { JobResult::Listed(store.tenants().await) });
         }
     }
 
@@ -271,14 +271,14 @@ impl Task {
             commands.extend(served.port.announce(shared, subject, is_used));
         }
         served.is_subscribing = true;
-        self.command(tenant, commands, Done::Subscribed(tenant, held));
+        self.command(tenant, commands, JobResult::Subscribed(tenant, held));
     }
 
     /// Sends answers when other brokers know the current subscriptions of a tenant.
     pub(super) fn await_interest(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
         if !answers.is_empty() {
             let until = self.context.clock.now().plus_millis(HOME_INTEREST_MS_MAX);
-            self.command(tenant, vec![Command::AwaitInterest { tenant, until }], Done::Announced(tenant, answers));
+            self.command(tenant, vec![Command::AwaitInterest { tenant, until }], JobResult::Announced(tenant, answers));
         }
     }
 }

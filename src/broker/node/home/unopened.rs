@@ -12,7 +12,7 @@ use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_stream::store::OwnError;
 
-use super::{Done, Task};
+use super::{JobResult, Task};
 use crate::limits::HOME_OPENING_MAX;
 
 impl Task {
@@ -63,7 +63,7 @@ impl Task {
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
             control.apply(marks(&stored, true)).await;
-            Done::Marked(stored)
+            JobResult::Marked(stored)
         });
     }
 
@@ -104,7 +104,7 @@ impl Task {
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
             control.apply(marks(&known, false)).await;
-            Done::Unmarked
+            JobResult::Unmarked
         });
     }
 }

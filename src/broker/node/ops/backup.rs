@@ -3,12 +3,12 @@
 use std::io::Read;
 use std::path::{Path, absolute};
 
-use glocal_config::{self, Named};
+use glocal_config::{self, NamedPaths};
 use glocal_core::limits::CONFIG_BYTES_MAX;
 use glocal_core::name::TenantId;
 use glocal_core::text::hex;
 use glocal_protocol::backup::{Inventory, StoredTenant};
-use glocal_store::{Keys, Local, Standing};
+use glocal_store::{Keys, Local, TenantState};
 
 use crate::context::Context;
 use crate::start::stored;
@@ -20,7 +20,7 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
     let config = context.config();
     let failed = |error: std::io::Error| StoreError::Command(error.to_string());
     let file = absolute(&config.file).map_err(failed)?;
-    let Named { paths, outside } = named(&config.file, &context.reloader.overrides)?;
+    let NamedPaths { paths, outside } = named(&config.file, &context.reloader.overrides)?;
     let paths = paths.into_iter().map(|(key, path)| absolute(path).map(|path| (key, path)));
     let tenants = context.streams.store().standings().await?.into_iter().map(|(tenant, standing)| StoredTenant {
         tenant: tenant.to_string(),
@@ -43,7 +43,7 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
 }
 
 /// Reads the configuration as the next start would. A backup with a faulty one would give a broker that does not start.
-fn named(file: &Path, overrides: &[(String, String)]) -> Result<Named, StoreError> {
+fn named(file: &Path, overrides: &[(String, String)]) -> Result<NamedPaths, StoreError> {
     let faulty =
         |errors: glocal_config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
     let bytes = glocal_files::read(file, CONFIG_BYTES_MAX);
@@ -84,7 +84,7 @@ impl OfflineStore {
     }
 }
 
-fn parse(stored: &StoredTenant) -> Result<(TenantId, Standing), StoreError> {
+fn parse(stored: &StoredTenant) -> Result<(TenantId, TenantState), StoreError> {
     let tenant = TenantId::parse(&stored.tenant).map_err(|error| StoreError::Command(error.to_string()))?;
-    Ok((tenant, Standing { generation: stored.generation, is_closed: stored.closed, has_rows: stored.has_rows }))
+    Ok((tenant, TenantState { generation: stored.generation, is_closed: stored.closed, has_rows: stored.has_rows }))
 }

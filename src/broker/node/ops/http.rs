@@ -23,7 +23,7 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use super::problems::look::{Patience, look};
+use super::problems::look::{StoreWait, look};
 use super::{metrics, page};
 use crate::accept::accepted;
 use crate::context::Context;
@@ -77,7 +77,7 @@ async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Res
     let is_open = accepted.any(|types| types.contains("application/openmetrics-text"));
     let content_type = if is_open { OPENMETRICS } else { PROMETHEUS };
     let permit = RENDERING.acquire().await;
-    let (figures, look) = tokio::join!(context.streams.figures(), look(&context, None, Patience::Long));
+    let (figures, look) = tokio::join!(context.streams.figures(), look(&context, None, StoreWait::Long));
     let Some(look) = look else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
     // The job holds the permit, because it continues if the client disconnects.
     let render = move || {

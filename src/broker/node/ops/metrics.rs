@@ -26,7 +26,7 @@ use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::problems::look::Look;
+use super::problems::look::Inspection;
 use super::telemetry;
 use crate::context::Context;
 use crate::context::controller::enroll_proxy::Outcome;
@@ -47,8 +47,8 @@ mod sites;
 ///
 /// # Errors
 /// The formatter's error, which a string never causes.
-pub(crate) fn render(context: &Context, streams: Figures, look: Look) -> Result<String, fmt::Error> {
-    let Look { facts, findings, edges } = look;
+pub(crate) fn render(context: &Context, streams: Figures, look: Inspection) -> Result<String, fmt::Error> {
+    let Inspection { facts, findings, edges } = look;
     let refusals = facts.remarks.iter().filter(|remark| remark.reason == Reason::StreamsRefused).count();
     let in_grace = grace::InGrace::of(&facts);
     let mut registry = Registry::with_prefix("glocal");

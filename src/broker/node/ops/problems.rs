@@ -33,7 +33,7 @@ use glocal_protocol::problems::{Level, Problem, Summary};
 use glocal_protocol::status::Status;
 
 use self::facts::Facts;
-use self::look::{Patience, look};
+use self::look::{StoreWait, look};
 use crate::context::Context;
 
 /// Result of [`find`].
@@ -88,7 +88,7 @@ pub fn of_older(status: &Status) -> Findings {
 
 /// Returns this broker's report for its controller, or `None` while the broker ends.
 pub async fn report(context: &Context) -> Option<Report> {
-    let look = look(context, None, Patience::Long).await?;
+    let look = look(context, None, StoreWait::Long).await?;
     let release = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
     let release = release.map(|number| number.parse().unwrap_or(0));
     let backup = look.facts.backup.unwrap_or_default();

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
-use self::recent::Recent;
+use self::recent::LogTail;
 
 /// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than
 /// 500 bytes.
@@ -31,14 +31,14 @@ const LOG_DRAIN_MS_MAX: u64 = 5_000;
 /// Queue of log lines. It is never dropped, because its guard would wait for a reader that is gone, and report this on
 /// standard output.
 static QUEUE: OnceLock<(NonBlocking, WorkerGuard)> = OnceLock::new();
-static RECENT: Mutex<Recent> = Mutex::new(Recent::EMPTY);
+static RECENT: Mutex<LogTail> = Mutex::new(LogTail::EMPTY);
 /// Number of writes, and number of those that failed.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 static FAILED: AtomicU64 = AtomicU64::new(0);
 /// Number of times that the writer has reached the mark of [`finish`].
 static MARKS: AtomicU64 = AtomicU64::new(0);
 /// Pause between checks of the writer at the end of the broker.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Standard error, for the thread that writes the log.
 struct Output {
@@ -131,6 +131,6 @@ pub fn finish() {
         }
         // An empty line is the mark. A full queue refuses it, so it is sent until it arrives.
         let _ = writer.write_all(b"");
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -13,7 +13,7 @@ mod responder;
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{
-    Bundle, Piece, Revocation, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor,
+    Bundle, EncodedSection, Revocation, SectionDigest, TenantAnswer, TenantChange, TenantRefusal, successor,
 };
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::{TENANT_CHANGES_MS_MIN, TENANT_PART_BYTES_MAX};
@@ -26,7 +26,7 @@ use glocal_wire::bundle::{encode_answer, encode_section};
 use crate::audit;
 use crate::context::Context;
 use crate::context::reloader::resigner::{Administration, Served, Waiting};
-use crate::context::reloader::{Held, Reloader, Resigner};
+use crate::context::reloader::{Reloader, Resigner, UpdateState};
 
 /// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle
 /// first.
@@ -124,8 +124,8 @@ impl Reloader {
         &self,
         context: &Context,
         resigner: &Resigner,
-        held: &mut Held,
-        changes: Vec<(SectionDigest, Piece)>,
+        held: &mut UpdateState,
+        changes: Vec<(SectionDigest, EncodedSection)>,
     ) -> Result<(), String> {
         let state = held.signer_state(context, &resigner.signer).map_err(|error| error.to_string())?;
         let now = unix_now();
@@ -148,7 +148,7 @@ fn changed(
     administrator: &Principal,
     change: &TenantChange,
     further: &[Revocation],
-) -> Result<Piece, String> {
+) -> Result<EncodedSection, String> {
     let section = bundle.changed(administrator, change, further, unix_now());
     let section = section.map_err(|refusal| refusal.to_string())?;
     let answer = TenantAnswer { version: u64::MAX, digest: change.base, part: section.rules_part() };
@@ -161,5 +161,5 @@ fn changed(
         ));
     }
     let bytes = encode_section(&section).map_err(|error| error.to_string())?;
-    Ok(Piece { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
+    Ok(EncodedSection { section: Arc::new(section), digest: glocal_pki::sha256(&bytes), bytes: bytes.into() })
 }

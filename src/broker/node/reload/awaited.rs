@@ -1,5 +1,5 @@
 //! Tells operators which tenants still wait for their newer *section*, the tenant's part of the signed rules
-//! (`glocal_core::access::bundle::Holding`).
+//! (`glocal_core::access::bundle::HeldBundle`).
 
 use std::collections::BTreeSet;
 

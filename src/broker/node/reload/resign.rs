@@ -11,9 +11,9 @@ use glocal_os::clock::unix_now;
 
 use crate::context::Context;
 use crate::context::reloader::resigner::{Failed, Fault};
-use crate::context::reloader::{Held, Reloader};
+use crate::context::reloader::{Reloader, UpdateState};
 use crate::state_dir;
-use crate::trust::{BundleSigner, Roots, Unsigned, verify_head};
+use crate::trust::{BundleSigner, Roots, UnverifiedHead, verify_head};
 
 impl Reloader {
     /// Signs the contents of the bundle again, if this node is the re-signer and the time has come.
@@ -53,7 +53,7 @@ enum Done {
     Signed(Box<SignedHead>),
 }
 
-impl Held {
+impl UpdateState {
     /// Signs the next version, if the time has come. Does not apply the new bundle.
     fn resign(&self, context: &Context, signer: &BundleSigner) -> Result<Done, Failed> {
         let state = self.signer_state(context, signer)?;
@@ -87,7 +87,7 @@ impl Held {
         let signed = self.holding.signed();
         let trust = context.trust();
         let roots = trust.configured_roots();
-        let in_force = Unsigned {
+        let in_force = UnverifiedHead {
             certificate: signed.certificate.clone(),
             head: signed.bytes.clone(),
             signature: signed.signature.clone(),
@@ -110,7 +110,7 @@ impl Held {
 
     fn verify(
         &self,
-        head: Unsigned,
+        head: UnverifiedHead,
         roots: &Roots,
         now: UnixTime,
     ) -> Result<SignedHead, crate::trust::BundleFileError> {

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Piece, Restored, amendment};
+use glocal_core::access::bundle::{EncodedSection, Restored, amendment};
 use glocal_os::clock::unix_now;
 use glocal_wire::bundle::encode_section;
 
 use crate::context::Context;
 use crate::context::reloader::resigner::{Failed, Fault};
-use crate::context::reloader::{Held, Reloader, Resigner};
+use crate::context::reloader::{Reloader, Resigner, UpdateState};
 
 impl Reloader {
     /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The periodic check
     /// repeats a failed attempt.
-    pub(super) async fn restore(&self, context: &Context, held: &mut Held) {
+    pub(super) async fn restore(&self, context: &Context, held: &mut UpdateState) {
         let Some(resigner) = self.resigner() else { return };
         if held.holding.signed().head.resigner.as_ref() != Some(&held.raw.node) {
             return;
@@ -42,7 +42,7 @@ impl Reloader {
         &self,
         context: &Context,
         resigner: &Resigner,
-        held: &mut Held,
+        held: &mut UpdateState,
         restored: Vec<Restored>,
     ) -> Result<(), Failed> {
         let state = held.signer_state(context, &resigner.signer)?;
@@ -53,7 +53,7 @@ impl Reloader {
                 encode_section(&section).map_err(|error| Failed::Fault(Fault::Unverified, error.to_string()))?;
             let digest = glocal_pki::sha256(&bytes);
             next.replace(&base, digest, section.id());
-            pieces.push(Piece { section: Arc::new(section), digest, bytes: bytes.into() });
+            pieces.push(EncodedSection { section: Arc::new(section), digest, bytes: bytes.into() });
         }
         let signed = held.sign(context, &resigner.signer, next, unix_now())?;
         let result = held.offer(context, signed, pieces, false).await;

@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::context::reloader::Reloader;
 
 /// Interval between the checks.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Step back of the wall clock that counts as a correction, in seconds.
 const CORRECTION_SECONDS: i64 = 2;
 
@@ -58,7 +58,7 @@ pub(crate) async fn watch(context: Context) {
     let mut notices = Notices::default();
     let mut compared = Arc::downgrade(&context.reloader.holding());
     let mut looked_at = unix_now();
-    let mut ticks = tokio::time::interval(LOOK);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {

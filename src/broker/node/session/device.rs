@@ -69,7 +69,7 @@ struct Device<S> {
 }
 
 /// Events of one round: that of the stream or the timer, and true if the machine has work.
-type Round = (Option<io::Result<Event>>, bool);
+type Wakeup = (Option<io::Result<Event>>, bool);
 
 impl<S: Transport> Device<S> {
     async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
@@ -117,7 +117,7 @@ impl<S: Transport> Device<S> {
     }
 
     /// Polls both directions each time, so that a client that sends without a pause still gets its messages.
-    fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Round> {
+    fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Wakeup> {
         let Session { pump, buffer, machine, effects, waits, context, .. } = &mut *self.session;
         let activity = match waits {
             Some(_) => Activity::Waiting,
@@ -138,7 +138,7 @@ impl<S: Transport> Device<S> {
         }
     }
 
-    async fn on_round(&mut self, (event, has_work): Round, now: Time) -> Result<(), End<MqttEnd>> {
+    async fn on_round(&mut self, (event, has_work): Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
         let is_timer = matches!(event, Some(Ok(Event::Timer)));
         match event {
             Some(Ok(Event::Timer)) => self.look(now)?,

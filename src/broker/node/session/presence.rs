@@ -7,7 +7,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::SESSION_BUFFER_BYTES;
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::quota::memory::{Aside, NameClaim, Reserved};
+use glocal_core::quota::memory::{NameClaim, Reserved, SetAside};
 use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 use glocal_os::clock::unix_now;
@@ -23,7 +23,7 @@ pub(super) struct Presence {
     name: Name,
     _memory: Reserved,
     _claim: NameClaim,
-    _buffers: Aside,
+    _buffers: SetAside,
 }
 
 impl Presence {

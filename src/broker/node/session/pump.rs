@@ -90,7 +90,7 @@ pub(super) struct Pump<S> {
     parts: Vec<Bytes>,
     /// Maximum number of bytes in one write, as the stream was last told.
     write_bytes: usize,
-    taken: Taken,
+    taken: DequeuedBytes,
     /// Memory of the output while the client does not read, if the tenant is known.
     writing: Option<Charge>,
     drops: Drops,
@@ -116,14 +116,14 @@ pub(super) struct Pump<S> {
 /// Bytes that have left the lanes and are still in memory. A frame stays in memory as a whole until its last byte is
 /// written.
 #[derive(Debug, Default)]
-struct Taken {
+struct DequeuedBytes {
     /// The last write, and the earlier parts of its first frame.
     held: usize,
     /// Upper bound for the taken bytes of a frame whose rest is in the lanes.
     begun: usize,
 }
 
-impl Taken {
+impl DequeuedBytes {
     /// Notes a write of `bytes`. Before it, the lanes had `unfinished` bytes of a frame that was begun.
     const fn add(&mut self, unfinished: usize, bytes: usize) {
         self.held = bytes + if unfinished > 0 { self.begun } else { 0 };
@@ -140,7 +140,7 @@ impl<S: Transport> Pump<S> {
             out: VecDeque::new(),
             parts: Vec::new(),
             write_bytes: WRITE_BYTES,
-            taken: Taken::default(),
+            taken: DequeuedBytes::default(),
             writing: None,
             drops: Drops::new(),
             account: None,
@@ -473,7 +473,7 @@ mod tests {
 
     #[test]
     fn a_large_frame_is_held_until_the_write_after_its_last_byte() {
-        let mut taken = Taken::default();
+        let mut taken = DequeuedBytes::default();
         let mut write = |unfinished, bytes| {
             taken.add(unfinished, bytes);
             taken.held

@@ -142,10 +142,9 @@ fn check_cell(config: &Config, database: &Database) -> Vec<Problem> {
         ("stream_store_password_file", database.password().err().map(|error| error.report())),
         ("stream_key_file", key),
     ];
-    let of_tls = config
-        .stream_store
-        .as_ref()
-        .and_then(|store| home::database_tls(store, home::Leniency::default(), &glocal_store::Wording::CELL).err());
+    let of_tls = config.stream_store.as_ref().and_then(|store| {
+        home::database_tls(store, home::Leniency::default(), &glocal_store::SettingNames::CELL).err()
+    });
     let found = of_tls.into_iter().chain(found.into_iter().filter_map(|(key, text)| Some((key, text?))));
     found.map(|(key, text)| Problem::new(Location::file(&config.file), key, text)).collect()
 }

@@ -4,7 +4,7 @@
 //! refused only if the operator expects contents from it that are not in force.
 
 use glocal_config::Config;
-use glocal_core::access::bundle::{Holding, Standing};
+use glocal_core::access::bundle::{HeadRelation, HeldBundle};
 use glocal_core::time::UnixTime;
 
 use crate::context::reloader::{BundleRefusal, Refused};
@@ -14,9 +14,9 @@ use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bun
 ///
 /// A file that `was_accepted` has been replaced by a later bundle of the operator, which is no refusal. But it is
 /// refused if one of its revocations has no effect, or if it was signed after the bundle in force.
-pub(crate) fn refusal_of_older(held: &Holding, file: &BundleFile, was_accepted: bool) -> Option<Refused> {
+pub(crate) fn refusal_of_older(held: &HeldBundle, file: &BundleFile, was_accepted: bool) -> Option<Refused> {
     let head = &file.signed.head;
-    if held.standing(head, &file.signed.digest) != Standing::Older {
+    if held.standing(head, &file.signed.digest) != HeadRelation::Older {
         return None;
     }
     let lacking = held.bundle().lacks(head, &file.pieces)?;
@@ -42,7 +42,7 @@ pub(crate) fn read_superseded(
     config: &Config,
     roots: &Roots,
     error: &BundleFileError,
-    held: &Holding,
+    held: &HeldBundle,
     now: UnixTime,
 ) -> Option<BundleFile> {
     if !is_only_old(error) {
@@ -54,7 +54,7 @@ pub(crate) fn read_superseded(
         other => other,
     };
     let file = file.ok()?;
-    (held.standing(&file.signed.head, &file.signed.digest) == Standing::Older).then_some(file)
+    (held.standing(&file.signed.head, &file.signed.digest) == HeadRelation::Older).then_some(file)
 }
 
 /// Returns the refusal of a file that cannot be used.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use glocal_config::Config;
-use glocal_core::access::bundle::{BundleError, Earlier, Holding, Standing, TenantChanges};
+use glocal_core::access::bundle::{BundleError, HeadRelation, HeldBundle, SupersededSections, TenantChanges};
 use glocal_core::time::{Time, UnixTime};
 use glocal_files::SECRET;
 use glocal_wire::bundle::{EarlierSections, Envelope};
@@ -46,7 +46,7 @@ pub(crate) struct Findings {
 /// # Errors
 /// The error of the configured file. If the file is only too old, or of another root, the stored bundle is used alone.
 /// Also fails if a later release wrote the stored bundle.
-pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<Holding, BundleLoadError> {
+pub(crate) fn newest(config: &Config, roots: &Roots, now: UnixTime) -> Result<HeldBundle, BundleLoadError> {
     newest_with_findings(config, roots, now).map(|(holding, _)| holding)
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn newest_with_findings(
     config: &Config,
     roots: &Roots,
     now: UnixTime,
-) -> Result<(Holding, Findings), BundleLoadError> {
+) -> Result<(HeldBundle, Findings), BundleLoadError> {
     let signers = signers(config, roots, now);
     let read = |path: &Path| -> Result<BundleFile, BundleLoadError> {
         let mut file = read_bundle_file(path, roots, config.bundle_min_version, now)?;
@@ -113,31 +113,31 @@ impl Findings {
 
     /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to
     /// have been.
-    fn compare(&mut self, held: &Holding, file: &BundleFile) {
+    fn compare(&mut self, held: &HeldBundle, file: &BundleFile) {
         self.refused = refusal_of_older(held, file, true);
         self.accepted = self.refused.is_none().then_some(file.signed.digest);
     }
 }
 
-fn hold(file: BundleFile, now: UnixTime) -> Result<Holding, BundleError> {
-    Holding::new(file.signed, file.pieces)?.restored(file.earlier, now)
+fn hold(file: BundleFile, now: UnixTime) -> Result<HeldBundle, BundleError> {
+    HeldBundle::new(file.signed, file.pieces)?.restored(file.earlier, now)
 }
 
 /// Applies the configured file to the stored bundle.
 fn join(
-    held: Holding,
+    held: HeldBundle,
     file: BundleFile,
     config: &Config,
     now: UnixTime,
     findings: &mut Findings,
-) -> Result<Holding, BundleError> {
+) -> Result<HeldBundle, BundleError> {
     match held.standing(&file.signed.head, &file.signed.digest) {
-        Standing::Foreign => {
+        HeadRelation::Foreign => {
             findings.accepted = Some(file.signed.digest);
             findings.tenant_changes = TenantChanges::default();
             hold(file, now)
         }
-        Standing::Equivocates => {
+        HeadRelation::Equivocates => {
             let epoch = file.signed.head.epoch;
             let version = file.signed.head.version;
             let text =
@@ -145,7 +145,7 @@ fn join(
             findings.refused = Some(Refused::new(BundleRefusal::Equivocation, text));
             Ok(held)
         }
-        Standing::Newer | Standing::Same | Standing::Older => {
+        HeadRelation::Newer | HeadRelation::Same | HeadRelation::Older => {
             findings.compare(&held, &file);
             let complete = file.is_for(&config.node);
             held.renewed(file.signed, file.pieces, complete, now)
@@ -156,8 +156,8 @@ fn join(
 /// Reads the bundle in `state_dir`. Returns `None` if there is none that can be used.
 fn stored(
     file: &Path,
-    read: impl Fn(&Path) -> Result<Holding, BundleLoadError>,
-) -> Result<Option<Holding>, BundleLoadError> {
+    read: impl Fn(&Path) -> Result<HeldBundle, BundleLoadError>,
+) -> Result<Option<HeldBundle>, BundleLoadError> {
     if !file.exists() {
         return Ok(None);
     }
@@ -176,12 +176,12 @@ fn stored(
 ///
 /// # Errors
 /// The file system's error, or the bundle is too large for a file.
-pub(crate) fn store(config: &Config, holding: &Holding) -> std::io::Result<()> {
+pub(crate) fn store(config: &Config, holding: &HeldBundle) -> std::io::Result<()> {
     glocal_files::replace(&path(config), &encode(holding)?, SECRET)
 }
 
 /// Returns the file that [`store`] writes.
-pub(crate) fn encode(holding: &Holding) -> std::io::Result<Vec<u8>> {
+pub(crate) fn encode(holding: &HeldBundle) -> std::io::Result<Vec<u8>> {
     let signed = holding.signed();
     let sections = holding.pieces().map(|piece| piece.bytes.to_vec()).collect();
     let mut envelope =
@@ -190,7 +190,7 @@ pub(crate) fn encode(holding: &Holding) -> std::io::Result<Vec<u8>> {
     envelope.encode().map_err(std::io::Error::other)
 }
 
-fn earlier(earlier: &Earlier) -> EarlierSections {
+fn earlier(earlier: &SupersededSections) -> EarlierSections {
     EarlierSections {
         until: earlier.until.0,
         bundle_key_cert: earlier.signed.certificate.to_vec(),

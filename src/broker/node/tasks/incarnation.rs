@@ -22,7 +22,7 @@ use crate::trust::{NodeLinkCrypto, admit_by};
 
 /// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock,
 /// whose correction wakes no task.
-const LOOK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Starts a new incarnation whenever a report requires one, until the node ends.
 pub(crate) async fn watch(context: Context) {
@@ -40,7 +40,7 @@ pub(crate) async fn watch(context: Context) {
         incarnations.refuse(reports.refused);
         let now = context.clock.now();
         let until = match incarnations.next(context.shared.incarnation(), clock::unix_ms(), now) {
-            NextIncarnation::Stay => now.plus_millis(LOOK_MS),
+            NextIncarnation::Stay => now.plus_millis(POLL_INTERVAL_MS),
             NextIncarnation::Wait(until) => until,
             NextIncarnation::Begin(incarnation) => {
                 // The next attempt must wait, even if this one fails.

@@ -9,7 +9,7 @@ use glocal_core::deny::Deny;
 use glocal_core::time::UnixTime;
 use glocal_os::clock::unix_now;
 use glocal_pki::pinned;
-use glocal_store::Wording;
+use glocal_store::SettingNames;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key};
 use rustls::sign::CertifiedKey;
@@ -40,7 +40,7 @@ pub(crate) struct DatabaseVerifier {
     /// All certificates of the file, with [`Leniency::pins_any_form`].
     pinned: Vec<CertificateDer<'static>>,
     pub(super) leniency: Leniency,
-    wording: &'static Wording,
+    wording: &'static SettingNames,
 }
 
 #[derive(Debug)]
@@ -52,7 +52,11 @@ enum Trusted {
 
 impl DatabaseVerifier {
     /// Reads the file of `stream_store_ca`.
-    pub(crate) fn load(file: &Path, leniency: Leniency, wording: &'static Wording) -> Result<Self, CredentialError> {
+    pub(crate) fn load(
+        file: &Path,
+        leniency: Leniency,
+        wording: &'static SettingNames,
+    ) -> Result<Self, CredentialError> {
         let of_file = |flaw: Flaw| flaw.of(file.display());
         let text = read_file(file).map_err(of_file)?;
         let trusted = trusted_by(&text, unix_now()).map_err(of_file)?;
@@ -166,7 +170,7 @@ impl ServerCertVerifier for DatabaseVerifier {
         let reason = match self.flaw_of(&chain, now) {
             None if self.accepts_host(end_entity, host) => return Ok(ServerCertVerified::assertion()),
             None => {
-                let Wording { url, skip_host_check, .. } = self.wording;
+                let SettingNames { url, skip_host_check, .. } = self.wording;
                 let waiver = skip_host_check.map(|setting| format!(", or add {setting}")).unwrap_or_default();
                 format!("it is not for this host; {url} must name the host as a subjectAltName does{waiver}")
             }

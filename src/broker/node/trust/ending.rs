@@ -40,7 +40,7 @@ pub(crate) struct Certificates {
 
 /// Memory of the clients that have come with a certificate that ends soon, or is not valid.
 #[derive(Debug)]
-pub(crate) struct Ending {
+pub(crate) struct ExpiryTracker {
     tenants: Mutex<BTreeMap<TenantId, Clients>>,
     clock: Clock,
 }
@@ -67,13 +67,13 @@ struct Sorted {
     early: ClientNames,
 }
 
-impl Default for Ending {
+impl Default for ExpiryTracker {
     fn default() -> Self {
         Self { tenants: Mutex::default(), clock: Clock::start() }
     }
 }
 
-impl Ending {
+impl ExpiryTracker {
     /// Notes a new connection. Returns the end of its certificate if that is soon, unless the client is already known
     /// for it.
     pub(crate) fn note(&self, client: &Principal, date: UnixTime) -> Option<UnixTime> {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{BundleError, Earlier, Head, Piece, SignedHead};
+use glocal_core::access::bundle::{BundleError, EncodedSection, Head, SignedHead, SupersededSections};
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
@@ -82,11 +82,11 @@ pub struct BundleFile {
     /// Signed head.
     pub signed: SignedHead,
     /// Sections that the head lists.
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<EncodedSection>,
     /// Broker for which the file was made. It should have exactly these sections.
     pub node: Option<String>,
     /// Older sections that await their successors.
-    pub earlier: Vec<Earlier>,
+    pub earlier: Vec<SupersededSections>,
 }
 
 /// Reads a bundle file, and verifies its head and sections. Does not check that they are consistent.
@@ -116,14 +116,15 @@ pub fn read_bundle(
     now: UnixTime,
 ) -> Result<BundleFile, BundleFileError> {
     let Envelope { bundle_key_cert, head, signature, sections, node, earlier } = Envelope::decode(file)?;
-    let unsigned = Unsigned { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
+    let unsigned =
+        UnverifiedHead { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
     let signed = verify_head(unsigned, roots, minimum_version, now)?;
     let pieces = listed_pieces(&signed.head, sections)?;
     let earlier = earlier.into_iter().map(|sections| read_earlier(sections, roots, now)).collect::<Result<_, _>>()?;
     Ok(BundleFile { signed, pieces, node, earlier })
 }
 
-fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<Piece>, BundleFileError> {
+fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<EncodedSection>, BundleFileError> {
     let piece = |(index, bytes): (usize, Vec<u8>)| {
         section_piece(head, bytes.into())?.ok_or(BundleFileError::SectionDigest { index })
     };
@@ -132,13 +133,14 @@ fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<Piece>, Bund
 
 /// Verifies older sections that await their successors. Their head may have expired, because the current one still
 /// lists their ids.
-fn read_earlier(earlier: EarlierSections, roots: &Roots, now: UnixTime) -> Result<Earlier, BundleFileError> {
+fn read_earlier(earlier: EarlierSections, roots: &Roots, now: UnixTime) -> Result<SupersededSections, BundleFileError> {
     let EarlierSections { until, bundle_key_cert, head, signature, sections } = earlier;
-    let unsigned = Unsigned { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
+    let unsigned =
+        UnverifiedHead { certificate: bundle_key_cert.into(), head: head.into(), signature: signature.into() };
     let head = unsigned.verify(roots, now)?;
     let pieces = listed_pieces(&head, sections)?;
     let pieces = pieces.into_iter().map(|piece| (piece.section.tenant.clone(), piece)).collect();
-    Ok(Earlier { signed: Arc::new(unsigned.signed(head)), until: UnixTime(until), ended: false, pieces })
+    Ok(SupersededSections { signed: Arc::new(unsigned.signed(head)), until: UnixTime(until), ended: false, pieces })
 }
 
 impl BundleFile {
@@ -150,7 +152,7 @@ impl BundleFile {
 
 /// Head whose signature was not verified yet.
 #[derive(Clone, Debug)]
-pub struct Unsigned {
+pub struct UnverifiedHead {
     /// Certificate of the bundle key, in DER.
     pub certificate: Bytes,
     /// Bytes of the head.
@@ -159,7 +161,7 @@ pub struct Unsigned {
     pub signature: Bytes,
 }
 
-impl Unsigned {
+impl UnverifiedHead {
     fn verify(&self, roots: &Roots, now: UnixTime) -> Result<Head, HeadError> {
         glocal_pki::verify_head(&self.certificate, &self.head, &self.signature, roots, now)
     }
@@ -176,7 +178,7 @@ impl Unsigned {
 /// # Errors
 /// The first error.
 pub fn verify_head(
-    unsigned: Unsigned,
+    unsigned: UnverifiedHead,
     roots: &Roots,
     minimum_version: u64,
     now: UnixTime,
@@ -195,11 +197,11 @@ pub fn verify_head(
 ///
 /// # Errors
 /// The error of the decoder.
-pub fn section_piece(head: &Head, bytes: Bytes) -> Result<Option<Piece>, BundleFileError> {
+pub fn section_piece(head: &Head, bytes: Bytes) -> Result<Option<EncodedSection>, BundleFileError> {
     let digest = sha256(&bytes);
     if head.section(&digest).is_none() {
         return Ok(None);
     }
     let section = Arc::new(decode_section(&bytes)?);
-    Ok(Some(Piece { section, digest, bytes }))
+    Ok(Some(EncodedSection { section, digest, bytes }))
 }

@@ -18,7 +18,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject;
 
 use super::credential::{CredentialError, Flaw, NamedPem, certificates, read_file};
-use super::signed::Unsigned;
+use super::signed::UnverifiedHead;
 
 /// Key that signs bundles, with its certificate.
 pub struct BundleSigner {
@@ -113,10 +113,10 @@ impl BundleSigner {
     ///
     /// # Errors
     /// An error if the head cannot be encoded.
-    pub fn sign(&self, head: &Head) -> Result<Unsigned, BundleCodecError> {
+    pub fn sign(&self, head: &Head) -> Result<UnverifiedHead, BundleCodecError> {
         let head = encode_head(head)?;
         let key = self.key.lock();
         let signature = Bytes::copy_from_slice(key.pair.sign(&head).as_ref());
-        Ok(Unsigned { certificate: key.certificate.clone(), head: head.into(), signature })
+        Ok(UnverifiedHead { certificate: key.certificate.clone(), head: head.into(), signature })
     }
 }

@@ -14,20 +14,20 @@ use glocal_core::keys::TenantKey;
 use glocal_core::limits::USAGE_SAMPLE_MS;
 use glocal_core::name::SiteName;
 use glocal_core::tenant::Tenant;
-use glocal_core::usage::{Calendar, Day, Ending, Figure, Heading, Record, RecordError, Row};
+use glocal_core::usage::{Calendar, Day, Figure, Heading, Record, RecordEnd, RecordError, Row};
 use glocal_os::clock::unix_now;
 use glocal_os::random::rand_u64;
 use glocal_stream::home::Survey;
 use parking_lot::Mutex;
 
-use super::Shelf;
+use super::RecordDirectory;
 use crate::context::Context;
 
 /// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of
 /// the record.
 const APPENDED_BYTES: usize = 256 * 1024;
 /// Interval at which the task looks for a new day or a new bundle.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time in which the sessions of revoked clients end, in milliseconds.
 const SETTLE_MS: u64 = 1_500;
 
@@ -37,7 +37,7 @@ pub(crate) struct Meter(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    shelf: Shelf,
+    shelf: RecordDirectory,
     record: Record,
     calendar: Calendar,
     /// Stored sizes at the last sample. A pause carries these over, because the record has only the day's peaks.
@@ -70,7 +70,7 @@ fn random_id() -> u32 {
 impl Meter {
     /// Ends the record of the previous run, and begins one.
     pub(crate) fn start(context: &Context) -> Self {
-        let shelf = Shelf::own(&context.config().state_dir);
+        let shelf = RecordDirectory::own(&context.config().state_dir);
         let mut record = Record::new(Day::of(unix_now()), random_id());
         let mut unshelved = Vec::new();
         let mut calendar = Calendar::default();
@@ -78,10 +78,10 @@ impl Meter {
         match shelf.current() {
             Ok(None) => {}
             Ok(Some(Ok(mut previous))) => {
-                if previous.heading.ending == Ending::Open {
-                    previous.heading.ending = Ending::Killed;
+                if previous.heading.ending == RecordEnd::Open {
+                    previous.heading.ending = RecordEnd::Killed;
                 }
-                record.heading.follows_loss = previous.heading.ending == Ending::Killed;
+                record.heading.follows_loss = previous.heading.ending == RecordEnd::Killed;
                 latest = shelf.latest_sizes(&previous).unwrap_or_else(|| previous.clone());
                 unshelved = calendar.turn(previous, &latest, record.heading.day, random_id);
             }
@@ -117,7 +117,7 @@ impl Meter {
         let mut due = context.clock.now();
         let mut is_settling = false;
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let present = circumstances();
             if present == known && context.clock.now() < due {
                 continue;
@@ -150,7 +150,7 @@ impl Meter {
 }
 
 /// Keeps a file that this release cannot read, so that nothing overwrites it.
-fn set_aside(shelf: &Shelf, result: io::Result<Option<Result<Record, RecordError>>>) {
+fn set_aside(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, RecordError>>>) {
     let cause = match result {
         Ok(read) => read.and_then(Result::err).map(|error| error.to_string()).unwrap_or_default(),
         Err(error) => error.to_string(),
@@ -174,7 +174,7 @@ fn since_of(tenant: &Tenant) -> i64 {
 impl State {
     /// Without `today`, the record ends.
     fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) -> Sampled {
-        if self.record.heading.ending != Ending::Open {
+        if self.record.heading.ending != RecordEnd::Open {
             return Sampled::Unsaved;
         }
         let mut has_new_revocation = false;
@@ -234,7 +234,7 @@ impl State {
 
     fn end_record(&mut self, next: Option<Day>) {
         self.record.take_changes();
-        self.record.heading.ending = if next.is_some() { Ending::Midnight } else { Ending::Stopped };
+        self.record.heading.ending = if next.is_some() { RecordEnd::Midnight } else { RecordEnd::Stopped };
         if let Some(day) = next {
             let ended = std::mem::replace(&mut self.record, Record::new(day, random_id()));
             self.unshelved.extend(self.calendar.turn(ended, &self.latest, day, random_id));

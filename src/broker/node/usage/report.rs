@@ -6,10 +6,10 @@ use std::path::Path;
 
 use glocal_core::name::NodeId;
 use glocal_core::time::UnixTime;
-use glocal_core::usage::{By, Day, Ending, FIGURES, GapKind, Record, Sum, Summary};
+use glocal_core::usage::{By, Day, FIGURES, GapKind, Record, RecordEnd, Sum, Summary};
 use serde::{Deserialize, Serialize};
 
-use super::Shelf;
+use super::RecordDirectory;
 
 /// Subject of a report.
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ fn row(sum: Sum, by: By) -> ReportRow {
 /// The records of one broker.
 struct Source {
     broker: NodeId,
-    shelf: Shelf,
+    shelf: RecordDirectory,
     names: Vec<(Day, String)>,
     /// Day and text of the record in which this broker counts.
     current: Option<(Day, String)>,
@@ -123,7 +123,7 @@ impl Source {
         let text =
             self.shelf.text(name).or_else(|_| self.shelf.text(name.trim_end_matches(".open"))).unwrap_or_default();
         let Some(Ok(mut record)) = self.closed.contains(name).then(|| Record::parse(&text)) else { return text };
-        record.heading.ending = Ending::Stopped;
+        record.heading.ending = RecordEnd::Stopped;
         record.text()
     }
 
@@ -137,16 +137,17 @@ impl Source {
 }
 
 fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::Result<Vec<Source>> {
-    let shelf = Shelf::own(state_dir);
+    let shelf = RecordDirectory::own(state_dir);
     // The broker shelves a record before it begins the next one. In this order, a record is never missed.
     let current = shelf.current()?.and_then(Result::ok);
     let names = shelf.list()?;
     let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.heading.name()));
     let current = current.map(|record| (record.heading.day, record.text()));
     let mut sources = vec![Source { broker: own.clone(), shelf, names, current, closed: BTreeSet::new() }];
-    let others: BTreeSet<_> = Shelf::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
+    let others: BTreeSet<_> =
+        RecordDirectory::brokers(state_dir)?.into_iter().chain(expected.iter().cloned()).collect();
     for broker in others.into_iter().filter(|broker| broker != own) {
-        let shelf = Shelf::of(state_dir, &broker);
+        let shelf = RecordDirectory::of(state_dir, &broker);
         sources.push(Source { broker, names: shelf.list()?, closed: shelf.closed()?, shelf, current: None });
     }
     Ok(sources)
@@ -229,7 +230,7 @@ mod tests {
             let gaps = report(state_dir.path(), &own, question).unwrap().gaps;
             Vec::from_iter(gaps.into_iter().map(|gap| (gap.marked, gap.removed)))
         };
-        let shelf = Shelf::of(state_dir.path(), &gone);
+        let shelf = RecordDirectory::of(state_dir.path(), &gone);
         let mut record = Record::new(Day(11), 1);
         shelf.put(record.clone()).unwrap();
         assert_eq!(gaps(), [(true, true)]);
@@ -240,7 +241,7 @@ mod tests {
         assert_eq!(gaps(), [], "a late upload changes nothing");
 
         let mut of_namesake = Record::new(Day(15), 2);
-        of_namesake.heading.ending = Ending::Stopped;
+        of_namesake.heading.ending = RecordEnd::Stopped;
         shelf.put(of_namesake).unwrap();
         assert_eq!(gaps(), [], "no broker had the name in between");
     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use glocal_core::limits::USAGE_DAYS_MAX;
 use glocal_core::name::NodeId;
-use glocal_core::usage::{Day, Ending, Record, RecordError};
+use glocal_core::usage::{Day, Record, RecordEnd, RecordError};
 use glocal_files::SECRET;
 
 /// Maximum number of records that the controller keeps of one broker: ten years with some restarts. Then the oldest go.
@@ -29,9 +29,9 @@ const CLOSED: &str = "closed-";
 
 /// Directory with the records of one broker.
 #[derive(Clone, Debug)]
-pub struct Shelf(PathBuf);
+pub struct RecordDirectory(PathBuf);
 
-impl Shelf {
+impl RecordDirectory {
     /// Returns the broker's own.
     #[must_use]
     pub fn own(state_dir: &Path) -> Self {
@@ -130,7 +130,7 @@ impl Shelf {
         for known in known.into_iter().flatten().flatten() {
             record = known.merged(record);
         }
-        let is_open = record.heading.ending == Ending::Open;
+        let is_open = record.heading.ending == RecordEnd::Open;
         self.write(&self.0.join(if is_open { &open_name } else { &name }), &record.text())?;
         if had_open && !is_open { glocal_files::remove(&self.0.join(open_name)) } else { Ok(()) }
     }

@@ -13,7 +13,7 @@ use crate::segment::{self, Pointer, SegmentMaker};
 use crate::stamp::{Mismatch, Recorded, Stamper};
 
 /// Segments as an opening finds them.
-pub(super) struct Found {
+pub(super) struct FoundSegments {
     pub(super) stamper: Stamper,
     /// Segments that a release without stamps has written.
     unstamped: Vec<u64>,
@@ -21,7 +21,11 @@ pub(super) struct Found {
 
 impl Embedded {
     /// Compares all stamps with the database. `segments` has the length of each one.
-    pub(super) fn check_stamps(&self, recorded: Recorded, segments: &BTreeMap<u64, u64>) -> Result<Found, StoreError> {
+    pub(super) fn check_stamps(
+        &self,
+        recorded: Recorded,
+        segments: &BTreeMap<u64, u64>,
+    ) -> Result<FoundSegments, StoreError> {
         let of_log = Log::read_stamp(&self.disk, self.limits.log_bytes)?;
         if let Some(Err(mismatch)) = of_log.map(|stamp| recorded.check_log(stamp)) {
             let bytes = self.limits.log_bytes;
@@ -42,7 +46,7 @@ impl Embedded {
             }
         }
         let stamper = Stamper::new(recorded, Stamper::newest(stamps.into_iter()), [new_id()?, new_id()?]);
-        Ok(Found { stamper, unstamped })
+        Ok(FoundSegments { stamper, unstamped })
     }
 
     pub(super) fn stray_segment(&self, number: u64, mismatch: Mismatch) -> StoreError {
@@ -50,7 +54,7 @@ impl Embedded {
     }
 }
 
-impl Found {
+impl FoundSegments {
     /// Returns the segments of an earlier release that neither the last checkpoint nor the changes since then know. A
     /// crash can leave such a segment, but so can a database from a backup.
     pub(super) fn strays(&self, next_segment: u64, changes: &[(u64, Edit)]) -> Vec<u64> {

@@ -14,7 +14,7 @@ use crate::{Keys, StoreError};
 
 /// State of a tenant that its export does not bring back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct TenantState {
     /// Generation of the store that has written the rows.
     pub generation: u32,
     /// True if the tenant was closed for a move.
@@ -42,11 +42,11 @@ impl EncryptedStore {
     ///
     /// # Errors
     /// The database does not open.
-    pub fn standings(&self) -> Result<Vec<(TenantId, Standing)>, StoreError> {
+    pub fn standings(&self) -> Result<Vec<(TenantId, TenantState)>, StoreError> {
         let standing = |entry: Entry| {
             let has_rows = entry.may_have_rows();
             let head = entry.sound().unwrap_or_default();
-            Standing { generation: head.generation, is_closed: head.is_closed, has_rows }
+            TenantState { generation: head.generation, is_closed: head.is_closed, has_rows }
         };
         Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, standing(entry))).collect())
     }
@@ -59,7 +59,7 @@ impl EncryptedStore {
     pub fn restore_rows(
         &self,
         tenant: &TenantId,
-        standing: Standing,
+        standing: TenantState,
         key: &Keys,
         input: &mut dyn Read,
     ) -> Result<(), StoreError> {
@@ -75,8 +75,8 @@ impl EncryptedStore {
     ///
     /// # Errors
     /// The master key or the database is not usable.
-    pub fn restore_standing(&self, tenant: &TenantId, standing: Standing) -> Result<(), StoreError> {
-        let Standing { generation, is_closed, has_rows } = standing;
+    pub fn restore_standing(&self, tenant: &TenantId, standing: TenantState) -> Result<(), StoreError> {
+        let TenantState { generation, is_closed, has_rows } = standing;
         if !has_rows {
             self.erase(tenant, Some(generation))?;
         }

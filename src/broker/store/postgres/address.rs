@@ -11,7 +11,7 @@ use glocal_core::access::pem::is_open_to_everybody;
 use tokio_postgres::config::Host;
 use zeroize::Zeroizing;
 
-use super::wording::Wording;
+use super::wording::SettingNames;
 use crate::StoreError;
 use crate::limits::{DATABASE_HOSTS_MAX, PASSWORD_BYTES_MAX};
 
@@ -48,7 +48,7 @@ pub enum UrlError {
     Scheme,
     /// It has a password.
     #[error("contains a password; put it into the file of {}", .0.password_file)]
-    Password(&'static Wording),
+    Password(&'static SettingNames),
     /// It cannot be parsed.
     #[error("is malformed; {FORM}")]
     Malformed,
@@ -65,7 +65,7 @@ pub enum UrlError {
     UnknownParameter,
     /// It has this known parameter, and the text says what to do instead.
     #[error("has the parameter '{0}', which a {program} cannot follow; {1}", program = .2.program)]
-    Parameter(String, String, &'static Wording),
+    Parameter(String, String, &'static SettingNames),
 }
 
 impl DatabaseUrl {
@@ -74,9 +74,9 @@ impl DatabaseUrl {
     /// # Errors
     /// [`UrlError`].
     pub fn parse(text: &str) -> Result<Self, UrlError> {
-        let (front, parameters) = split(text, &Wording::CELL)?;
+        let (front, parameters) = split(text, &SettingNames::CELL)?;
         for parameter in &parameters {
-            check_parameter(parameter, &Wording::CELL)?;
+            check_parameter(parameter, &SettingNames::CELL)?;
         }
         let config: tokio_postgres::Config = front.parse().map_err(|_| UrlError::Malformed)?;
         let hosts = config.get_hosts().iter().zip(config.get_ports().iter().copied());
@@ -126,7 +126,7 @@ impl DatabaseUrl {
 }
 
 /// Checks that a text is a URL without a password. Returns the part before the `?`, and the parameters.
-pub(super) fn split<'t>(text: &'t str, wording: &'static Wording) -> Result<(&'t str, Vec<&'t str>), UrlError> {
+pub(super) fn split<'t>(text: &'t str, wording: &'static SettingNames) -> Result<(&'t str, Vec<&'t str>), UrlError> {
     if !text.starts_with("postgresql://") && !text.starts_with("postgres://") {
         return Err(UrlError::Scheme);
     }
@@ -143,7 +143,7 @@ pub(super) fn split<'t>(text: &'t str, wording: &'static Wording) -> Result<(&'t
 
 /// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed
 /// list.
-pub(super) fn check_parameter(parameter: &str, wording: &'static Wording) -> Result<(), UrlError> {
+pub(super) fn check_parameter(parameter: &str, wording: &'static SettingNames) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     let name_it_in = |setting: &str| format!("remove it, and name the file in {setting}");
     let advice: &str = match (name, value) {
@@ -198,7 +198,7 @@ pub struct Database {
     /// Settings of TLS. They must verify the server.
     pub tls: TlsSource,
     /// Names of these settings.
-    pub wording: &'static Wording,
+    pub wording: &'static SettingNames,
 }
 
 impl fmt::Debug for Database {
@@ -211,7 +211,7 @@ impl Database {
     /// Returns the means to connect with a URL that [uses no TLS](DatabaseUrl::uses_tls). Any other URL fails to
     /// connect.
     #[must_use]
-    pub fn without_tls(url: DatabaseUrl, password_file: Option<PathBuf>, wording: &'static Wording) -> Self {
+    pub fn without_tls(url: DatabaseUrl, password_file: Option<PathBuf>, wording: &'static SettingNames) -> Self {
         Self { url, password_file, tls: Arc::new(move || Err(format!("TLS needs {}", wording.ca))), wording }
     }
 

@@ -26,7 +26,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::failure::{Failure, explain_login};
 use super::statement;
-use super::wording::Wording;
+use super::wording::SettingNames;
 use crate::limits::{HOST_ADDRESSES_MAX, LOOKUP_MS_MAX, SILENCE_MS_MAX, STATEMENT_PAUSE_MS};
 
 const SILENCE: Duration = Duration::from_millis(SILENCE_MS_MAX);
@@ -46,7 +46,7 @@ pub(super) struct Login {
     pub(super) config: Config,
     /// `None` if the URL uses no TLS.
     pub(super) tls: Option<MakeRustlsConnect>,
-    pub(super) wording: &'static Wording,
+    pub(super) wording: &'static SettingNames,
 }
 
 /// Step of connecting, after the look-up of the name.
@@ -220,7 +220,7 @@ fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
     {
         return Failure::unsent(text);
     }
-    let Wording { password_file, certificate, key_file, tls12, .. } = login.wording;
+    let SettingNames { password_file, certificate, key_file, tls12, .. } = login.wording;
     let of_socket = error.source().and_then(|source| source.downcast_ref::<io::Error>());
     let of_tls = of_socket.and_then(io::Error::get_ref).and_then(|source| source.downcast_ref::<rustls::Error>());
     let is_own = of_socket.is_none() && error.as_db_error().is_none() && !error.is_closed();

@@ -6,7 +6,7 @@ use tokio_postgres::Row;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::FromSql;
 
-use super::wording::Wording;
+use super::wording::SettingNames;
 use crate::StoreError;
 
 /// Reason why a statement has no result.
@@ -94,8 +94,8 @@ fn explain(error: &DbError) -> String {
 }
 
 /// Returns the server's message with the next step, if it has refused a login.
-pub(super) fn explain_login(error: &DbError, wording: &Wording, has_tls: bool) -> Option<String> {
-    let Wording { url, password_file, certificate, key_file, .. } = wording;
+pub(super) fn explain_login(error: &DbError, wording: &SettingNames, has_tls: bool) -> Option<String> {
+    let SettingNames { url, password_file, certificate, key_file, .. } = wording;
     let advice = match *error.code() {
         SqlState::INVALID_PASSWORD => format!("check the role in {url}, and the content of {password_file}"),
         // One code stands for all refusals of a login. The server's function tells them apart in every language.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use tokio_postgres::Config;
 
 use super::address::{DatabaseUrl, GuestSettings, UrlError, check_parameter, is_socket, split};
-use super::wording::Wording;
+use super::wording::SettingNames;
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -27,7 +27,7 @@ impl GuestUrl {
     ///
     /// # Errors
     /// [`UrlError`].
-    pub fn parse(text: &str, wording: &'static Wording) -> Result<Self, UrlError> {
+    pub fn parse(text: &str, wording: &'static SettingNames) -> Result<Self, UrlError> {
         let (front, parameters) = split(text, wording)?;
         let base: Config = front.parse().map_err(|_| UrlError::Malformed)?;
         let named = read_parameters(&parameters, wording)?;
@@ -65,7 +65,7 @@ impl GuestUrl {
 }
 
 /// Checks all parameters, and decodes those with a free value.
-fn read_parameters(parameters: &[&str], wording: &'static Wording) -> Result<Config, UrlError> {
+fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Result<Config, UrlError> {
     // As in libpq, the last of several values counts.
     let mut free = BTreeMap::new();
     for parameter in parameters {
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     fn parse(rest: &str) -> Result<DatabaseUrl, UrlError> {
-        GuestUrl::parse(&format!("postgresql://{rest}"), &Wording::CELL).map(|guest| guest.url)
+        GuestUrl::parse(&format!("postgresql://{rest}"), &SettingNames::CELL).map(|guest| guest.url)
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio_postgres::types::Type;
 use super::failure::{Failure, number};
 use super::lease::{Claim, FencingToken, Step};
 use super::pool::{Parameters, Pool, RetryPolicy};
-use super::setup::{LOOK, OwnerRow, cell_keys};
+use super::setup::{OwnerRow, POLL_INTERVAL, cell_keys};
 use super::statement::Call;
 use super::vacuum::Group;
 use super::{CellState, Postgres, now};
@@ -158,7 +158,7 @@ impl Postgres {
     }
 
     fn look(&self, pool: &Pool) -> Result<(), StoreError> {
-        let row = OwnerRow::parse(&self.ask(pool, LOOK, &[])?)?;
+        let row = OwnerRow::parse(&self.ask(pool, POLL_INTERVAL, &[])?)?;
         let obstacle = cell_keys(&self.key_file, &row.master_id).err();
         self.update(|state| {
             state.lease.on_seen(row.owner, obstacle.is_none(), now());

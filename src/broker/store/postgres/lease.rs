@@ -13,7 +13,7 @@
 
 use glocal_core::time::Time;
 
-use crate::limits::{LEASE_MS, LOOK_MS, RENEW_MS, TAKEOVER_MS};
+use crate::limits::{LEASE_MS, POLL_INTERVAL_MS, RENEW_MS, TAKEOVER_MS};
 
 /// Owner row, as a standby sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +140,7 @@ impl Lease {
             self.state = LeaseState::Taking(owner, since);
         } else {
             self.state = LeaseState::Watching(Some((owner, since)));
-            let next_look = now.plus_millis(LOOK_MS);
+            let next_look = now.plus_millis(POLL_INTERVAL_MS);
             self.rests_until = if may_take { next_look.min(due_at) } else { next_look };
         }
     }
@@ -183,7 +183,7 @@ impl Lease {
 
     /// Takes the failure of any other step. It may have had its effect.
     pub(crate) fn on_failure(&mut self, now: Time) {
-        self.rests_until = now.plus_millis(LOOK_MS);
+        self.rests_until = now.plus_millis(POLL_INTERVAL_MS);
         match self.state {
             // After an outage of the database, the active broker gets time to connect again.
             LeaseState::Watching(_) => self.state = LeaseState::Watching(None),

@@ -42,12 +42,12 @@ impl RetryPolicy<'_> {
 pub(crate) struct Pool {
     database: Database,
     idle: Mutex<Vec<Connection>>,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<SharedFindings>>,
 }
 
 /// Findings that the pools of one broker share.
 #[derive(Debug, Default)]
-struct Known {
+struct SharedFindings {
     /// Position of the host that accepted the last connection.
     host: usize,
     /// Its address.

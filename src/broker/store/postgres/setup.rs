@@ -25,10 +25,10 @@ const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
 
-pub(super) const LOOK: Call =
+pub(super) const POLL_INTERVAL: Call =
     Call { function: "glocal_look", columns: "version, master_id, broker, term, beat, log_rows, is_spare" };
 
-/// Result of [`LOOK`].
+/// Result of [`POLL_INTERVAL`].
 #[derive(Debug)]
 pub(super) struct OwnerRow {
     pub(super) owner: Owner,
@@ -125,7 +125,7 @@ impl Database {
                  created; run ALTER ROLE … SET search_path = {schema}, or give a new cell a database of its own"
             )));
         }
-        let rows = pool.call(LOOK, &[], &policy)?;
+        let rows = pool.call(POLL_INTERVAL, &[], &policy)?;
         cell_keys(key_file, &OwnerRow::parse(&rows)?.master_id)?;
         Ok(setup)
     }

@@ -2,7 +2,7 @@
 
 /// Names with which errors point to the settings of a [`Database`](super::Database).
 #[derive(Debug, PartialEq, Eq)]
-pub struct Wording {
+pub struct SettingNames {
     /// Kind of program that connects, such as `broker`.
     pub program: &'static str,
     /// Setting with the URL.
@@ -21,7 +21,7 @@ pub struct Wording {
     pub tls12: Option<&'static str>,
 }
 
-impl Wording {
+impl SettingNames {
     /// The keys of a broker.
     pub const CELL: Self = Self {
         program: "broker",

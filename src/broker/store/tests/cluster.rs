@@ -81,7 +81,7 @@ impl Cluster {
             url: DatabaseUrl::parse(&format!("postgresql://glocal@127.0.0.1:{port}/glocal")).unwrap(),
             password_file: Some(self.dir.path().join("db/password")),
             tls: Arc::new(move || Ok(tls.clone())),
-            wording: &crate::Wording::CELL,
+            wording: &crate::SettingNames::CELL,
         }
     }
 

@@ -4,7 +4,7 @@
 use glocal_core::time::Time;
 
 use super::Random;
-use crate::limits::{LOOK_MS, TAKEOVER_MS};
+use crate::limits::{POLL_INTERVAL_MS, TAKEOVER_MS};
 use crate::postgres::lease::{FencingToken, Lease, Owner, Step};
 
 const TICK_MS: u64 = 10;
@@ -226,7 +226,7 @@ fn never_may_two_brokers_answer_and_one_does_soon_after_each_fault() {
             world.pass(20_000);
             assert_eq!(world.owner.term, term, "nobody takes over from a sound broker");
             world.brokers[active].lease.leave();
-            assert!(world.succession(active) < 2 * LOOK_MS);
+            assert!(world.succession(active) < 2 * POLL_INTERVAL_MS);
             let active = world.active().unwrap();
             world.brokers[active].frozen_until = u64::MAX;
             assert!(world.succession(active) < TAKEOVER_MS + 1000);
@@ -255,5 +255,5 @@ fn terms_grow_when_the_database_is_restored() {
     let mut lease = Lease::new();
     lease.on_seen(Owner { term: 9, beat: 5, is_free: false, is_spare: false }, true, Time(0));
     lease.on_seen(Owner { term: 3, beat: 1, is_free: true, is_spare: false }, true, Time(1));
-    assert!(matches!(lease.step(Time::from_millis(LOOK_MS)), Step::Take(claim) if claim.term_min == 10));
+    assert!(matches!(lease.step(Time::from_millis(POLL_INTERVAL_MS)), Step::Take(claim) if claim.term_min == 10));
 }

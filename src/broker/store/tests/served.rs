@@ -12,7 +12,7 @@ use glocal_core::quota::memory::Pool;
 use glocal_core::time::Time;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::store::TenantChanges;
 
 use super::{Site, tenant};
@@ -29,7 +29,7 @@ const QUOTA: Quota = Quota {
 
 struct Owner;
 
-impl Rights for Owner {
+impl Permissions for Owner {
     fn is_own(&self) -> bool {
         true
     }

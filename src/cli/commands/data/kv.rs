@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use glocal_client::{BucketKind, KeyValue};
-use glocal_tenant::bucket_settings::Bucket;
+use glocal_tenant::bucket_settings::BucketSettings;
 
 use crate::shared::streams::bucket::{Buckets, Compaction, Settings, name};
 use crate::shared::streams::flags::Flags;
@@ -95,11 +95,11 @@ struct Create {
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
-    given: Flags<Bucket>,
+    given: Flags<BucketSettings>,
 }
 
 async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {
-    let Create { settings, given: Flags(Bucket { config, .. }) } = args;
+    let Create { settings, given: Flags(BucketSettings { config, .. }) } = args;
     if config.marker_ttl.is_some_and(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() > 0) {
         complain("warning", "--marker-ttl counts only whole seconds");
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use glocal_client::{BucketKind, ObjectInfo, ObjectStore};
 use glocal_core::text::hex;
 use glocal_settings::human::show_size;
-use glocal_tenant::bucket_settings::Bucket;
+use glocal_tenant::bucket_settings::BucketSettings;
 use serde_json::{Value, json};
 
 use crate::shared::streams::bucket::{Buckets, Compaction, Settings, lifetime, name, print_facts};
@@ -89,7 +89,7 @@ struct Create {
     #[command(flatten)]
     settings: Settings,
     #[command(flatten)]
-    given: Flags<Bucket, false>,
+    given: Flags<BucketSettings, false>,
 }
 
 async fn create(home: &Home, args: Create) -> anyhow::Result<ExitCode> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use glocal_demo::{Context, Folder, Host, Story, play};
+use glocal_demo::{Context, Folder, Host, Transcript, play};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::shared::connection::context_store::{Saved, Store};
@@ -38,7 +38,7 @@ pub(crate) struct Args {
 }
 
 /// End of a demo that had no error of its own.
-enum Ending {
+enum Outcome {
     /// Every step had the expected result.
     Good,
     /// At least one step had another result.
@@ -51,30 +51,30 @@ enum Ending {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { keep, json, dir } = args;
     let folder = open_folder(dir)?;
-    let mut story = Story::new(Box::new(Terminal(Out::new())), json);
+    let mut story = Transcript::new(Box::new(Terminal(Out::new())), json);
     let played = block_on(async {
         let mut hangup = signal(SignalKind::hangup())?;
         // On every exit, the fabric is dropped, which stops the brokers.
         tokio::select! {
-            good = play(&mut story, &folder, keep) => Ok(if good? { Ending::Good } else { Ending::Unexpected }),
-            () = interrupted() => Ok(Ending::Interrupted),
-            _ = hangup.recv() => Ok(Ending::Interrupted),
+            good = play(&mut story, &folder, keep) => Ok(if good? { Outcome::Good } else { Outcome::Unexpected }),
+            () = interrupted() => Ok(Outcome::Interrupted),
+            _ = hangup.recv() => Ok(Outcome::Interrupted),
         }
     });
     match played {
-        Ok(Ending::Good) => {
+        Ok(Outcome::Good) => {
             if keep {
                 let _ = folder.stay();
             }
             Ok(ExitCode::SUCCESS)
         }
-        Ok(Ending::Unexpected) => {
+        Ok(Outcome::Unexpected) => {
             // The logs are the only evidence of what went wrong.
             let path = folder.stay();
             story.note(&format!("Certificates and logs are kept in '{}'.", path.display()))?;
             Ok(ExitCode::FAILURE)
         }
-        Ok(Ending::Interrupted) => Err(anyhow::anyhow!("interrupted; the brokers are stopped")),
+        Ok(Outcome::Interrupted) => Err(anyhow::anyhow!("interrupted; the brokers are stopped")),
         // An incomplete demo proves nothing. A closed pipe is therefore an error here.
         Err(error) if error.is::<PipeClosed>() => Err(anyhow::anyhow!("standard output was closed before the end")),
         Err(error) => {

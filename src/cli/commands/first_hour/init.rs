@@ -22,7 +22,7 @@ use glocal_fabric::words::join;
 use glocal_node::context::home::missing_streams;
 use serde_json::json;
 
-use crate::shared::connection::keys::{Keys, Stored, Way};
+use crate::shared::connection::keys::{BrokerAccess, Keys, Stored};
 use crate::shared::control::controller::{ChangeArgs, Control, advised};
 use crate::shared::control::ports::{PortArgs, address, flag_of, host};
 use crate::shared::machine::installation::{DirArgs, Installation, Paths, quoted, taken_port};
@@ -317,7 +317,7 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
         nats: node.ports.get(Listener::Nats).map(address).transpose()?.into_iter().collect(),
         mqtt: node.ports.get(Listener::Mqtt).map(address).transpose()?.into_iter().collect(),
     };
-    keys.store(&origin, None, &root, &chain, &Way { brokers, proxy: None }).map(Some)
+    keys.store(&origin, None, &root, &chain, &BrokerAccess { brokers, proxy: None }).map(Some)
 }
 
 fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&Stored>) -> String {

@@ -44,7 +44,7 @@ const MAY_ARRIVE: &str =
     "messages that were sent may have arrived, or may still arrive; publishing them again can deliver them twice";
 
 /// Number of messages between two checks for refusals.
-const LOOK_EVERY: u64 = 256;
+const REFUSAL_CHECK_MESSAGES: u64 = 256;
 
 /// Number of different warnings that are not repeated.
 const WARNINGS_KEPT: usize = 8;
@@ -171,7 +171,9 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
         if publish.payload.len() >= SHOWN_BYTES_MIN {
             progress.set_position(sent);
         }
-        if sent.is_multiple_of(LOOK_EVERY) || !events.receiver.is_empty() || args.rate.is_some_and(|rate| rate < 1000.0)
+        if sent.is_multiple_of(REFUSAL_CHECK_MESSAGES)
+            || !events.receiver.is_empty()
+            || args.rate.is_some_and(|rate| rate < 1000.0)
         {
             events.refusal()?;
             progress.set_position(sent);

@@ -261,7 +261,7 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
         prepare(&args.out)?;
         let actor = args.actor.actor()?;
         let revoked = revocation::revoke(&actor, tenant, &places, &Consent::default(), WaitArgs::default())?;
-        let left = left_schedules::Left::of(&actor, tenant, &places);
+        let left = left_schedules::LeftSchedules::of(&actor, tenant, &places);
         left.warn();
         if left.is_unknown() {
             complain("note", rules::SCHEDULES_STAY);

@@ -15,7 +15,7 @@ use self::change::{Change, Mode};
 use crate::shared::connection::connect::{ConnectArgs, connect};
 use crate::shared::control::consent::{ConsentArgs, CutOffArgs};
 use crate::shared::control::controller::WaitArgs;
-use crate::shared::control::desk::Desk;
+use crate::shared::control::desk::AdminSession;
 use crate::shared::control::rules::{grants_document, rules_document};
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{self, Out};
@@ -149,7 +149,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
     let options = common.connect.options()?;
-    let desk = Desk::open(options.clone(), common.timeout).await?;
+    let desk = AdminSession::open(options.clone(), common.timeout).await?;
     let answer = desk.ask(None).await;
     desk.close().await;
     let answer = answer?;

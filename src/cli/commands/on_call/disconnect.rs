@@ -9,8 +9,8 @@ use glocal_engine::inquiry::Question;
 use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::usage::Row;
 
-use crate::shared::connection::inquire::{Common, Prefer, Way};
-use crate::shared::ranking::remedy::Own;
+use crate::shared::connection::inquire::{Common, InquiryRoute, Prefer};
+use crate::shared::ranking::remedy::OwnSession;
 use crate::shared::ranking::view::{agent_name, revoke_command, session_name};
 use crate::shared::terminal::failure::{WithHint as _, usage, with_hint};
 use crate::shared::terminal::output;
@@ -74,8 +74,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let way = common.open(Prefer::Socket, false).await?;
         let ended = end(&way, common.tenant.as_deref(), &session).await;
         let own = match &way {
-            Way::Session(inquirer) => Some(Own::of(&inquirer.client.whoami())),
-            Way::Socket(_) => None,
+            InquiryRoute::Session(inquirer) => Some(OwnSession::of(&inquirer.client.whoami())),
+            InquiryRoute::Socket(_) => None,
         };
         way.close().await;
         Ok((ended?, own))
@@ -94,10 +94,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
+async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> anyhow::Result<Row> {
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match way {
-        Way::Session(inquirer) => {
+        InquiryRoute::Session(inquirer) => {
             // The broker of the context may have another session with the same number.
             let Some(node) = &session.node else {
                 return Err(usage(
@@ -122,7 +122,7 @@ async fn end(way: &Way, tenant: Option<&str>, session: &Session) -> anyhow::Resu
             }
             ended
         }
-        Way::Socket(socket) => {
+        InquiryRoute::Socket(socket) => {
             // This broker may have another session with the same number.
             let own = socket.node()?;
             if let Some(node) = session.node.as_ref().filter(|node| **node != own) {

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::shared::connection::inquire::{Common, Prefer};
 use crate::shared::ranking::survey::Surveyor;
-use crate::shared::ranking::{Order, print};
+use crate::shared::ranking::{OrderArgs, print};
 use crate::shared::terminal::runtime::block_on;
 
 const EXAMPLES: &str = "\
@@ -26,7 +26,7 @@ Exit codes: 0 every broker and store responded, 1 at least one did not, 2 wrong 
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
-    order: Order,
+    order: OrderArgs,
     #[command(flatten)]
     common: Common,
 }

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use self::screen::{Outcome, Screen};
 use crate::shared::connection::inquire::{Common, Prefer};
 use crate::shared::ranking::survey::{Survey, Surveyor};
-use crate::shared::ranking::{self, Order};
+use crate::shared::ranking::{self, OrderArgs};
 use crate::shared::terminal::output::{Out, complain, stdout_is_terminal};
 use crate::shared::terminal::runtime::{block_on, interrupted};
 use crate::shared::terminal::units;
@@ -40,7 +40,7 @@ With --count, the exit code is 1 if a report is missing, or lacks a broker.";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     #[command(flatten)]
-    order: Order,
+    order: OrderArgs,
     /// Time between two reports, at least 1s; a number alone means seconds.
     #[arg(long, value_name = "DURATION", default_value = "2", value_parser = interval)]
     interval: Duration,

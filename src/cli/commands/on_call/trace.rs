@@ -15,7 +15,7 @@ use glocal_engine::inquiry::trace::{Onward, Probe, Step, Subscriber};
 use glocal_settings::human::show_size;
 use serde::Serialize;
 
-use crate::shared::connection::inquire::{Common, Desk, Inquirer, Prefer, Silent, Way, warn_of};
+use crate::shared::connection::inquire::{Common, Inquirer, InquiryRoute, Prefer, Silent, TenantInquiries, warn_of};
 use crate::shared::messages::{message, topic};
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::{self, Out, counted, escape};
@@ -81,7 +81,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
     let (mut trace, is_local) = block_on(async {
         let way = common.open(prefer, false).await?;
-        let is_local = matches!(way, Way::Socket(_));
+        let is_local = matches!(way, InquiryRoute::Socket(_));
         let trace = trace(&way, common.tenant.as_deref(), probe).await;
         way.close().await;
         Ok((trace?, is_local))
@@ -92,10 +92,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<Trace> {
+async fn trace(way: &InquiryRoute, tenant: Option<&str>, probe: Probe) -> anyhow::Result<Trace> {
     let inquirer = match way {
-        Way::Session(inquirer) => inquirer,
-        Way::Socket(socket) => {
+        InquiryRoute::Session(inquirer) => inquirer,
+        InquiryRoute::Socket(socket) => {
             let tenant = tenant.ok_or_else(|| usage("no tenant is given", "pass --tenant, or a client's --context"))?;
             let step: Step = socket.ask(Some(tenant), &Question::Trace(probe)).await?;
             let has_receiver = receives(&step) || !step.onward.is_empty();
@@ -118,7 +118,7 @@ async fn trace(way: &Way, tenant: Option<&str>, probe: Probe) -> anyhow::Result<
 
 /// Returns the first step at the broker of the publisher's region that has its session, or else at any broker there.
 /// `nearest` is the step at the asker's broker.
-async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::Result<Step> {
+async fn at_publisher(desk: &mut TenantInquiries, probe: &Probe, nearest: Step) -> anyhow::Result<Step> {
     let region = probe.agent.as_deref().and_then(|agent| agent.rsplit('/').nth(1));
     let is_in_region = |node: &str| node.split('/').next() == region;
     let Reach { brokers, .. } = desk.ask(None, Question::Brokers).await?;
@@ -137,7 +137,7 @@ async fn at_publisher(desk: &mut Desk, probe: &Probe, nearest: Step) -> anyhow::
 }
 
 /// Asks the brokers after the first one, each at most once.
-async fn follow(desk: &mut Desk, probe: &Probe, first: Step) -> Trace {
+async fn follow(desk: &mut TenantInquiries, probe: &Probe, first: Step) -> Trace {
     let mut asked = BTreeSet::from([first.node.clone()]);
     let mut next = next_brokers(&first);
     let probe = Probe { has_site: first.site.is_some(), ..probe.clone() };

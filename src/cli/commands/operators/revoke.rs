@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 
 use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::consent::AdministratorArgs;
-use crate::shared::control::controller::{Control, Spread, advised, tenant_id, with_tenant_id};
-use crate::shared::control::left_schedules::Left;
+use crate::shared::control::controller::{Control, Rollout, advised, tenant_id, with_tenant_id};
+use crate::shared::control::left_schedules::LeftSchedules;
 use crate::shared::control::reach::{self, Reporter};
 use crate::shared::control::revocation::{self, all_of, revocations_of};
 use crate::shared::control::{client_list, tokens};
@@ -132,7 +132,7 @@ struct RevokedAgent {
     tenant: TenantId,
     place: NodeId,
     changed: Changed,
-    spread: Spread,
+    spread: Rollout,
     done: Vec<String>,
     details: Value,
 }
@@ -141,7 +141,7 @@ impl RevokedAgent {
     /// Looks for schedules, and prints the result. That needs the user's contexts, which the broker's own user cannot
     /// read.
     fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
-        let left = Left::of(actor, &self.tenant, &[self.place]);
+        let left = LeftSchedules::of(actor, &self.tenant, &[self.place]);
         left.add_to(&mut self.details);
         left.warn();
         self.spread.print(&self.changed, &self.done, self.details, json)
@@ -241,7 +241,7 @@ fn as_administrator(
         "revoked_brokers": revoked_brokers,
         "schedules_stay_in": tenant.as_str(),
     });
-    let left = Left::of(&actor, &tenant, &[place]);
+    let left = LeftSchedules::of(&actor, &tenant, &[place]);
     left.add_to(&mut document);
     left.warn();
     let code = output::print(json, &document, |out| {

@@ -27,7 +27,7 @@ mod signals;
 /// Maximum time for writing the final error of a failed broker to standard error.
 const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which a waiting broker checks if a call to its controller has failed.
-const WAIT_LOOK: Duration = Duration::from_secs(1);
+const WAIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -195,7 +195,7 @@ async fn show_wait(
 async fn release_command(wait: &RefCell<Wait>) -> Infallible {
     tokio::time::sleep(START_PATIENCE).await;
     while !wait.borrow().has_failed() {
-        tokio::time::sleep(WAIT_LOOK).await;
+        tokio::time::sleep(WAIT_CHECK_INTERVAL).await;
     }
     detach::report_waiting();
     std::future::pending().await

@@ -23,7 +23,7 @@ use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::complain;
 use crate::shared::terminal::units::seconds;
 
-pub(crate) use inquirer::{Desk, Inquirer};
+pub(crate) use inquirer::{Inquirer, TenantInquiries};
 
 /// Version of the releases that take no inquiries. Their refusals have no code.
 const WITHOUT_INQUIRIES: &str = "0.1.0";
@@ -53,7 +53,7 @@ fn tenant(text: &str) -> Result<String, String> {
 }
 
 /// Way to the brokers.
-pub(crate) enum Way {
+pub(crate) enum InquiryRoute {
     /// The socket of this machine's broker, which answers about all of its tenants.
     Socket(Socket),
     /// A session, which reaches all brokers of a tenant.
@@ -76,11 +76,11 @@ pub(crate) struct Silent {
 
 impl Common {
     /// Opens the way that the flags name. With `reconnect`, a session survives a restart of its broker.
-    pub(crate) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<Way> {
+    pub(crate) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<InquiryRoute> {
         if self.uses_socket(prefer)? {
-            return Ok(Way::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
+            return Ok(InquiryRoute::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
         }
-        Ok(Way::Session(Inquirer::new(self.connect.connect(reconnect).await?, self.timeout)))
+        Ok(InquiryRoute::Session(Inquirer::new(self.connect.connect(reconnect).await?, self.timeout)))
     }
 
     fn uses_socket(&self, prefer: Prefer) -> anyhow::Result<bool> {
@@ -140,7 +140,7 @@ fn is_served(socket: &Path) -> bool {
     socket.exists() && !glocal_os::socket::connect(socket).is_err_and(is_dead)
 }
 
-impl Way {
+impl InquiryRoute {
     /// Ends the session, if there is one.
     pub(crate) async fn close(self) {
         if let Self::Session(inquirer) = self {

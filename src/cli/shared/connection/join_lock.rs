@@ -6,11 +6,11 @@ use std::fs::{File, TryLockError};
 use crate::shared::terminal::output::complain;
 
 /// The right to join. The system ends it when the file is closed.
-pub(crate) struct Turn {
+pub(crate) struct JoinLock {
     _lock: File,
 }
 
-impl Turn {
+impl JoinLock {
     /// Waits for the lock of a file or a directory.
     pub(crate) fn take(file: File) -> std::io::Result<Self> {
         match file.try_lock() {

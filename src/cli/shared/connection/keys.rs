@@ -3,7 +3,7 @@
 //!
 //! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is
 //! complete. So an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the
-//! [`Turn`] makes and stores a key.
+//! [`JoinLock`] makes and stores a key.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context_store::{Saved, Store};
 use super::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
-use super::join_lock::Turn;
+use super::join_lock::JoinLock;
 use crate::shared::machine::owner;
 use crate::shared::terminal::failure::{WithHint as _, usage};
 use crate::shared::terminal::output::note;
@@ -52,7 +52,7 @@ struct JoinedWith {
 }
 
 /// The brokers of a new client, and the proxy on the way to them.
-pub(crate) struct Way {
+pub(crate) struct BrokerAccess {
     pub(crate) brokers: Brokers,
     pub(crate) proxy: Option<Proxy>,
 }
@@ -111,10 +111,10 @@ impl Keys {
     }
 
     /// Waits until no other join uses this folder.
-    pub(crate) fn turn(&self) -> anyhow::Result<Turn> {
+    pub(crate) fn turn(&self) -> anyhow::Result<JoinLock> {
         let take = || {
             make_directory(&self.dir, SECRET_DIRECTORY)?;
-            Turn::take(std::fs::File::open(&self.dir)?)
+            JoinLock::take(std::fs::File::open(&self.dir)?)
         };
         self.as_owner(|| take().with_context(|| format!("cannot write '{}'", self.dir.display())))
             .hint("set GLOCAL_CONFIG_DIR to a directory that you may write, and run the same command again")
@@ -156,7 +156,7 @@ impl Keys {
         name: Option<&str>,
         root: &str,
         chain: &Chain,
-        way: &Way,
+        way: &BrokerAccess,
     ) -> anyhow::Result<Stored> {
         let password = way.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
         let ProxyKeys { proxy, no_proxy, .. } =
@@ -193,7 +193,7 @@ impl Keys {
         certificate == self.dir.join(name).join(CERTIFICATE)
     }
 
-    /// Gives a context a new key, certificate and root. The caller must have the [`Turn`].
+    /// Gives a context a new key, certificate and root. The caller must have the [`JoinLock`].
     pub(crate) fn replace(&self, name: &str, key: &str, chain: &Chain, root: &str) -> anyhow::Result<()> {
         self.as_owner(|| {
             let (old, new) = (self.dir.join(name), self.replacement(name));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use glocal_controller::Directory;
-use glocal_controller::directory::{Change, ChangeError, Changed, Turn};
+use glocal_controller::directory::{Change, ChangeError, Changed, DirectoryLock};
 use glocal_controller::edit::Draft;
 use glocal_controller::issuer::Issuer;
 use glocal_core::limits::PEM_BYTES_MAX;
@@ -32,11 +32,11 @@ use crate::shared::terminal::units;
 mod release;
 mod spread;
 
-pub(crate) use spread::Spread;
+pub(crate) use spread::Rollout;
 
 /// Longest wait for the brokers, without `--wait`.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Flags of all commands that change a running fabric.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -162,7 +162,7 @@ impl Control {
     }
 
     /// Waits until no other change is running, and until a controller that has just started knows the newest bundle.
-    pub(crate) fn turn(&self) -> anyhow::Result<Turn<'_>> {
+    pub(crate) fn turn(&self) -> anyhow::Result<DirectoryLock<'_>> {
         let is_settling = || {
             socket::ask(&self.installation.socket(), &Request::Status(None)).is_ok_and(|status: Status| status.settling)
         };
@@ -173,7 +173,7 @@ impl Control {
                 complain("note", "the controller has just started, and waits up to a minute for a neighbour's bundle");
                 has_told = true;
             }
-            std::thread::sleep(LOOK * 4);
+            std::thread::sleep(POLL_INTERVAL * 4);
         }
         Ok(self.directory.turn()?)
     }
@@ -227,7 +227,7 @@ impl Control {
                     anyhow::anyhow!("bundle {version} is signed, but the controller has not taken it: {refused}");
                 return Err(with_hint(error, "'glocal status' shows its state; it takes the bundle as soon as it can"));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -20,21 +20,21 @@ use crate::shared::terminal::failure::{may_have_arrived, outcome_unknown, usage,
 use crate::shared::terminal::output::{complain, escape};
 
 /// Connection to the *re-signer*, the broker that signs administrators' changes into the fabric's rules.
-enum Way {
+enum ResignerRoute {
     /// Requests over any broker of the tenant.
     Session(Client),
     /// Calls to the controller, which the tenant's edges need not reach.
     Port(Controller),
 }
 
-pub(crate) struct Desk {
-    way: Way,
+pub(crate) struct AdminSession {
+    way: ResignerRoute,
     pub(crate) tenant: TenantId,
     identity: Identity,
     timeout: Duration,
 }
 
-impl Desk {
+impl AdminSession {
     pub(crate) async fn open(options: ConnectOptions, timeout: Duration) -> anyhow::Result<Self> {
         let Some(identity) = options.identity.clone() else {
             return Err(usage(
@@ -48,39 +48,39 @@ impl Desk {
             // A controller that is out of reach may still be at the end of an edge.
             let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
             if !matches!(probe, Err(EnrollError::Unreachable { .. })) {
-                return Ok(Self { way: Way::Port(Controller::of(&options)?), tenant, identity, timeout });
+                return Ok(Self { way: ResignerRoute::Port(Controller::of(&options)?), tenant, identity, timeout });
             }
         }
         let client = connect(options).await?;
         let tenant = TenantId::parse(&client.whoami().tenant)?;
-        Ok(Self { way: Way::Session(client), tenant, identity, timeout })
+        Ok(Self { way: ResignerRoute::Session(client), tenant, identity, timeout })
     }
 
     pub(crate) async fn close(self) {
-        if let Way::Session(client) = self.way {
+        if let ResignerRoute::Session(client) = self.way {
             client.close().await;
         }
     }
 
     pub(crate) const fn is_at_controller(&self) -> bool {
-        matches!(self.way, Way::Port(_))
+        matches!(self.way, ResignerRoute::Port(_))
     }
 
     /// Returns the enrolled clients. Only the controller has their list.
     pub(crate) async fn clients(&self) -> Option<Vec<api::ClientInfo>> {
-        let Way::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.way else { return None };
         tokio::time::timeout(self.timeout, controller.get(api::CLIENTS)).await.ok()?.ok()
     }
 
     /// Returns the tenant's regions and administrators. Only the controller has their list.
     pub(crate) async fn reach(&self) -> Option<api::Reach> {
-        let Way::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.way else { return None };
         tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
     }
 
     /// Returns the effects of `confine_sites`, if the controller can be asked.
     pub(crate) async fn confinement_effects(&self) -> Option<ConfinementEffects> {
-        let Way::Port(controller) = &self.way else { return None };
+        let ResignerRoute::Port(controller) = &self.way else { return None };
         tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
     }
 
@@ -100,7 +100,7 @@ impl Desk {
     /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by
     /// itself.
     pub(crate) async fn check_releases(&self) -> anyhow::Result<()> {
-        let Way::Session(client) = &self.way else { return Ok(()) };
+        let ResignerRoute::Session(client) = &self.way else { return Ok(()) };
         let mut desk = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
         let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
         let answers =
@@ -145,13 +145,13 @@ impl Desk {
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
         let answer = match &self.way {
-            Way::Session(client) => {
+            ResignerRoute::Session(client) => {
                 let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
                 let reply =
                     client.request_with(publish, self.timeout).await.map_err(|error| advised(error, is_change))?;
                 decode_answer(reply.payload())?
             }
-            Way::Port(controller) => {
+            ResignerRoute::Port(controller) => {
                 let call = tokio::time::timeout(self.timeout, controller.post_bytes(api::TENANT, signed.encode()?));
                 match call.await {
                     Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => {

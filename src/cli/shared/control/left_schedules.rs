@@ -31,14 +31,14 @@ const NAMED_MAX: usize = 10;
 
 /// Result of the search.
 #[derive(Debug, Default)]
-pub(crate) struct Left {
+pub(crate) struct LeftSchedules {
     /// Schedules as `glocal stream schedules --json` has them, with their store and the command that cancels them. It
     /// is `None` if no store could be asked.
     schedules: Option<Vec<Value>>,
     unchecked_stores: Vec<String>,
 }
 
-impl Left {
+impl LeftSchedules {
     /// Asks the home and the sites for the schedules of these clients.
     pub(crate) fn of(actor: &Actor, tenant: &TenantId, clients: &[NodeId]) -> Self {
         let Some((options, flag)) = reader(actor, tenant) else { return Self::default() };
@@ -93,7 +93,7 @@ fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> 
     })
 }
 
-async fn search(mut options: ConnectOptions, authors: &BTreeSet<String>, flag: &str) -> Option<Left> {
+async fn search(mut options: ConnectOptions, authors: &BTreeSet<String>, flag: &str) -> Option<LeftSchedules> {
     options.reconnect.enabled = false;
     let sites = planned_sites(&options).await.unwrap_or_default();
     let client = tokio::time::timeout(PATIENCE, Client::connect(options)).await.ok()?.ok()?;
@@ -117,7 +117,7 @@ async fn search_stores(
     mut sites: BTreeSet<String>,
     authors: &BTreeSet<String>,
     flag: &str,
-) -> Option<Left> {
+) -> Option<LeftSchedules> {
     let streams = home.streams.list_streams().await.ok()?;
     if let Some(marked) = streams.iter().find(|info| site_mark::is_marked(&info.config)) {
         sites.extend(at_sites::sites_of(&home.info_if_told(&marked.config.name).await?));
@@ -137,7 +137,7 @@ async fn search_stores(
             None => unchecked_stores.push(store_name(store)),
         }
     }
-    Some(Left { schedules: Some(schedules), unchecked_stores })
+    Some(LeftSchedules { schedules: Some(schedules), unchecked_stores })
 }
 
 /// Returns `None` if the store has not answered, or is of a release that names no authors.

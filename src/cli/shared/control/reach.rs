@@ -11,7 +11,7 @@ use glocal_enroll::{Controller, EnrollError};
 use super::controller::{PATIENCE, WaitArgs};
 use crate::shared::terminal::failure::with_hint;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The way to a controller that reports which brokers have a change.
 pub(crate) struct Reporter {
@@ -50,7 +50,7 @@ impl Reporter {
             match ask(&self.controller, version).await {
                 Ok(reach) if reach.pending.is_empty() || is_last => return Some(reach.pending),
                 Err(error) if !error.is_transient() || is_last => return None,
-                _ => tokio::time::sleep(LOOK).await,
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }

@@ -15,7 +15,7 @@ use glocal_fabric::safeguard::Consent;
 
 use super::actor::Actor;
 use super::controller::{Control, WaitArgs, advised};
-use super::desk::Desk;
+use super::desk::AdminSession;
 use super::reach::Reporter;
 use super::safeguard;
 use crate::shared::terminal::output::complain;
@@ -32,7 +32,7 @@ pub(crate) fn revoke_as_administrator(
     revocations: impl FnOnce() -> Vec<Revocation>,
 ) -> anyhow::Result<u64> {
     block_on(async {
-        let desk = Desk::open(options.clone(), REVOKE_TIMEOUT).await?;
+        let desk = AdminSession::open(options.clone(), REVOKE_TIMEOUT).await?;
         anyhow::ensure!(desk.tenant == *tenant, "you can revoke only clients of '{}'", desk.tenant);
         let TenantAnswer { digest: base, part: held, .. } = desk.ask(None).await?;
         let revoked_at = now();

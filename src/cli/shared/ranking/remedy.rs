@@ -8,14 +8,14 @@ use glocal_engine::inquiry::usage::{Report, Row, Sort};
 
 /// The command's own session.
 #[derive(Clone, Debug)]
-pub(crate) struct Own {
+pub(crate) struct OwnSession {
     pub(crate) tenant: String,
     agent: Option<String>,
     node: String,
     session: u64,
 }
 
-impl Own {
+impl OwnSession {
     pub(crate) fn of(session: &Session) -> Self {
         let named = session.region.as_ref().zip(session.agent.as_ref());
         Self {
@@ -50,7 +50,7 @@ impl Own {
 }
 
 /// Returns the reason why no command is proposed against a row, if there is one.
-pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&Own>) -> Option<&'static str> {
+pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&OwnSession>) -> Option<&'static str> {
     if figure(row, sort) < notable(sort) {
         Some("its figure in this order is small")
     } else {

@@ -8,8 +8,8 @@ use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::usage::{Query, Report, Sort};
 use serde::Serialize;
 
-use super::remedy::Own;
-use crate::shared::connection::inquire::{Desk, Inquirer, Silent, Way};
+use super::remedy::OwnSession;
+use crate::shared::connection::inquire::{Inquirer, InquiryRoute, Silent, TenantInquiries};
 
 /// Joined reports.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -26,28 +26,28 @@ pub(crate) struct Survey {
     pub(crate) sort: Sort,
     /// Session that has asked; `None` for the local socket.
     #[serde(skip)]
-    pub(crate) own: Option<Own>,
+    pub(crate) own: Option<OwnSession>,
 }
 
 /// Source of surveys. It keeps its subscriptions from one survey to the next.
 pub(crate) struct Surveyor {
-    way: Way,
+    way: InquiryRoute,
     tenant: Option<String>,
-    desks: BTreeMap<String, Desk>,
+    desks: BTreeMap<String, TenantInquiries>,
 }
 
 /// Answers of the brokers of one tenant, by broker.
 type Answers = Vec<(String, Result<Report, String>)>;
 
 impl Surveyor {
-    pub(crate) const fn new(way: Way, tenant: Option<String>) -> Self {
+    pub(crate) const fn new(way: InquiryRoute, tenant: Option<String>) -> Self {
         Self { way, tenant, desks: BTreeMap::new() }
     }
 
     pub(crate) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
         let inquirer = match &self.way {
-            Way::Session(inquirer) => inquirer,
-            Way::Socket(socket) => {
+            InquiryRoute::Session(inquirer) => inquirer,
+            InquiryRoute::Socket(socket) => {
                 let report = socket.ask(self.tenant.as_deref(), &Question::Usage(query)).await?;
                 return Ok(Survey { report, sort: query.sort, ..Survey::default() });
             }
@@ -61,7 +61,7 @@ impl Surveyor {
             open(&mut self.desks, inquirer, tenant).await?;
         }
 
-        let known = |desk: &Desk| (desk.tenant == first).then(|| reach.clone());
+        let known = |desk: &TenantInquiries| (desk.tenant == first).then(|| reach.clone());
         let entry = inquirer.client.whoami().node.clone();
         // One more row is requested, because the command's own session may occupy one.
         let longer = Query { limit: query.limit + 1, ..query };
@@ -73,7 +73,7 @@ impl Surveyor {
         if let Some(Silent { node, reason }) = survey.silent.first().filter(|_| survey.brokers.is_empty()) {
             anyhow::bail!("no broker has answered; {node}: {reason}");
         }
-        let own = Own::of(&inquirer.client.whoami());
+        let own = OwnSession::of(&inquirer.client.whoami());
         own.step_back(&mut survey.report, query.sort);
         for rows in [&mut survey.report.tenants, &mut survey.report.agents, &mut survey.report.sessions] {
             rows.truncate(query.limit);
@@ -88,10 +88,10 @@ impl Surveyor {
 }
 
 async fn open<'d>(
-    desks: &'d mut BTreeMap<String, Desk>,
+    desks: &'d mut BTreeMap<String, TenantInquiries>,
     inquirer: &Inquirer,
     tenant: &str,
-) -> anyhow::Result<&'d mut Desk> {
+) -> anyhow::Result<&'d mut TenantInquiries> {
     use std::collections::btree_map::Entry;
     Ok(match desks.entry(tenant.to_owned()) {
         Entry::Occupied(known) => known.into_mut(),
@@ -100,7 +100,7 @@ async fn open<'d>(
 }
 
 /// Asks all brokers of a tenant for their reports. `entry` is the broker of the session, which names the others.
-async fn ask_brokers(desk: &mut Desk, entry: &str, known: Option<Reach>, query: Query) -> Answers {
+async fn ask_brokers(desk: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Answers {
     let reach = match known {
         Some(reach) => Ok(reach),
         None => desk.ask(None, Question::Brokers).await,

@@ -5,7 +5,7 @@ use glocal_engine::inquiry::usage::{Lengths, Report, Row, Sort, Stored};
 use glocal_settings::human::{show_duration, show_size};
 use ratatui::text::Line;
 
-use super::remedy::Own;
+use super::remedy::OwnSession;
 use super::survey::Survey;
 use crate::shared::connection::inquire::Common;
 use crate::shared::terminal::output::counted;
@@ -169,7 +169,7 @@ pub(crate) fn omitted(report: &Report) -> Option<String> {
     (!parts.is_empty()).then(|| format!("not shown: {}; --limit shows more", parts.join(", ")))
 }
 
-pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&Own>) -> Option<String> {
+pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&OwnSession>) -> Option<String> {
     let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
     let place = match own {
         None => common.controller_flag(),

@@ -18,7 +18,7 @@ use crate::shared::terminal::units::seconds;
 
 /// Longest wait for the sites without `--wait`.
 const PATIENCE: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time in which a site answers again after a repeated definition.
 const SECOND_ANSWER: Duration = Duration::from_secs(1);
 const CURRENT: &str = "current";
@@ -132,7 +132,7 @@ pub(crate) async fn await_sites(
                 let sites = Vec::from_iter(open.iter().map(|site| site.site.as_str())).join(", ");
                 complain("note", &format!("the change is made; waiting until these sites have {stream}: {sites}"));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Ok(lacking)

@@ -16,7 +16,7 @@ use crate::shared::terminal::output::{Out, complain, escape, further_table};
 
 /// Longest wait for the first answer of a new copy's origin.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Waits a moment for the origins of a stream, and warns of each that is not being copied.
 pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
@@ -28,7 +28,7 @@ pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
         if !latest.insert(info).copies().any(is_undecided) {
             break;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     let Some(info) = latest else { return };
     for copy in info.copies() {

@@ -31,7 +31,7 @@ pub(crate) const NO_HOME: &str = "the tenant's table in the plan needs home = \"
 pub(crate) const NO_SITE: &str = "the broker of the site must be up, and the edges to it must allow the tenant; 'glocal fabric tenants' lists the sites";
 
 /// Longest wait for an answer that only improves a warning.
-const GLANCE: Duration = Duration::from_secs(2);
+const OPTIONAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wait for a response after which a terminal shows a spinner.
 const LONG_WAIT: Duration = Duration::from_secs(3);
@@ -236,7 +236,7 @@ impl Home {
     /// Returns the information about a stream for a warning. The command must work without it, also for a client that
     /// may not ask.
     pub(crate) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
-        let info = tokio::time::timeout(GLANCE, self.streams.stream_info(stream)).await;
+        let info = tokio::time::timeout(OPTIONAL_ANSWER_TIMEOUT, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
     }
 
@@ -254,7 +254,7 @@ impl Home {
             }
             None
         };
-        tokio::time::timeout(GLANCE, search).await.ok()?
+        tokio::time::timeout(OPTIONAL_ANSWER_TIMEOUT, search).await.ok()?
     }
 
     /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the

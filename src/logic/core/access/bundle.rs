@@ -56,7 +56,7 @@ pub use extensions::{
 };
 pub use fleet::{Filled, Fleet, PlaceholderError};
 pub use grace::GracePeriods;
-pub use holding::{Awaited, Earlier, Holding, Piece, SignedHead, Standing};
+pub use holding::{Awaited, EncodedSection, HeadRelation, HeldBundle, SignedHead, SupersededSections};
 pub use home::{Cell, Home};
 pub use lines::{LineRate, StatedLines};
 pub use mqtt::{MqttTerms, RetainedTerms};

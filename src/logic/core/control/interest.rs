@@ -22,14 +22,14 @@ use super::RecordError;
 use super::deliver_subjects::Announcer;
 use super::homes::{awaits_takeover, find_home_broker, is_cut_from_home, may_be_site, remote_homes, remote_sites};
 use super::mesh::Mesh;
-use super::presence::{Moved, Presences};
+use super::presence::{PresenceChange, Presences};
 use super::stream_subjects::StreamSubjects;
 use super::tables::{ListId, Tables};
 use crate::count::Drop;
 use crate::home_broker::HomeBroker;
 use crate::keys::TenantKey;
 use crate::limits::{INTEREST_FILTERS_MAX, INTEREST_PULLERS_MAX, PUBLISH_WAIT_MS, PUBLISHER_IDLE_MS};
-use crate::mesh::interest::pulled::{Pulled, Taken, Trust};
+use crate::mesh::interest::pulled::{RemoteInterest, Trust, UpdateOutcome};
 use crate::mesh::interest::stream::{Pull, Streams, Update};
 use crate::mesh::interest::{Change, Interest, Local};
 use crate::mesh::routes::BrokerIndex;
@@ -105,7 +105,7 @@ struct Following {
     /// Time of the last reason to follow: the end of a publisher, a presence record of the home, or the return of an
     /// origin.
     idle: Time,
-    origins: BTreeMap<BrokerIndex, Followed>,
+    origins: BTreeMap<BrokerIndex, FollowedOrigin>,
     /// Broker of the home at the last refresh.
     home_broker: Option<HomeBroker>,
 }
@@ -138,7 +138,7 @@ impl Following {
 
     /// Returns the origins whose lists lack only new subscriptions.
     fn outdated(&self) -> BTreeMap<BrokerIndex, Resync> {
-        let outdated = |(origin, followed): (&BrokerIndex, &Followed)| match followed.pulled.trust() {
+        let outdated = |(origin, followed): (&BrokerIndex, &FollowedOrigin)| match followed.pulled.trust() {
             Trust::Outdated(resync) if followed.counts() => Some((*origin, resync)),
             _ => None,
         };
@@ -151,8 +151,8 @@ impl Following {
 }
 
 #[derive(Debug)]
-struct Followed {
-    pulled: Pulled,
+struct FollowedOrigin {
+    pulled: RemoteInterest,
     in_reach: bool,
     purpose: Purpose,
 }
@@ -168,7 +168,7 @@ enum Purpose {
     Inboxes,
 }
 
-impl Followed {
+impl FollowedOrigin {
     /// Returns true if the view is incomplete without it.
     const fn counts(&self) -> bool {
         self.in_reach && matches!(self.purpose, Purpose::Subscribers)
@@ -324,7 +324,12 @@ impl Interests {
     }
 
     /// Updates the followed interest after the presence of a broker has changed.
-    pub(super) fn moved(&mut self, mesh: &mut Mesh, presences: &Presences, Moved { tenant, origin }: Moved) {
+    pub(super) fn moved(
+        &mut self,
+        mesh: &mut Mesh,
+        presences: &Presences,
+        PresenceChange { tenant, origin }: PresenceChange,
+    ) {
         if presences.is_present(tenant, origin) && remote_homes(mesh, tenant).contains(&origin) {
             self.begin_survey(mesh, tenant);
         }
@@ -335,7 +340,7 @@ impl Interests {
         self.tenants.get(&tenant)?.following.as_ref()
     }
 
-    fn followed(&mut self, tenant: TenantKey, origin: BrokerIndex) -> Option<&mut Followed> {
+    fn followed(&mut self, tenant: TenantKey, origin: BrokerIndex) -> Option<&mut FollowedOrigin> {
         self.tenants.get_mut(&tenant)?.following.as_mut()?.origins.get_mut(&origin)
     }
 
@@ -454,7 +459,7 @@ impl Interests {
         let trust_before = followed.pulled.trust();
         let taken = followed.pulled.take(update, mesh.now, INTEREST_FILTERS_MAX);
         let trust = followed.pulled.trust();
-        let Taken { changes, list: number, answer, overfull, broken } = taken;
+        let UpdateOutcome { changes, list: number, answer, overfull, broken } = taken;
         if answer.is_some() {
             followed.note_request(mesh, origin);
         }
@@ -533,9 +538,9 @@ impl Interests {
             let is_publishing = following.is_whole && mesh.now >= following.since.plus_millis(PUBLISH_WAIT_MS);
             for origin in present {
                 let followed = following.origins.entry(origin).or_insert_with(|| {
-                    let mut pulled = Pulled::new(mesh.tables.list_number(tenant, origin), account());
+                    let mut pulled = RemoteInterest::new(mesh.tables.list_number(tenant, origin), account());
                     pulled.set_baseline(is_publishing && !homes.contains(&origin));
-                    Followed { pulled, in_reach: routes.hop(origin).is_some(), purpose: Purpose::Subscribers }
+                    FollowedOrigin { pulled, in_reach: routes.hop(origin).is_some(), purpose: Purpose::Subscribers }
                 });
                 followed.purpose = if unsynced.binary_search(&origin).is_ok() {
                     Purpose::Subscribers

@@ -58,7 +58,7 @@ impl TenantPresence {
 
 /// Change of a broker's presence record for a tenant: a newer record has arrived, or the known one has become void.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moved {
+pub(super) struct PresenceChange {
     pub(super) tenant: TenantKey,
     pub(super) origin: BrokerIndex,
 }
@@ -235,7 +235,7 @@ impl Presences {
         origin: BrokerIndex,
         incarnation: u64,
         record: Record,
-    ) -> Result<Option<Moved>, RecordError> {
+    ) -> Result<Option<PresenceChange>, RecordError> {
         let state = mesh.live(edge).ok_or(RecordError::EdgeDown)?;
         if !state.edge.may_receive(tenant) {
             return Err(RecordError::Tenant);

@@ -10,7 +10,7 @@ use crate::guard::{Guard, off};
 use crate::keys::TenantKey;
 use crate::limits::LINK_COST_MAX;
 use crate::mesh::edge::{Edge, EdgeKey};
-use crate::mesh::routes::{Behind, BrokerIndex, Confined, PlannedEdge, RouteEdge, Routes, behind, compute};
+use crate::mesh::routes::{BrokerIndex, Confined, OriginsByEdge, PlannedEdge, RouteEdge, Routes, behind, compute};
 use crate::mesh::topology::Topology;
 use crate::name::Label;
 
@@ -29,7 +29,7 @@ struct Usable {
 #[derive(Debug)]
 struct Group {
     allowed: Arc<BTreeSet<Label>>,
-    behind: Arc<Behind>,
+    behind: Arc<OriginsByEdge>,
     confined: Option<Arc<Confined>>,
     routes: Arc<Routes>,
     tenants: BTreeSet<TenantKey>,
@@ -207,7 +207,7 @@ fn behind_edges(
     allowed: &BTreeSet<Label>,
     carrying: &BTreeSet<EdgeKey>,
     confined: Option<&Confined>,
-) -> Behind {
+) -> OriginsByEdge {
     let may = |(key, state): &(&EdgeKey, &EdgeState)| !state.up || carrying.contains(*key);
     let own = mesh.edges.iter().filter(may).map(|(key, _)| *key).collect();
     let links = links(mesh, allowed, &BTreeSet::new(), &own, &BTreeSet::new(), |_, _| Some(1));

@@ -18,7 +18,7 @@ use crate::tenant::Tenants;
 #[derive(Clone, Debug)]
 pub(super) struct SubRecord {
     pub(super) sub: Arc<Subscription>,
-    pub(super) reach: Reach,
+    pub(super) reach: ReachedTenants,
 }
 
 impl SubRecord {
@@ -66,7 +66,7 @@ pub(super) enum Announcement {
 
 /// The tenants that a subscription reaches. Nearly always it is one tenant; a list of more is allocated separately.
 #[derive(Clone, Debug)]
-pub(super) enum Reach {
+pub(super) enum ReachedTenants {
     /// One tenant.
     One(TenantKey, Announcement),
     /// All tenants of the bundle, except sealed ones that this broker only relays.
@@ -79,7 +79,7 @@ pub(super) struct Everywhere {
     announcement: Announcement,
 }
 
-impl Reach {
+impl ReachedTenants {
     pub(super) fn new(scope: &Scope, tenants: &Tenants, announcement: Announcement) -> Self {
         match scope {
             Scope::One(tenant) => Self::One(tenant.key(), announcement),
@@ -134,7 +134,12 @@ impl Subscriptions {
     /// # Errors
     /// [`Deny::Limit`] if the session has too many, or already one with this number; [`Deny::Memory`] if its tenant has
     /// no memory left.
-    pub(super) fn add(&mut self, mut sub: Subscription, reach: Reach, tenants: &Tenants) -> Result<SubRecord, Deny> {
+    pub(super) fn add(
+        &mut self,
+        mut sub: Subscription,
+        reach: ReachedTenants,
+        tenants: &Tenants,
+    ) -> Result<SubRecord, Deny> {
         let session = Arc::clone(sub.session());
         let subs = self.sessions.entry(session.id()).or_default();
         // The broker's own sessions are exempt: a home ignores refusals, and would lose a stream's subject for good.
@@ -194,14 +199,14 @@ impl Subscriptions {
     /// Asks policy again for every subscription, and removes those that it refuses. Returns the changed subscriptions
     /// as they were, each with its new reach or with the reason of the refusal. Sessions get the weights that their
     /// tenant has now.
-    pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<Reach, Deny>)> {
+    pub(super) fn reauthorize(&mut self, policy: &Policy) -> Vec<(SubRecord, Result<ReachedTenants, Deny>)> {
         let mut changed = Vec::new();
         for subs in self.sessions.values_mut() {
             let Some(session) = subs.values().next().map(|record| Arc::clone(record.sub.session())) else { continue };
             subs.retain(|_, record| {
                 match policy.authorize(record.sub.session().principal(), Read(record.sub.filter())) {
                     Ok(permit) => {
-                        let reach = Reach::new(permit.scope(), policy.tenants(), record.reach.announcement());
+                        let reach = ReachedTenants::new(permit.scope(), policy.tenants(), record.reach.announcement());
                         if reach.tenants() != record.reach.tenants() {
                             changed.push((record.clone(), Ok(reach.clone())));
                         }

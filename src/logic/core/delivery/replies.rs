@@ -57,7 +57,7 @@ impl ReplyRoute {
 #[derive(Debug, Default)]
 pub struct ReplyRoutes {
     len: AtomicUsize,
-    held: Mutex<Held>,
+    held: Mutex<RouteMap>,
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Entry {
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct RouteMap {
     routes: HashMap<Box<str>, Entry>,
 
     /// Memory of the routes in bytes, and its reservation in the tenant's account.
@@ -89,7 +89,7 @@ struct Held {
     memory: Option<Reserved>,
 }
 
-impl Held {
+impl RouteMap {
     fn retain(&mut self, stays: impl Fn(&Entry) -> bool) {
         self.routes.retain(|_, entry| stays(entry));
         self.routes.trim();
@@ -153,7 +153,7 @@ impl ReplyRoutes {
     /// Returns an empty map that reserves its memory in `account`.
     #[must_use]
     pub fn charged_to(account: Arc<Account>) -> Self {
-        let held = Held { memory: Some(Reserved::new(account)), ..Held::default() };
+        let held = RouteMap { memory: Some(Reserved::new(account)), ..RouteMap::default() };
         Self { len: AtomicUsize::new(0), held: Mutex::new(held) }
     }
 

@@ -144,7 +144,7 @@ pub struct EdgeTargets {
 /// Possible origins of the messages that arrive over each of this node's edges, for one set of edges of the bundle.
 /// Edges that are down count as well: a message may have crossed an edge before it failed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Behind {
+pub struct OriginsByEdge {
     /// Brokers that the peer of an edge can reach without this node.
     from: BTreeMap<EdgeKey, Vec<bool>>,
     /// Brokers that this node can reach without the peer of an edge.
@@ -155,7 +155,7 @@ pub struct Behind {
 #[derive(Debug, Default)]
 pub struct Routes {
     hops: Vec<Option<Hop>>,
-    behind: Arc<Behind>,
+    behind: Arc<OriginsByEdge>,
     incarnations: Arc<Vec<u64>>,
     /// Terms of the brokers that say that they are active in a cell.
     terms: BTreeMap<BrokerIndex, u64>,
@@ -169,7 +169,7 @@ pub struct Routes {
 impl Routes {
     /// Returns routes with these next hops and the known incarnations of the brokers.
     #[must_use]
-    pub fn new(hops: Vec<Option<Hop>>, behind: Arc<Behind>, incarnations: Arc<Vec<u64>>) -> Self {
+    pub fn new(hops: Vec<Option<Hop>>, behind: Arc<OriginsByEdge>, incarnations: Arc<Vec<u64>>) -> Self {
         Self { hops, behind, incarnations, ..Self::default() }
     }
 
@@ -495,9 +495,9 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
 
 /// Computes the possible origins of the messages that arrive over each of this node's edges, if they may use `links`.
 #[must_use]
-pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> Behind {
+pub fn behind(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: Option<&Confined>) -> OriginsByEdge {
     let adjacency = Adjacency::new(brokers, links);
-    let mut behind = Behind::default();
+    let mut behind = OriginsByEdge::default();
     for (peer, link) in adjacency.of(own) {
         if let Some(edge) = &link.own {
             behind.from.insert(edge.key(), reach_from(own, *peer, &adjacency, confined));

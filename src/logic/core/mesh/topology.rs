@@ -47,7 +47,7 @@ pub use metric::Load;
 use metric::Quality;
 pub use notice::SilenceNotice;
 pub use observer::Observer;
-use patience::Patience;
+use patience::ProposalTimer;
 pub use record::{Consent, LinkCrypto, LinkKey, LinkRecord, LinkState, LinkStatement, PublicKey, Signature};
 
 /// Item that is announced to a neighbour.
@@ -103,7 +103,7 @@ struct FabricEdge {
     ends: [BrokerIndex; 2],
     state: Option<LinkState>,
     /// Latest notice of a silence from each end.
-    notices: [Option<Box<notice::Known>>; 2],
+    notices: [Option<Box<notice::DatedNotice>>; 2],
 }
 
 impl FabricEdge {
@@ -151,7 +151,7 @@ struct OwnEdge {
     /// Pace of the current or next bridge.
     pace: Pace,
     /// Wait for the two ends to agree on the state of the edge.
-    patience: Patience,
+    patience: ProposalTimer,
     /// Items that the neighbour must still receive.
     dirty: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
@@ -359,7 +359,7 @@ impl Topology {
             seeks_detour: false,
             returned: None,
             pace: Pace::Fast,
-            patience: Patience::new(Pace::Fast),
+            patience: ProposalTimer::new(Pace::Fast),
             dirty: BTreeSet::new(),
             inventory: Vec::new(),
             has_compared: false,

@@ -149,7 +149,7 @@ impl<'m> Message<'m> {
 
 /// MQTT sessions that get a message from the session store, and so ignore its live copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Takers {
+pub enum StoredReceivers {
     /// No session.
     #[default]
     None,
@@ -163,7 +163,7 @@ pub enum Takers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
     /// Sessions that must ignore the copy.
-    pub takers: Takers,
+    pub takers: StoredReceivers,
     /// Session of the publisher, or 0 for a store. So the mark has no effect if a subscriber publishes the same headers
     /// again.
     pub session: u64,
@@ -175,7 +175,7 @@ pub struct Mark {
 #[must_use]
 pub fn marked(block: &[u8], Mark { takers, session, id }: Mark) -> Vec<u8> {
     let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
-    let letter = if takers == Takers::All { 'a' } else { 'p' };
+    let letter = if takers == StoredReceivers::All { 'a' } else { 'p' };
     [start, format!("{QUEUED_HEADER}: {letter}{session:x}.{id:x}\r\n\r\n").as_bytes()].concat()
 }
 
@@ -187,7 +187,7 @@ pub fn mark_of(block: &[u8]) -> Option<Mark> {
     let last = lines.get(last_line_at(lines)?..)?;
     let (letter, numbers) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
     let (session, id) = std::str::from_utf8(numbers).ok()?.split_once('.')?;
-    let takers = if *letter == b'a' { Takers::All } else { Takers::Persistent };
+    let takers = if *letter == b'a' { StoredReceivers::All } else { StoredReceivers::Persistent };
     Some(Mark { takers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })
 }
 
@@ -220,8 +220,8 @@ mod tests {
 
     #[test]
     fn only_the_last_header_is_a_mark() {
-        let first = Mark { takers: Takers::All, session: 0xab, id: 0xc };
-        let second = Mark { takers: Takers::Persistent, session: 7, id: 0 };
+        let first = Mark { takers: StoredReceivers::All, session: 0xab, id: 0xc };
+        let second = Mark { takers: StoredReceivers::Persistent, session: 7, id: 0 };
         let once = marked(b"", first);
         assert_eq!(once, b"NATS/1.0\r\nGlocal-Mqtt-Queued: aab.c\r\n\r\n");
         assert_eq!([mark_of(&once), mark_of(&marked(&once, second))], [Some(first), Some(second)]);

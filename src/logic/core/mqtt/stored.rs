@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::message::Message;
-pub use super::message::Takers;
+pub use super::message::StoredReceivers;
 use crate::count::Drop as DropReason;
 use crate::jetstream::ApiError;
 use crate::name::{Class, RawFilter};
@@ -177,9 +177,9 @@ pub struct Publish {
     /// An encoded [`Message`].
     pub message: Bytes,
     /// Receivers at this store.
-    pub here: Takers,
+    pub here: StoredReceivers,
     /// Receivers at other stores.
-    pub elsewhere: Takers,
+    pub elsewhere: StoredReceivers,
     /// Key of the publisher's session, if it speaks MQTT.
     pub key: Option<Arc<str>>,
     /// Present if the message has QoS 2 and the session is persistent. The store knows its repeat until the release of

@@ -38,7 +38,7 @@ pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
 pub use line::{Direction, LaneCredit, Line, Weights};
 pub use session::{ControlOverflow, SessionLanes};
-pub use urgent::{AckedFlow, CumulativeAck, Order};
+pub use urgent::{AckedFlow, CumulativeAck, Placement};
 pub use window::{Delivered, SendWindow};
 pub use window_limit::{PathSample, WindowLimit};
 
@@ -85,8 +85,8 @@ pub struct QueuedFrame {
     /// True if later frames of the lane depend on it (an announcement of a handle). It never expires and is never
     /// dropped for another frame.
     pub pinned: bool,
-    /// Rule for its position. Only a pinned frame has another one than [`Order::Fifo`].
-    pub order: Order,
+    /// Rule for its position. Only a pinned frame has another one than [`Placement::Fifo`].
+    pub order: Placement,
     /// True if its room was granted before. It is queued even if that room is used up since.
     pub admitted: bool,
     /// Number of frames in the run.
@@ -108,7 +108,7 @@ impl QueuedFrame {
             arrival: 0,
             ttl_ms: None,
             pinned: false,
-            order: Order::Fifo,
+            order: Placement::Fifo,
             admitted: false,
             frames: 1,
             is_counted: false,
@@ -161,7 +161,7 @@ impl QueuedFrame {
 
     /// Returns the frame as a pinned one with a rule for its position.
     #[must_use]
-    pub const fn pinned_as(mut self, order: Order) -> Self {
+    pub const fn pinned_as(mut self, order: Placement) -> Self {
         self.order = order;
         self.pinned()
     }
@@ -213,7 +213,7 @@ pub struct DropRecord {
 
 /// Part of a session's stream that was taken from its lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct Dequeued {
     /// The tenant, if it is not the session's own.
     pub tenant: Option<TenantKey>,
     /// The class, or `None` for answers.
@@ -230,7 +230,7 @@ pub struct Taken {
 #[derive(Clone, Debug, Default)]
 pub struct Drops {
     records: Vec<DropRecord>,
-    taken: Vec<Taken>,
+    taken: Vec<Dequeued>,
 }
 
 impl Drops {
@@ -256,11 +256,11 @@ impl Drops {
     }
 
     /// Returns the parts taken from a session's lanes since the last call, in order. Keeps the memory for the next use.
-    pub fn drain_taken(&mut self) -> impl DoubleEndedIterator<Item = Taken> + '_ {
+    pub fn drain_taken(&mut self) -> impl DoubleEndedIterator<Item = Dequeued> + '_ {
         self.taken.drain(..)
     }
 
-    fn take(&mut self, taken: Taken) {
+    fn take(&mut self, taken: Dequeued) {
         match self.taken.last_mut().filter(|last| (last.tenant, last.class) == (taken.tenant, taken.class)) {
             Some(last) => {
                 last.messages += taken.messages;
@@ -286,7 +286,7 @@ impl Drops {
         self.records.append(&mut other.records);
     }
 
-    fn add(&mut self, tenant: Option<TenantKey>, class: Class, reason: DropReason, lost: lane::Lost) {
+    fn add(&mut self, tenant: Option<TenantKey>, class: Class, reason: DropReason, lost: lane::DroppedFrames) {
         if lost.frames == 0 {
             return;
         }

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use crate::access::identity::{Principal, Role};
 use crate::count::Counter;
 use crate::limits::SUBSCRIPTION_RESERVED_BYTES;
-use crate::mqtt::stored::Takers;
+use crate::mqtt::stored::StoredReceivers;
 use crate::name::{Class, ClassSet, Filter, NameForm, QueueGroup, RawFilter, TenantPattern};
 use crate::queue::inbox::Inbox;
 use crate::queue::meter::Meter;
 use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
-use crate::quota::memory::{Account, Claim};
+use crate::quota::memory::{Account, ClaimOutcome};
 use crate::time::Time;
 
 /// Format of the frames for a session.
@@ -62,7 +62,7 @@ pub struct SessionHandle {
     meter: Arc<Meter>,
     is_disconnected: AtomicBool,
     is_parked: AtomicBool,
-    /// Number of the least [`Takers`] that include the session.
+    /// Number of the least [`StoredReceivers`] that include the session.
     taker: AtomicU8,
     /// Value of [`Self::set_live_until`].
     live_until: AtomicU64,
@@ -95,7 +95,7 @@ impl SessionHandle {
             meter: Arc::default(),
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
-            taker: AtomicU8::new(Takers::None as u8),
+            taker: AtomicU8::new(StoredReceivers::None as u8),
             live_until: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
@@ -269,14 +269,14 @@ impl SessionHandle {
         self.is_parked.load(Ordering::Relaxed)
     }
 
-    /// Notes the least group that includes an MQTT session, or [`Takers::None`] if no session store knows it.
-    pub fn set_taker(&self, least: Takers) {
+    /// Notes the least group that includes an MQTT session, or [`StoredReceivers::None`] if no session store knows it.
+    pub fn set_taker(&self, least: StoredReceivers) {
         self.taker.store(least as u8, Ordering::Release);
     }
 
     /// Returns true if a session store gives the session the messages for `takers`.
     #[inline]
-    pub fn is_among(&self, takers: Takers) -> bool {
+    pub fn is_among(&self, takers: StoredReceivers) -> bool {
         (1..=takers as u8).contains(&self.taker.load(Ordering::Acquire))
     }
 
@@ -337,7 +337,7 @@ pub struct Subscription {
     observer: bool,
     wants_sender: bool,
     /// Present if its memory is reserved.
-    reserved: Option<Claim>,
+    reserved: Option<ClaimOutcome>,
     /// Tenants of the filter, unless it is the session's own tenant. This is rare, so they are allocated separately.
     tenants: Option<Box<TenantPattern>>,
     queue: Option<QueueGroup>,

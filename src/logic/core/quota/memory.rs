@@ -21,7 +21,7 @@
 //!   otherwise empty lane and flow, two messages for each tenant that are being read, and a part for all light tenants.
 //!
 //! A payload for many targets is charged to each of them in full. Memory that stays in use beside messages is reserved
-//! by tenants ([`Reserved`]), or set aside by the node ([`Aside`]).
+//! by tenants ([`Reserved`]), or set aside by the node ([`SetAside`]).
 //!
 //! A batch checks the remaining space once, and charges once for everything that it has queued. Once a second, the task
 //! of a blocked session drops the messages above the session's part.
@@ -43,11 +43,11 @@ mod reading;
 mod reserved;
 mod trim;
 
-pub use aside::{Aside, Loan};
-pub(crate) use names::Claim;
-use names::Holdings;
+pub use aside::{Loan, SetAside};
+use names::BytesByOwner;
+pub(crate) use names::ClaimOutcome;
 pub use names::{NameClaim, Owner};
-pub use reading::{Reading, Room};
+pub use reading::{ReadGrant, Reading};
 pub use reserved::Reserved;
 pub use trim::Trim;
 
@@ -187,9 +187,9 @@ pub struct Account {
     /// True if each of its clients may reserve only a part, see [`NameClaim`].
     limits_names: AtomicBool,
     /// Part of the reserved memory that has an owner.
-    names: Mutex<Holdings>,
+    names: Mutex<BytesByOwner>,
     /// Part of the charged memory for messages that sessions read.
-    readers: Mutex<Holdings>,
+    readers: Mutex<BytesByOwner>,
 }
 
 impl Account {

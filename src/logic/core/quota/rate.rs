@@ -22,7 +22,7 @@ pub use ingress::Ingress;
 pub use limiter::{Excess, Over, RateLimiter};
 pub use limits::{RateBounds, RateLimits};
 pub use lines::{LineLimit, RareLine, TenantLines, WaitingLines};
-pub use rest::Rest;
+pub use rest::BatchPause;
 
 /// Millionths of a token per token. A rate per second times microseconds is then exact.
 const SCALE: i64 = 1_000_000;

@@ -34,7 +34,7 @@ pub struct Usage {
 
 /// Processor time divided by the weight, in nanoseconds with 20 fractional bits. So even a turn of a microsecond counts
 /// for the largest weight.
-type Taken = u128;
+type VirtualTime = u128;
 
 /// Queues of waiting work, and the processor time that each payer has used. `C` is the waiting item, such as a
 /// connection.
@@ -44,9 +44,9 @@ pub struct Turns<C> {
     admitted: usize,
     payers: HashMap<Payer, Queue<C>>,
     /// Payers with a queue, ordered by a lower bound of their used time.
-    order: BinaryHeap<Reverse<(Taken, Payer)>>,
+    order: BinaryHeap<Reverse<(VirtualTime, Payer)>>,
     /// Used time of the payer that received the latest place.
-    level: Taken,
+    level: VirtualTime,
     /// Number of payers above which idle ones are removed, except those that have used more time than `level`.
     payers_max: usize,
     /// Least weight of the tenants that were charged since the last change of a weight.
@@ -55,7 +55,7 @@ pub struct Turns<C> {
 
 #[derive(Debug)]
 struct Queue<C> {
-    taken: Taken,
+    taken: VirtualTime,
     /// Weight of the tenant at its last charge.
     weight: Option<u32>,
     waiting: VecDeque<C>,
@@ -150,7 +150,7 @@ impl<C> Turns<C> {
             queue.weight = Some(weight);
         }
         let weight = if payer.is_some() { weight } else { self.least_weight.unwrap_or(1) };
-        queue.taken += (Taken::from(nanos) << 20) / Taken::from(weight.max(1));
+        queue.taken += (VirtualTime::from(nanos) << 20) / VirtualTime::from(weight.max(1));
 
         if self.payers.len() > self.payers_max {
             // An idle payer at or below the level would be raised to it anyway, so its entry holds no information.

@@ -56,12 +56,12 @@ pub fn choose<'m>(
     }
     let locals = if has_local { group.locals.len() as u64 } else { 0 };
     let member = |place| match place {
-        Place::Local(position) => local_at(group, position, &may).map(Member::Local),
-        Place::Remote(broker) => Some(Member::Remote(broker)),
+        RotationOwner::Local(position) => local_at(group, position, &may).map(Member::Local),
+        RotationOwner::Remote(broker) => Some(Member::Remote(broker)),
     };
 
     let first = place_at(turn, locals, candidates.clone())?;
-    let Place::Remote(broker) = first else { return member(first) };
+    let RotationOwner::Remote(broker) = first else { return member(first) };
     let impairment = if group.is_spread() { health(broker) } else { Health::Good };
     if impairment == Health::Good {
         return member(first);
@@ -76,7 +76,7 @@ pub fn choose<'m>(
     let substitute = place_at(mix(turn), locals, others.iter().copied());
     let farther = || {
         let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);
-        farther.find(is_usable).map(|remote| Place::Remote(remote.broker))
+        farther.find(is_usable).map(|remote| RotationOwner::Remote(remote.broker))
     };
     member(substitute.or_else(farther).unwrap_or(first))
 }
@@ -90,7 +90,7 @@ pub fn choose_local(group: &GroupMatch, seed: u64, may: impl Fn(&Subscription) -
 
 /// Owner of a turn in the rotation.
 #[derive(Clone, Copy)]
-enum Place {
+enum RotationOwner {
     /// The local member at this position of their own rotation.
     Local(u64),
     Remote(BrokerIndex),
@@ -98,17 +98,21 @@ enum Place {
 
 /// Returns the owner of a turn among `locals` local members and the members of `remotes`, or `None` if there are no
 /// members.
-fn place_at<'r>(turn: u64, locals: u64, remotes: impl Iterator<Item = &'r RemoteMembers> + Clone) -> Option<Place> {
+fn place_at<'r>(
+    turn: u64,
+    locals: u64,
+    remotes: impl Iterator<Item = &'r RemoteMembers> + Clone,
+) -> Option<RotationOwner> {
     let members = locals + remotes.clone().map(|remote| u64::from(remote.members)).sum::<u64>();
     let position = turn.checked_rem(members)?;
     let Some(mut before) = position.checked_sub(locals) else {
         let rounds = turn / members;
-        return Some(Place::Local(rounds * locals + position));
+        return Some(RotationOwner::Local(rounds * locals + position));
     };
     for remote in remotes {
         match before.checked_sub(u64::from(remote.members)) {
             Some(rest) => before = rest,
-            None => return Some(Place::Remote(remote.broker)),
+            None => return Some(RotationOwner::Remote(remote.broker)),
         }
     }
     None

@@ -214,7 +214,7 @@ impl<K: Eq + Hash> Places<K> {
 
 /// State of a paused search: the matches so far, and the place to continue.
 #[derive(Debug)]
-pub struct Found {
+pub struct PartialMatch {
     bookmark: Bookmark,
     /// Last entry that was taken from the current leaf. Remote ones come after all local ones.
     after_local: Option<SubKey>,
@@ -231,7 +231,7 @@ pub struct Found {
     has_unreached_members: bool,
 }
 
-impl Found {
+impl PartialMatch {
     /// Returns the state before the search, with the routes of the table.
     #[must_use]
     pub fn new(routes: &Arc<Routes>) -> Self {
@@ -255,7 +255,7 @@ pub(super) struct Search<'t> {
     class: Class,
     raw: RawName<'t>,
     section: &'t Section,
-    found: Found,
+    found: PartialMatch,
     /// Work that the search may still do before it pauses, in units.
     left: u32,
 }
@@ -308,14 +308,14 @@ impl<'t> Search<'t> {
         table: &'t Table,
         (class, raw): (Class, RawName<'t>),
         section: &'t Section,
-        found: Found,
+        found: PartialMatch,
         left: u32,
     ) -> Self {
         Self { table, class, raw, section, found, left }
     }
 
     /// Searches until everything is found or the permitted work is done. Also returns the remaining work.
-    pub(super) fn run(mut self, named: bool) -> (Result<Match, Box<Found>>, u32) {
+    pub(super) fn run(mut self, named: bool) -> (Result<Match, Box<PartialMatch>>, u32) {
         let table = self.table;
         let raw = self.raw;
         let bookmark = self.found.bookmark;
@@ -323,7 +323,7 @@ impl<'t> Search<'t> {
         let left = self.left;
         match ended {
             ControlFlow::Continue(()) => (Ok(self.finish()), left),
-            ControlFlow::Break(bookmark) => (Err(Box::new(Found { bookmark, ..self.found })), left),
+            ControlFlow::Break(bookmark) => (Err(Box::new(PartialMatch { bookmark, ..self.found })), left),
         }
     }
 
@@ -447,7 +447,7 @@ impl<'t> Search<'t> {
     fn finish(mut self) -> Match {
         let unreached = self.take_unreached();
         let Self { table, found, section, class, raw, .. } = self;
-        let Found { mut matched, mut brokers, mut responding, .. } = found;
+        let PartialMatch { mut matched, mut brokers, mut responding, .. } = found;
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
         let mut unsynced: Vec<BrokerIndex> =
@@ -560,7 +560,7 @@ impl Match {
     }
 }
 
-impl Found {
+impl PartialMatch {
     /// Returns the result for a name that no subscription can match.
     pub(super) fn without_subscribers(self, table: &Table) -> Match {
         Match { generation: table.generation, in_sync: true, ..self.matched }

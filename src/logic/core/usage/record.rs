@@ -16,7 +16,7 @@ const NAME_BYTES: usize = 200;
 
 /// The way in which a record has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ending {
+pub enum RecordEnd {
     /// The broker still counts in it.
     #[default]
     Open,
@@ -30,12 +30,12 @@ pub enum Ending {
     Unknown,
 }
 
-const ENDINGS: [(Ending, &str); 5] = [
-    (Ending::Open, "open"),
-    (Ending::Midnight, "midnight"),
-    (Ending::Stopped, "stopped"),
-    (Ending::Killed, "killed"),
-    (Ending::Unknown, "unknown"),
+const ENDINGS: [(RecordEnd, &str); 5] = [
+    (RecordEnd::Open, "open"),
+    (RecordEnd::Midnight, "midnight"),
+    (RecordEnd::Stopped, "stopped"),
+    (RecordEnd::Killed, "killed"),
+    (RecordEnd::Unknown, "unknown"),
 ];
 
 /// All of a record but its rows.
@@ -50,7 +50,7 @@ pub struct Heading {
     /// Number of its changes.
     pub revision: u64,
     /// Its end.
-    pub ending: Ending,
+    pub ending: RecordEnd,
 }
 
 impl Heading {
@@ -232,7 +232,7 @@ impl Record {
         if next.0 - self.heading.day.0 > USAGE_PAUSE_DAYS_MAX {
             return Vec::new();
         }
-        let ending = if self.heading.ending == Ending::Killed { Ending::Unknown } else { Ending::Stopped };
+        let ending = if self.heading.ending == RecordEnd::Killed { RecordEnd::Unknown } else { RecordEnd::Stopped };
         let of_day = |day| self.sizes_under(Heading { day, id: random(), ending, ..Heading::default() });
         Day(self.heading.day.0 + 1).through(Day(next.0 - 1)).map(of_day).collect()
     }
@@ -265,10 +265,11 @@ impl Record {
     /// the other has.
     #[must_use]
     pub fn merged(self, other: Self) -> Self {
-        let rank = |one: &Self| (one.heading.revision, !matches!(one.heading.ending, Ending::Open | Ending::Killed));
+        let rank =
+            |one: &Self| (one.heading.revision, !matches!(one.heading.ending, RecordEnd::Open | RecordEnd::Killed));
         let (mut better, worse) = if rank(&other) > rank(&self) { (other, self) } else { (self, other) };
-        if better.heading.ending == Ending::Open && worse.heading.ending != Ending::Open {
-            better.heading.ending = Ending::Killed;
+        if better.heading.ending == RecordEnd::Open && worse.heading.ending != RecordEnd::Open {
+            better.heading.ending = RecordEnd::Killed;
         }
         better
     }

@@ -3,7 +3,7 @@
 
 use hashbrown::HashMap;
 
-use super::{Ending, Heading};
+use super::{Heading, RecordEnd};
 
 /// Bytes in each store, by the number of its sum and that of its name.
 pub(super) type Sizes = HashMap<(usize, usize), u64>;
@@ -22,7 +22,7 @@ impl DaySizes {
         if is_withdrawn {
             return;
         }
-        let is_of_pause = heading.revision == 0 && matches!(heading.ending, Ending::Stopped | Ending::Unknown);
+        let is_of_pause = heading.revision == 0 && matches!(heading.ending, RecordEnd::Stopped | RecordEnd::Unknown);
         if !is_of_pause {
             raise(self.measured.get_or_insert_default(), sizes);
         } else if let Some(carried) = &mut self.carried {

@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 
 use super::record::{Line, body, heading_in};
 use super::sizes::{DaySizes, Sizes, raise};
-use super::{Counts, Day, Ending, Heading};
+use super::{Counts, Day, Heading, RecordEnd};
 use crate::time::UnixTime;
 
 /// Division of a tenant's usage into rows.
@@ -125,7 +125,8 @@ impl Summary {
                 is_shown |= line.is_some_and(|line| self.add_line(&line, part, &mut sizes));
             }
         }
-        let heading = heading.filter(|_| is_whole).unwrap_or(Heading { ending: Ending::Killed, ..Heading::default() });
+        let heading =
+            heading.filter(|_| is_whole).unwrap_or(Heading { ending: RecordEnd::Killed, ..Heading::default() });
         if self.today.is_none_or(|today| day <= today) {
             self.sizes.entry(self.names.number(broker)).or_default().add(heading, sizes);
         }
@@ -213,10 +214,11 @@ const fn grow(sum: &mut u64, more: u64) {
 fn judge(headings: &[Heading], is_today: bool, has_later: bool) -> Option<GapKind> {
     let count = |ending| headings.iter().filter(|heading| heading.ending == ending).count();
     // A restored broker does not know the days that it has run through, but the controller may have their records.
-    let is_unknown = count(Ending::Unknown) > 0 && count(Ending::Midnight) == 0;
-    let open = count(Ending::Open);
+    let is_unknown = count(RecordEnd::Unknown) > 0 && count(RecordEnd::Midnight) == 0;
+    let open = count(RecordEnd::Open);
     let is_abandoned = open > 1 || (open == 1 && has_later && !is_today);
-    if is_unknown || is_abandoned || count(Ending::Killed) > 0 || headings.iter().any(|heading| heading.follows_loss) {
+    if is_unknown || is_abandoned || count(RecordEnd::Killed) > 0 || headings.iter().any(|heading| heading.follows_loss)
+    {
         return Some(GapKind::Marked);
     }
     (headings.is_empty() || (open == 1 && !is_today)).then_some(GapKind::Missing)

@@ -8,7 +8,7 @@ fn sample(messages: u64, stored: u64) -> Row {
     Row { counts: [messages, 0, 0, 0, 0, 0, 0, 0], stored: Some(("home".to_owned(), stored)), edges }
 }
 
-fn record(day: i64, messages: u64, stored: u64, ending: Ending) -> Record {
+fn record(day: i64, messages: u64, stored: u64, ending: RecordEnd) -> Record {
     let mut record = Record::new(Day(day), 7);
     record.add("acme", 0, sample(messages, stored));
     record.take_changes();
@@ -64,8 +64,8 @@ fn a_torn_file_has_the_counts_of_its_last_whole_change_and_an_idle_tenant_adds_n
 
 #[test]
 fn a_restored_record_never_lowers_the_figures() {
-    let backup = record(1, 5, 0, Ending::Killed);
-    for (ending, merged) in [(Ending::Open, Ending::Killed), (Ending::Midnight, Ending::Midnight)] {
+    let backup = record(1, 5, 0, RecordEnd::Killed);
+    for (ending, merged) in [(RecordEnd::Open, RecordEnd::Killed), (RecordEnd::Midnight, RecordEnd::Midnight)] {
         let mut later = backup.clone();
         later.add("acme", 0, sample(1, 0));
         later.take_changes();
@@ -79,9 +79,9 @@ fn a_restored_record_never_lowers_the_figures() {
 
 #[test]
 fn a_store_counts_once_a_day_also_in_a_pause_and_in_a_cell() {
-    let stopped = record(1, 5, 100, Ending::Stopped);
+    let stopped = record(1, 5, 100, RecordEnd::Stopped);
     let pause = stopped.fill_pause(Day(3), || 1);
-    let (taken_over, last) = (record(1, 1, 90, Ending::Midnight), record(3, 2, 40, Ending::Open));
+    let (taken_over, last) = (record(1, 1, 90, RecordEnd::Midnight), record(3, 2, 40, RecordEnd::Open));
     let records = [("a", &stopped), ("b", &taken_over), ("a", &pause[0]), ("a", &last)];
     let summary = summary_of(By::Tenant, &records);
     assert_eq!(gaps(&summary, 3), []);
@@ -95,9 +95,9 @@ fn a_store_counts_once_a_day_also_in_a_pause_and_in_a_cell() {
 
 #[test]
 fn only_days_with_unknown_counts_are_marked() {
-    let killed = record(1, 5, 0, Ending::Killed);
+    let killed = record(1, 5, 0, RecordEnd::Killed);
     let unknown = killed.fill_pause(Day(4), || 1);
-    let (known, late) = (record(2, 1, 0, Ending::Midnight), record(6, 1, 0, Ending::Open));
+    let (known, late) = (record(2, 1, 0, RecordEnd::Midnight), record(6, 1, 0, RecordEnd::Open));
     let summary =
         summary_of(By::Tenant, &[("a", &killed), ("a", &known), ("a", &unknown[0]), ("a", &unknown[1]), ("a", &late)]);
     assert_eq!(gaps(&summary, 6), [(GapKind::Marked, 1, 1), (GapKind::Marked, 3, 3), (GapKind::Missing, 4, 5)]);
@@ -105,7 +105,7 @@ fn only_days_with_unknown_counts_are_marked() {
 
 #[test]
 fn a_tenant_sees_neither_another_nor_a_removed_one_with_its_name() {
-    let mut record = record(1, 5, 0, Ending::Open);
+    let mut record = record(1, 5, 0, RecordEnd::Open);
     record.add("acme", 50, sample(1, 0));
     record.add("acme2", 0, sample(9, 0));
     let seen = |only: Option<&str>| {
@@ -134,9 +134,11 @@ fn byte_days(days: &[(i64, u64, u64)]) -> u64 {
     let mut calendar = Calendar::default();
     let mut records = Vec::new();
     for (index, &(day, peak, last)) in days.iter().enumerate() {
-        let ended = record(day, 1, peak, Ending::Midnight);
+        let ended = record(day, 1, peak, RecordEnd::Midnight);
         match days.get(index + 1) {
-            Some(next) => records.extend(calendar.turn(ended, &record(day, 0, last, Ending::Open), Day(next.0), || 1)),
+            Some(next) => {
+                records.extend(calendar.turn(ended, &record(day, 0, last, RecordEnd::Open), Day(next.0), || 1))
+            }
             None => records.push(ended),
         }
     }

@@ -15,7 +15,7 @@ mod patches;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use glocal_core::access::bundle::{Holding, SectionDigest, SignedHead};
+use glocal_core::access::bundle::{HeldBundle, SectionDigest, SignedHead};
 use glocal_core::limits::{BUNDLE_DIGESTS_MAX, BUNDLE_PART_BYTES_MAX};
 use glocal_core::name::{Label, TenantId};
 use glocal_core::time::Time;
@@ -116,7 +116,7 @@ impl Gossip {
     /// Queues the announcements, offers and requests that follow from the current bundle. Must be called when the
     /// bridge is up, after every change, and after a notice. `configured` returns true for tenants that local
     /// configuration allows on the edge.
-    pub fn look(&mut self, holding: &Holding, configured: impl Fn(&TenantId) -> bool, now: Time) {
+    pub fn look(&mut self, holding: &HeldBundle, configured: impl Fn(&TenantId) -> bool, now: Time) {
         let signed = holding.signed();
         if self.announced != Some(signed.digest) {
             self.announced = Some(signed.digest);
@@ -141,7 +141,7 @@ impl Gossip {
     }
 
     /// Queues the requests that are due. Must be called from time to time.
-    pub fn tick(&mut self, holding: &Holding, now: Time) {
+    pub fn tick(&mut self, holding: &HeldBundle, now: Time) {
         if now >= self.since.plus_millis(BUNDLE_TRANSFER_MS_MAX) {
             if self.overdue.len() > BUNDLE_DIGESTS_MAX {
                 self.overdue.clear();
@@ -157,13 +157,13 @@ impl Gossip {
     }
 
     /// Returns true if the peer has the same head as this end.
-    fn is_level(&self, holding: &Holding) -> bool {
+    fn is_level(&self, holding: &HeldBundle) -> bool {
         self.peer.as_ref().is_some_and(|notice| notice.digest == holding.signed().digest)
     }
 
     /// Returns true if the peer has announced a newer bundle.
     #[must_use]
-    pub fn is_behind(&self, holding: &Holding) -> bool {
+    pub fn is_behind(&self, holding: &HeldBundle) -> bool {
         let held = &holding.signed().head;
         self.peer.as_ref().is_some_and(|notice| (notice.epoch, notice.version) > (held.epoch, held.version))
     }
@@ -174,7 +174,7 @@ impl Gossip {
     }
 
     /// Handles the announcement of the peer's head.
-    pub fn on_notice(&mut self, notice: BundleNotice, holding: &Holding, now: Time) {
+    pub fn on_notice(&mut self, notice: BundleNotice, holding: &HeldBundle, now: Time) {
         if self.peer.as_ref().is_none_or(|known| known.digest != notice.digest) {
             // Another head lists other sections, so earlier offers no longer count.
             self.offered.clear();
@@ -186,7 +186,7 @@ impl Gossip {
     }
 
     /// Handles an offer of sections.
-    pub fn on_offer(&mut self, offer: &SectionOffer, holding: &Holding, now: Time) {
+    pub fn on_offer(&mut self, offer: &SectionOffer, holding: &HeldBundle, now: Time) {
         self.wanted.extend(offer.digests.iter().filter(|digest| holding.wants(digest)));
         self.ask(holding, now);
     }
@@ -265,7 +265,7 @@ impl Gossip {
     }
 
     /// Returns the next message for the peer, with at most one part of a bundle, or `None` if there is none.
-    pub fn next(&mut self, holding: &Holding, configured: impl Fn(&TenantId) -> bool) -> Option<Control> {
+    pub fn next(&mut self, holding: &HeldBundle, configured: impl Fn(&TenantId) -> bool) -> Option<Control> {
         if let Some(control) = self.out.pop_front() {
             return Some(control);
         }
@@ -297,7 +297,12 @@ impl Gossip {
         !(self.out.is_empty() && self.requests.is_empty() && self.sending.is_none())
     }
 
-    fn read(&mut self, digest: &[u8; 32], holding: &Holding, configured: impl Fn(&TenantId) -> bool) -> Option<Bytes> {
+    fn read(
+        &mut self,
+        digest: &[u8; 32],
+        holding: &HeldBundle,
+        configured: impl Fn(&TenantId) -> bool,
+    ) -> Option<Bytes> {
         let signed = holding.signed();
         if *digest == signed.digest {
             return Some(self.patched_head(*digest, head_file(signed)?));
@@ -320,7 +325,7 @@ impl Gossip {
     }
 
     /// Requests a newer head or, if there is none, the wanted sections.
-    fn ask(&mut self, holding: &Holding, now: Time) {
+    fn ask(&mut self, holding: &HeldBundle, now: Time) {
         if !self.is_quiet() {
             return;
         }

@@ -47,11 +47,11 @@ mod routed;
 mod sealed;
 mod versions;
 
-use behind::Behind;
+use behind::LaneBacklog;
 pub use forgotten::Forgotten;
 pub use incoming::{Carries, Incoming};
 use prepared::RouteCache;
-use relay::Owed;
+use relay::UnfinishedFrame;
 
 /// Reason to close a bridge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -180,11 +180,11 @@ struct Lane {
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,
     route_cache: RouteCache,
-    behind: Behind,
+    behind: LaneBacklog,
     /// True if the cache needs another turn to free dropped entries.
     drops: bool,
     /// Frame that needs another turn. Later frames wait for it.
-    owed: Option<Owed>,
+    owed: Option<UnfinishedFrame>,
 }
 
 /// One data stream of a bridge.
@@ -285,7 +285,7 @@ impl LaneReader {
         let taken = match lane.tenant.clone() {
             Some(tenant) => {
                 let mut turn =
-                    Turn { incoming: &self.incoming, tenant: &tenant, now, deliverer: self.deliverer, arrivals };
+                    LaneTurn { incoming: &self.incoming, tenant: &tenant, now, deliverer: self.deliverer, arrivals };
                 lane.on_bytes(bytes, &mut turn)
             }
             None => Ok(()),
@@ -342,7 +342,7 @@ impl LaneReader {
                 senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
                 route_cache: RouteCache::new(account, Owner::OtherBrokers),
-                behind: Behind::default(),
+                behind: LaneBacklog::default(),
                 drops: false,
                 owed: None,
             },
@@ -383,7 +383,7 @@ impl LaneReader {
 }
 
 /// Turn of a lane whose tenant is allowed.
-struct Turn<'t> {
+struct LaneTurn<'t> {
     incoming: &'t Incoming,
     tenant: &'t Arc<Tenant>,
     now: Time,

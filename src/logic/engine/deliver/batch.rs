@@ -37,12 +37,12 @@ use prepared::Open;
 pub(crate) use prepared::Prepared;
 #[cfg(test)]
 pub(crate) use prepared::testing;
-use room::Room;
+use room::FlushLosses;
 use targets::{Target, Targets};
 
 /// Interval at which a waiting publisher checks the lane again, in milliseconds: the lane does not run empty in that
 /// time.
-const PUBLISHER_LOOK_MS: u64 = 1;
+const PUBLISHER_RECHECK_MS: u64 = 1;
 
 /// Frames collected for many targets.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ pub struct Batch {
     /// Frames of reliable classes that an edge could not take.
     pub(crate) refused: Vec<Refused>,
     /// Summary of losses since the last [`Self::take_lost`].
-    room: Room,
+    room: FlushLosses,
     /// Targets of the last flush that slow publishers down.
     slow: Vec<Slow>,
     /// Acknowledgements for the origins of messages in reliable classes. They are sent when the messages are in all
@@ -371,7 +371,7 @@ impl Batch {
     fn must_wait_for_slow(&mut self, tenant: &Tenant, now: Time) -> Option<Time> {
         while let Some(slow) = self.slow.last() {
             if slow.slows(tenant, now) {
-                return Some(now.plus_millis(PUBLISHER_LOOK_MS));
+                return Some(now.plus_millis(PUBLISHER_RECHECK_MS));
             }
             self.slow.pop();
         }

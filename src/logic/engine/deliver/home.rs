@@ -56,12 +56,12 @@ pub(crate) struct HomeCopy {
     /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream
     /// has the name, so in a cut it would count as not stored.
     pub(crate) is_guess: bool,
-    pub(crate) taker: Taker,
+    pub(crate) taker: ReceivingStore,
 }
 
 /// Store that gets a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taker {
+pub(crate) enum ReceivingStore {
     /// The home, or the broker of an inquiry.
     Home,
     /// The site that the name addresses.
@@ -77,7 +77,7 @@ pub(crate) enum Taker {
 
 impl HomeCopy {
     const fn new(broker: BrokerIndex, group: HomeGroup, class: Class) -> Self {
-        Self { broker, group, class, is_away: false, is_presumed: false, is_guess: false, taker: Taker::Home }
+        Self { broker, group, class, is_away: false, is_presumed: false, is_guess: false, taker: ReceivingStore::Home }
     }
 
     /// Returns true if an edge that is down separates this broker from the tenant's home.
@@ -114,7 +114,7 @@ impl HomeCopy {
             return copy;
         }
         let missed = Self::new(shared.own, HomeGroup::Unknown, Class::Bulk);
-        Some(Self { is_away: true, is_presumed: true, taker: Taker::Lost, ..missed })
+        Some(Self { is_away: true, is_presumed: true, taker: ReceivingStore::Lost, ..missed })
     }
 
     /// Returns the copy for the home, or for the store or broker that the name addresses. It ignores the streams of the

@@ -11,7 +11,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::is_for_home;
 use glocal_core::limits::{REPLY_ROUTE_MS, REPLY_ROUTE_SHORT_MS};
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{NameForm, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
@@ -28,7 +28,7 @@ use crate::shared::flows::LocalDelivery;
 const WORK_GROUP_NAMED: u32 = 60;
 
 /// Subscriptions of one session that get a message in one step.
-pub(crate) struct Piece<'f> {
+pub(crate) struct DeliveryStep<'f> {
     session: &'f Arc<SessionHandle>,
     form: NameForm,
     subs: &'f [Arc<Subscription>],
@@ -38,7 +38,7 @@ pub(crate) struct Piece<'f> {
     plain: Option<&'f [Arc<Subscription>]>,
 }
 
-impl<'f> Piece<'f> {
+impl<'f> DeliveryStep<'f> {
     /// Returns the pieces for the plain subscriptions of a session.
     pub(crate) fn plain(target: &'f SessionTarget) -> impl Iterator<Item = Self> {
         let SessionTarget { session, form, subs } = target;
@@ -100,7 +100,7 @@ impl LocalDelivery {
     /// false if pieces are left.
     pub(crate) fn deliver<'f>(
         &mut self,
-        pieces: impl Iterator<Item = Piece<'f>>,
+        pieces: impl Iterator<Item = DeliveryStep<'f>>,
         message: &Message<'_>,
         batch: &mut Batch,
         mut goes_on: impl FnMut(&mut Batch) -> bool,
@@ -109,8 +109,8 @@ impl LocalDelivery {
         let marked = marked_takers(message);
         let takers = self.takers.max(marked);
         // A marked copy has an id, so its time need not be exact.
-        let arrived_at = self.arrived_at.or((marked != Takers::None).then_some(Time::IMMEDIATELY));
-        for Piece { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
+        let arrived_at = self.arrived_at.or((marked != StoredReceivers::None).then_some(Time::IMMEDIATELY));
+        for DeliveryStep { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
             // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
                 return false;

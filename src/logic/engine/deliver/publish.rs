@@ -22,7 +22,7 @@ use glocal_core::home::HomeGroup;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::mqtt::message::marked;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, Destination};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
@@ -30,17 +30,17 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer;
 use crate::deliver::batch::Batch;
-use crate::deliver::home::{HomeCopy, Taker, enqueue};
+use crate::deliver::home::{HomeCopy, ReceivingStore, enqueue};
 use crate::deliver::local::Uncollected;
-use crate::deliver::queued::Entering;
+use crate::deliver::queued::Ingress;
 use crate::deliver::unreached::Missed;
 use crate::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
-use crate::message::asked::{Asked, WILL_NUMBER};
+use crate::message::asked::{PendingRequest, WILL_NUMBER};
 use crate::message::queued::Queued;
 use crate::message::{Full, Message, encoder};
 use crate::shared::Shared;
 use crate::shared::flows::LocalDelivery;
-use crate::shared::repeats::Done;
+use crate::shared::repeats::ServedReceivers;
 
 mod awaited;
 mod choose;
@@ -64,7 +64,7 @@ pub(crate) struct Publisher<'p> {
     /// subscribers.
     pub(crate) is_granted: bool,
     /// The publisher as the session store needs it, unless the broker sends for itself.
-    pub(crate) entering: Option<&'p Entering<'p>>,
+    pub(crate) entering: Option<&'p Ingress<'p>>,
 }
 
 impl Publisher<'_> {
@@ -94,7 +94,7 @@ pub(crate) struct Progress {
     /// True if the home's copy was speculative, and was dropped.
     has_skipped_home: bool,
     /// Receivers that have the message from an earlier publish.
-    earlier: Done,
+    earlier: ServedReceivers,
     /// Receivers of a copy that the session store must still get, if there is one.
     unqueued: Option<Queued>,
     /// Receivers of the copy that it has got.
@@ -122,7 +122,7 @@ impl Progress {
             is_at_home: false,
             has_missed_home: false,
             has_skipped_home: false,
-            earlier: Done::default(),
+            earlier: ServedReceivers::default(),
             unqueued: None,
             queued: None,
             part: 0,
@@ -137,7 +137,7 @@ impl Progress {
     }
 
     /// Sets the receivers of a copy for the session store, and those that have the message from an `earlier` publish.
-    pub(crate) const fn planning(mut self, queued: Option<Queued>, earlier: Done) -> Self {
+    pub(crate) const fn planning(mut self, queued: Option<Queued>, earlier: ServedReceivers) -> Self {
         self.earlier = earlier;
         self.reached.wanted = earlier.subscribers;
         if earlier.queues {
@@ -339,7 +339,7 @@ fn tell_missed(
     if !session.hears_of_cuts() {
         return;
     }
-    let is_lost = progress.has_missed_home && home.is_some_and(|home| home.taker == Taker::Lost);
+    let is_lost = progress.has_missed_home && home.is_some_and(|home| home.taker == ReceivingStore::Lost);
     let missed = if is_granted && is_lost {
         Some(Missed::stream_under_grant(shared))
     } else if is_granted {
@@ -388,7 +388,7 @@ fn publish_to_sessions(
     let queued = queued.with_id(publisher.session, message);
     batch.work.add(WORK_KEPT);
     batch.work.add_bytes(message.payload.len());
-    if queued.here == Takers::All {
+    if queued.here == StoredReceivers::All {
         // The store's deliveries must not overtake the earlier messages in this batch.
         batch.push(publisher.shared, now);
     }
@@ -430,9 +430,9 @@ fn publish_to_home(
     let commit = publisher
         .number
         .filter(|number| is_mqtt && *number != WILL_NUMBER)
-        .map(|number| Asked::Commit(number).reply_subject());
+        .map(|number| PendingRequest::Commit(number).reply_subject());
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
-    if home.taker == Taker::Lost {
+    if home.taker == ReceivingStore::Lost {
         // The sender of a request notices the loss itself, because no stream answers.
         progress.has_missed_home = is_mqtt || reply.is_empty();
         return Ok(());

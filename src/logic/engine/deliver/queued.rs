@@ -10,14 +10,14 @@ use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
-use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, Takers};
+use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::table::Match;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::{Qos, names};
 
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 use crate::message::queued::Queued;
 use crate::message::{Full, Message};
 use crate::shared::Shared;
@@ -61,7 +61,7 @@ pub(crate) enum Plan {
 
 /// Message that enters at this broker, with its publisher.
 #[derive(Clone, Copy)]
-pub(crate) struct Entering<'e> {
+pub(crate) struct Ingress<'e> {
     pub(crate) shared: &'e Shared,
     pub(crate) session: &'e Arc<SessionHandle>,
     pub(crate) principal: &'e Principal,
@@ -76,7 +76,7 @@ impl Plan {
     }
 }
 
-impl Entering<'_> {
+impl Ingress<'_> {
     /// Decides about the copy for the session store.
     #[inline]
     pub(crate) fn plan(&self, message: &Message<'_>, found: &Match) -> Plan {
@@ -89,44 +89,53 @@ impl Entering<'_> {
     }
 
     fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
-        let takers = |is_wanted: bool, takers| if is_wanted { takers } else { Takers::None };
-        let mut queued = Queued { here: takers(interest.has(Interest::HERE), Takers::Persistent), ..Queued::NOBODY };
+        let takers = |is_wanted: bool, takers| if is_wanted { takers } else { StoredReceivers::None };
+        let mut queued =
+            Queued { here: takers(interest.has(Interest::HERE), StoredReceivers::Persistent), ..Queued::NOBODY };
         let is_awaited = self.number.is_some() && self.mqtt.is_some();
         match (state, self.mqtt) {
             // The store's own messages cannot wait for it.
-            (StoreState::Opening, _) if self.principal.role() == Role::Internal => queued.here = Takers::Persistent,
+            (StoreState::Opening, _) if self.principal.role() == Role::Internal => {
+                queued.here = StoredReceivers::Persistent
+            }
             // Neither can a will, which nobody would publish again.
             (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
-                queued = Queued { here: Takers::Persistent, elsewhere: takers(is_for_tables, Takers::All), id: 0 };
+                queued = Queued {
+                    here: StoredReceivers::Persistent,
+                    elsewhere: takers(is_for_tables, StoredReceivers::All),
+                    id: 0,
+                };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
             (StoreState::Open, Some(mqtt)) => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
-                queued.elsewhere = takers(is_for_tables || interest.has(Interest::PEER), Takers::All);
+                queued.elsewhere = takers(is_for_tables || interest.has(Interest::PEER), StoredReceivers::All);
             }
             (StoreState::Open, None) => {
-                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::Persistent);
+                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::Persistent);
             }
             // Connected subscribers get a retained will now. The others get it as the topic's value when the store
             // works again.
             (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
             // The store refuses the message, and its publisher repeats it. It keeps a will.
-            _ if is_awaited => queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), Takers::All),
+            _ if is_awaited => {
+                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::All)
+            }
             _ => {
                 count_unqueued(message, interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)));
                 queued = Queued::default();
             }
         }
         if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
-            queued.here = Takers::All;
+            queued.here = StoredReceivers::All;
         }
         if let Some(&MqttFacts { earlier_takers: Some(earlier), writer, .. }) = self.mqtt {
             queued = for_repeat(queued, earlier, writer.is_some());
         }
         if message.headers.len() + MARK_BYTES > HEADERS_BYTES_MAX {
-            count_unqueued(message, queued.elsewhere != Takers::None);
-            queued.elsewhere = Takers::None;
+            count_unqueued(message, queued.elsewhere != StoredReceivers::None);
+            queued.elsewhere = StoredReceivers::None;
         }
         let has_id = self.mqtt.is_some_and(|mqtt| mqtt.packet_id.is_some());
         if queued.is_wanted() || has_id { Plan::Queue(queued) } else { Plan::Live }
@@ -146,13 +155,13 @@ impl Entering<'_> {
         let author =
             if self.principal.role() == Role::Internal { Vec::new() } else { Credential::encode(self.principal) };
         let mut copy = message::Message { id: queued.id, ..copy_of(message, &author) };
-        let mut asked = ticket.map(Asked::Ticket);
+        let mut asked = ticket.map(PendingRequest::Ticket);
         if let Some(&MqttFacts { qos, is_will, is_greeting, writer, .. }) = self.mqtt {
             copy = message::Message { qos: qos as u8, is_will, is_greeting, writer, ..copy };
-            asked = if queued.here == Takers::All {
-                Some(Asked::Ordered(self.number.unwrap_or(0)))
+            asked = if queued.here == StoredReceivers::All {
+                Some(PendingRequest::Ordered(self.number.unwrap_or(0)))
             } else {
-                self.number.map(Asked::Queued)
+                self.number.map(PendingRequest::Queued)
             };
         }
         let publish = Publish {
@@ -182,21 +191,26 @@ impl Entering<'_> {
 /// # Errors
 /// [`Full`].
 #[inline]
-pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Match, now: Time) -> Result<Takers, Full> {
+pub(crate) fn queue_arrived(
+    shared: &Shared,
+    message: &Message<'_>,
+    found: &Match,
+    now: Time,
+) -> Result<StoredReceivers, Full> {
     let state = message.tenant.session_store();
     let is_wanted = state == StoreState::Opening || (state != StoreState::Off && found.queued.has(Interest::HERE));
     if !is_wanted || message.groups_only || !is_for_sessions(message) {
-        return Ok(Takers::None);
+        return Ok(StoredReceivers::None);
     }
     if state == StoreState::Degraded {
         count_unqueued(message, true);
-        return Ok(Takers::None);
+        return Ok(StoredReceivers::None);
     }
     let encoded = copy_of(message, message.sender.credential()).encode().into();
     let publish = Publish {
         message: encoded,
-        here: Takers::Persistent,
-        elsewhere: Takers::None,
+        here: StoredReceivers::Persistent,
+        elsewhere: StoredReceivers::None,
         key: None,
         packet_id: None,
         is_arrival: true,
@@ -204,30 +218,30 @@ pub(crate) fn queue_arrived(shared: &Shared, message: &Message<'_>, found: &Matc
         follows_since: None,
     };
     shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)?;
-    Ok(Takers::Persistent)
+    Ok(StoredReceivers::Persistent)
 }
 
 /// Returns the sessions here that must ignore a message because of its mark.
 #[inline]
-pub(crate) fn marked_takers(message: &Message<'_>) -> Takers {
+pub(crate) fn marked_takers(message: &Message<'_>) -> StoredReceivers {
     if message.headers.is_empty() {
-        return Takers::None;
+        return StoredReceivers::None;
     }
     let sender = message.sender;
     match mark_of(message.headers) {
         Some(Mark { takers, session: 0, .. }) if sender.is_nameless() => takers,
         // The mark of a publisher here is for other brokers.
         Some(Mark { takers, session, .. }) if session == sender.info.session && !sender.is_session(session) => takers,
-        _ => Takers::None,
+        _ => StoredReceivers::None,
     }
 }
 
 /// Returns true if a session gets the message for these plain subscriptions from the session store.
 #[inline]
-pub(crate) fn takes_from_store(takers: Takers, session: &SessionHandle, subs: &[Arc<Subscription>]) -> bool {
-    takers != Takers::None
+pub(crate) fn takes_from_store(takers: StoredReceivers, session: &SessionHandle, subs: &[Arc<Subscription>]) -> bool {
+    takers != StoredReceivers::None
         && session.is_among(takers)
-        && (takers == Takers::All || subs.iter().any(|sub| !sub.is_lossy()))
+        && (takers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
 }
 
 /// Returns the receivers for a repeat whose live copy was sent before: the sessions that have ignored that copy.
@@ -235,14 +249,15 @@ pub(crate) fn takes_from_store(takers: Takers, session: &SessionHandle, subs: &[
 /// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the
 /// other stores.
 fn for_repeat(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
-    let here = earlier.here.max(planned.here.min(Takers::Persistent));
+    let here = earlier.here.max(planned.here.min(StoredReceivers::Persistent));
     let elsewhere = if is_retained { earlier.elsewhere.max(planned.elsewhere) } else { earlier.elsewhere };
     Queued { here, elsewhere, ..earlier }
 }
 
 /// Returns true if a message has a topic, and no session store has it already.
 fn is_for_sessions(message: &Message<'_>) -> bool {
-    !names::is_reserved(message.destination.raw().as_str().as_bytes()) && marked_takers(message) == Takers::None
+    !names::is_reserved(message.destination.raw().as_str().as_bytes())
+        && marked_takers(message) == StoredReceivers::None
 }
 
 fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> {

@@ -14,7 +14,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
-use glocal_core::queue::sched::{AckedFlow, CumulativeAck, Order, Pushed, QueuedFrame};
+use glocal_core::queue::sched::{AckedFlow, CumulativeAck, Placement, Pushed, QueuedFrame};
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::control::{Control, Delivered, InterestUpdate, LossQuery, Routed};
@@ -125,9 +125,9 @@ fn queue(
         let is_urgent = is_urgent(class, &routed);
         let ack = cumulative_ack(ends, &routed).filter(|_| is_urgent);
         let order = match routed.kind {
-            _ if !is_urgent => Order::Fifo,
-            InterestUpdate::KIND => Order::Leading,
-            _ => Order::Urgent,
+            _ if !is_urgent => Placement::Fifo,
+            InterestUpdate::KIND => Placement::Leading,
+            _ => Placement::Urgent,
         };
         let mut frame = BytesMut::new();
         append(&mut frame, &routed.into());

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::mqtt::stored::{End, Request, Takers};
+use glocal_core::mqtt::stored::{End, Request, StoredReceivers};
 use glocal_core::name::NodeId;
 use glocal_core::queue::session::SessionHandle;
 use glocal_core::tenant::Tenant;
@@ -39,13 +39,13 @@ pub struct Ended {
 
 /// Request for a store, with the sessions in memory that end with the stored ones.
 #[derive(Debug)]
-pub struct Order {
+pub struct EndCommand {
     tenant: Arc<Tenant>,
     end: End,
     in_memory: Vec<Arc<SessionHandle>>,
 }
 
-impl Order {
+impl EndCommand {
     /// Queues the request, and ends the connections. Only the task of the store may call this.
     pub fn give(self, shared: &Shared, now: Time) {
         let caller = Port::open(shared, self.tenant).caller();
@@ -71,17 +71,17 @@ impl Selection {
 
     /// Returns the order for this broker's store, whose answer has the `ticket`. It visits all sessions of the tenant.
     #[must_use]
-    pub fn order(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> Order {
+    pub fn order(&self, shared: &Shared, tenant: Arc<Tenant>, ticket: u64, by: &str) -> EndCommand {
         // A session without a connection can have a part in memory, too: its shared subscriptions, or its delayed will.
         let in_memory = shared.session_registry.handles(tenant.key(), |handle| self.includes(handle));
         let owner = format!("{}/{}", tenant.id(), self.agent).into();
         let end = End { ticket, owner, client_id: self.client_id.as_deref().map(Box::from), by: by.into() };
-        Order { tenant, end, in_memory }
+        EndCommand { tenant, end, in_memory }
     }
 
     fn includes(&self, handle: &SessionHandle) -> bool {
         let principal = handle.principal();
-        handle.is_among(Takers::Persistent)
+        handle.is_among(StoredReceivers::Persistent)
             && self.client_id.as_deref().is_none_or(|id| handle.client_id() == Some(id))
             && agent_name(principal).unwrap_or_else(|| principal.uid()) == self.agent
     }

@@ -35,7 +35,7 @@ use super::QuestionError;
 use super::reach::{Edges, cuts, unconnected};
 use super::usage::{session_name, shown_filter};
 use super::{Asker, Rank, agent_name};
-use crate::deliver::home::{HomeCopy, Taker};
+use crate::deliver::home::{HomeCopy, ReceivingStore};
 use crate::limits::TRACE_LISTED_MAX;
 use crate::session::nats::USER_INFO;
 use crate::shared::Shared;
@@ -329,19 +329,21 @@ impl Tracer<'_> {
             HomeCopy::of(self.shared, self.tenant, name, found)?
         } else {
             let copy = HomeCopy::from_anywhere(self.shared, self.tenant, name, found);
-            copy.filter(|copy| !probe.has_site || copy.taker != Taker::Home)?
+            copy.filter(|copy| !probe.has_site || copy.taker != ReceivingStore::Home)?
         };
         // The copy of an inquiry would tell whether a broker of any name exists.
-        if (copy.group != HomeGroup::Serves && copy.taker != Taker::Lost) || is_inquiry(name.as_str()) {
+        if (copy.group != HomeGroup::Serves && copy.taker != ReceivingStore::Lost) || is_inquiry(name.as_str()) {
             return None;
         }
         let obstacle = match copy.taker {
-            Taker::Undecided => "this site has not read its streams yet, so the publisher waits",
-            Taker::Lost => "this broker has lost its streams, so the publish fails until its operator has settled that",
-            Taker::Home if self.is_standby(found) => {
+            ReceivingStore::Undecided => "this site has not read its streams yet, so the publisher waits",
+            ReceivingStore::Lost => {
+                "this broker has lost its streams, so the publish fails until its operator has settled that"
+            }
+            ReceivingStore::Home if self.is_standby(found) => {
                 "no broker of the tenant's cell is active, so no stream can store it"
             }
-            Taker::Home | Taker::NamedSite | Taker::OwnSite => return Some(copy),
+            ReceivingStore::Home | ReceivingStore::NamedSite | ReceivingStore::OwnSite => return Some(copy),
         };
         step.stop("no-home", obstacle.to_owned());
         None

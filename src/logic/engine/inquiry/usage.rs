@@ -23,7 +23,7 @@ use super::agent_name;
 use crate::shared::Shared;
 pub use crate::shared::devices::split_session_key;
 pub use crate::shared::session_registry::{Counts, Figures};
-use crate::shared::session_registry::{Line, Sample};
+use crate::shared::session_registry::{Sample, UsageRow};
 
 /// Order of a list. The largest value comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -274,8 +274,8 @@ impl Report {
         let (agent_count, agents) = first(samples, |sample| &sample.agents, query);
         let (session_count, sessions) = first(samples, |sample| &sample.sessions, query);
 
-        let sum = |(_, line): (_, &Line)| Row { figures: line.figures, ..Row::of(shared, &line.principal) };
-        let session = |(tenant, line): (_, &Line)| {
+        let sum = |(_, line): (_, &UsageRow)| Row { figures: line.figures, ..Row::of(shared, &line.principal) };
+        let session = |(tenant, line): (_, &UsageRow)| {
             let (handle, since) = shared.session_registry.find(tenant, line.session)?;
             Some(Row { figures: line.figures, ..Row::of_session(shared, &handle, since, now) })
         };
@@ -379,10 +379,14 @@ pub fn shown_filter(sub: &Subscription, may_travel: bool) -> String {
 }
 
 /// Returns the length of one list of all samples, and its first lines in order.
-fn first(samples: &[Arc<Sample>], list: fn(&Sample) -> &[Line], query: Query) -> (usize, Vec<(TenantKey, &Line)>) {
+fn first(
+    samples: &[Arc<Sample>],
+    list: fn(&Sample) -> &[UsageRow],
+    query: Query,
+) -> (usize, Vec<(TenantKey, &UsageRow)>) {
     let limit = query.limit.min(USAGE_ROWS_MAX);
     let mut length = 0;
-    let mut best: Vec<(_, TenantKey, &Line)> = Vec::new();
+    let mut best: Vec<(_, TenantKey, &UsageRow)> = Vec::new();
     for sample in samples {
         length += list(sample).len();
         for line in list(sample) {

@@ -11,7 +11,7 @@ pub(crate) const WILL_NUMBER: u64 = u64::MAX;
 /// Request whose response a session awaits: from the store of streams, or from the *session store*, which queues
 /// messages for persistent MQTT sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum PendingRequest {
     /// The publish with this number waits until a stream has stored it.
     Commit(u64),
     /// The publish with this number is retained. With 0, no publish waits for that.
@@ -28,7 +28,7 @@ pub(crate) enum Asked {
     Ticket(u64),
 }
 
-impl Asked {
+impl PendingRequest {
     pub(crate) fn reply_subject(self) -> String {
         let (kind, number) = match self {
             Self::Commit(number) => ('c', number),

@@ -15,7 +15,7 @@ use glocal_core::queue::claims::{Claim, Claims};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::quota::memory::{Account, Owner};
 use glocal_core::quota::work::Work;
-use glocal_core::table::{Found, Match, Table};
+use glocal_core::table::{Match, PartialMatch, Table};
 use glocal_core::tenant::Tenant;
 
 use crate::limits::WORK_DECISION;
@@ -229,7 +229,7 @@ struct Begun {
     class: Class,
     name: OwnedName,
     table: Arc<Table>,
-    found: Found,
+    found: PartialMatch,
     /// Largest memory that the result may need, in bytes.
     room: usize,
 }
@@ -251,10 +251,10 @@ impl Search {
         let current = tenant.table();
         let (table, found, room) = match self.begun.take().filter(is_same) {
             Some(begun) => (Some(begun.table), begun.found, begun.room),
-            None => (None, Found::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
+            None => (None, PartialMatch::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
         };
         let table = table.as_ref().unwrap_or(&current);
-        let save = |found: Box<Found>| {
+        let save = |found: Box<PartialMatch>| {
             let name = OwnedName::from(name);
             self.paused = Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room });
             Pause::Turn

@@ -3,7 +3,7 @@
 
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::Mark;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::queue::session::SessionHandle;
 
 use super::Message;
@@ -11,8 +11,8 @@ use super::Message;
 /// Sessions that get a message from session stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Queued {
-    pub(crate) here: Takers,
-    pub(crate) elsewhere: Takers,
+    pub(crate) here: StoredReceivers,
+    pub(crate) elsewhere: StoredReceivers,
     /// [`Mark::id`], or 0 while the message has none.
     pub(crate) id: u64,
 }
@@ -30,15 +30,15 @@ pub(crate) struct Copies {
 }
 
 impl Queued {
-    pub(crate) const NOBODY: Self = Self { here: Takers::None, elsewhere: Takers::None, id: 0 };
+    pub(crate) const NOBODY: Self = Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, id: 0 };
 
     pub(crate) fn is_wanted(self) -> bool {
-        self.here != Takers::None || self.is_far()
+        self.here != StoredReceivers::None || self.is_far()
     }
 
     /// Returns true if the store keeps the message for the sessions of other stores.
     pub(crate) fn is_far(self) -> bool {
-        self.elsewhere != Takers::None
+        self.elsewhere != StoredReceivers::None
     }
 
     /// Adds the id, if the message needs a mark. A repeat keeps the id of its first attempt.

@@ -34,7 +34,7 @@ use crate::message::{Body, Message, Plain};
 use crate::session::event::Event;
 use crate::session::puller::Puller;
 use crate::shared::Shared;
-use crate::shared::repeats::Done;
+use crate::shared::repeats::ServedReceivers;
 
 mod accepted;
 mod buckets;
@@ -143,7 +143,7 @@ pub(crate) struct Outgoing<'m> {
     /// Client's own number for the message, which its acknowledgement repeats.
     pub(crate) number: Option<u64>,
     /// Receivers that have the message from an earlier attempt.
-    pub(crate) done: Done,
+    pub(crate) done: ServedReceivers,
     /// Present for the publish of an MQTT client at a session store.
     pub(crate) mqtt: Option<&'m MqttFacts<'m>>,
 }

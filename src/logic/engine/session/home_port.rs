@@ -134,7 +134,7 @@ pub struct Port {
     /// Those of them that are behind a silent edge.
     silent: BTreeSet<BrokerIndex>,
     /// Stores that copies have asked, each with its connection while there is one.
-    stores: BTreeMap<Option<SiteName>, Option<stream_copies::Reach>>,
+    stores: BTreeMap<Option<SiteName>, Option<stream_copies::StoreConnection>>,
     reports: Vec<Report>,
 }
 

@@ -77,7 +77,7 @@ pub use parked::ParkedSessions;
 
 use parked::ParkedState;
 use state::{Phase, State};
-use terms::Terms;
+use terms::ConnectOptions;
 
 /// One MQTT connection, and its session for as long as no other connection has it.
 #[derive(Debug)]
@@ -86,7 +86,7 @@ pub struct MqttSession {
     /// Source of the client id for a client without one.
     random: u64,
     /// The client, as far as its `CONNECT` was read.
-    terms: Terms,
+    terms: ConnectOptions,
     handle: Option<Arc<SessionHandle>>,
     /// The session while it has this connection, and again when it has ended.
     state: Option<Box<State>>,
@@ -112,7 +112,7 @@ impl MqttSession {
         Self {
             identity: Identity::new(shared, principal, remote),
             random,
-            terms: Terms::unknown(Version::V3),
+            terms: ConnectOptions::unknown(Version::V3),
             handle: None,
             state: None,
             parked_state,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use glocal_core::count::{ClassCounters, Drop as DropReason};
 use glocal_core::keys::TenantKey;
 use glocal_core::name::Class;
-use glocal_core::queue::sched::{Drops, Taken};
+use glocal_core::queue::sched::{Dequeued, Drops};
 use glocal_core::tenant::Tenant;
 
 use crate::shared::Shared;
@@ -31,7 +31,7 @@ impl Account {
 
     /// Counts the taken messages. The last `unwritten` bytes were lost with the connection.
     pub fn ended(&self, drops: &mut Drops, mut unwritten: usize) {
-        for Taken { tenant, class, messages, counted, bytes } in drops.drain_taken().rev() {
+        for Dequeued { tenant, class, messages, counted, bytes } in drops.drain_taken().rev() {
             let lost_bytes = unwritten.min(bytes);
             unwritten -= lost_bytes;
             let Some(class) = class.filter(|_| messages > 0) else { continue };

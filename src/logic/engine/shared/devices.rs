@@ -21,7 +21,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::commits::{Commits, Outcome};
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 
 /// Time for which a home that knows no retained messages is not asked again, in milliseconds.
 const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
@@ -56,7 +56,7 @@ pub fn split_session_key(key: &str) -> (Option<&str>, &str) {
 
 /// Request of a new connection for a client id that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Claim {
+pub(crate) enum TakeoverRequest {
     /// It wants to go on with the session.
     Resume,
     /// It wants the session to end.
@@ -84,7 +84,7 @@ struct Entry {
     session: Arc<SessionHandle>,
     /// Index under which the state of the session is parked.
     parked_index: u64,
-    claim: Option<Claim>,
+    claim: Option<TakeoverRequest>,
 }
 
 impl Devices {
@@ -95,7 +95,7 @@ impl Devices {
     pub(crate) fn enter(
         &self,
         key: &SessionKey,
-        claim: Claim,
+        claim: TakeoverRequest,
         session: &Arc<SessionHandle>,
         parked_index: u64,
     ) -> Result<(), u64> {
@@ -114,7 +114,7 @@ impl Devices {
 
     /// Returns the claim on a key. The result overrides a `Note::Claimed`, which may be older than the connection that
     /// has resumed the session.
-    pub(crate) fn claim(&self, key: &SessionKey) -> Option<Claim> {
+    pub(crate) fn claim(&self, key: &SessionKey) -> Option<TakeoverRequest> {
         self.table.lock().entries.get(key)?.claim
     }
 
@@ -140,7 +140,7 @@ impl Devices {
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
-        if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
+        if let Some(PendingRequest::Ticket(ticket)) = PendingRequest::parse(key) {
             let outcome = if payload.is_empty() { Outcome::NoStore } else { Outcome::Refused };
             self.commits.answer(session, ticket, outcome);
             return true;
@@ -154,7 +154,7 @@ impl Devices {
     /// Passes the commit of a publish to its session, unless that has ended.
     pub(crate) fn tell_queued(&self, session: u64, inbox: &str, queued: Enqueued) {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return };
-        if let Some(Asked::Ticket(ticket)) = Asked::parse(key) {
+        if let Some(PendingRequest::Ticket(ticket)) = PendingRequest::parse(key) {
             return self.commits.answer(session, ticket, Outcome::Queued);
         }
         if let Some(session) = self.session(session) {

@@ -19,7 +19,7 @@ use glocal_core::delivery::reliable::outgoing::{Groups, Orphan, Outgoing, Snapsh
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::RELIABLE_NODE_BYTES_MAX;
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, Destination, RawName};
 use glocal_core::queue::claims::Claims;
 use glocal_core::queue::session::SessionHandle;
@@ -75,7 +75,7 @@ pub(crate) struct StoredMessage {
 #[derive(Debug, Default)]
 pub(crate) struct LocalDelivery {
     /// MQTT sessions that get the message from the session store of this broker instead.
-    pub(crate) takers: Takers,
+    pub(crate) takers: StoredReceivers,
     /// Time at which that was decided, for a message of another broker in a reliable class.
     pub(crate) arrived_at: Option<Time>,
     /// Number of delivered pieces in the current list.
@@ -476,7 +476,7 @@ pub(crate) struct RequestTarget {
 
 /// A request with its targets.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct KeptRequest {
     pub(crate) stored: Arc<StoredMessage>,
     pub(crate) targets: SmallVec<[RequestTarget; 2]>,
     pub(crate) bytes: usize,
@@ -485,7 +485,7 @@ pub(crate) struct Kept {
 /// The latest requests of one tenant.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    pub(crate) kept: HashMap<RequestKey, Kept>,
+    pub(crate) kept: HashMap<RequestKey, KeptRequest>,
     pub(crate) order: VecDeque<(Time, RequestKey)>,
     pub(crate) bytes: usize,
     /// The reservation for them in the tenant's account.

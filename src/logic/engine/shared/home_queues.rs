@@ -31,7 +31,7 @@ use hashbrown::HashMap;
 use super::Shared;
 use super::caller::Caller;
 use crate::limits::{HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_BYTES_MAX, HOME_TAKEN_BYTES_MAX};
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 use crate::message::{Full, Message};
 
 /// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no
@@ -107,7 +107,7 @@ impl StreamCopyAnswer {
 
 /// Events since the home last looked.
 #[derive(Debug, Default)]
-pub struct News {
+pub struct HomeEvents {
     /// Tenants that have arrivals now and had none before. Call [`Queues::take`] for each until nothing is left.
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
@@ -119,7 +119,7 @@ pub struct News {
 
 /// Arrivals of one tenant.
 #[derive(Debug, Default)]
-pub struct Taken {
+pub struct TenantArrivals {
     /// Arrivals in their order.
     pub arrivals: Vec<Arrival>,
     /// Time of the oldest request or acknowledgement among them.
@@ -140,7 +140,7 @@ pub struct Queues(Inbox<Tenants>);
 #[derive(Debug, Default)]
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
-    news: News,
+    news: HomeEvents,
     /// Answers for copies, of the tenants that have some.
     copied: BTreeMap<TenantKey, StreamCopyQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
@@ -243,7 +243,7 @@ struct Queued {
 
 /// Limit of a queue for one arrival.
 #[derive(Clone, Copy)]
-enum Room<'r> {
+enum QueueLimit<'r> {
     /// Limit that all publishers share. The session, if there is one, waits for room.
     Shared(Option<&'r Arc<SessionHandle>>),
     /// Limit for the broker's internal sessions, which republish the messages of the tenant's streams.
@@ -251,13 +251,13 @@ enum Room<'r> {
     Unlimited,
 }
 
-impl<'r> Room<'r> {
+impl<'r> QueueLimit<'r> {
     fn of(waiter: Option<&'r Arc<SessionHandle>>) -> Self {
         waiter.filter(|session| session.principal().role() == Role::Internal).map_or(Self::Shared(waiter), Self::Own)
     }
 }
 
-fn for_sessions(caller: Caller, incarnation: u64, request: stored::Request, asked: Option<Asked>) -> Arrival {
+fn for_sessions(caller: Caller, incarnation: u64, request: stored::Request, asked: Option<PendingRequest>) -> Arrival {
     let origin = caller.sender.origin();
     let token = token(caller.sender.info.session, incarnation);
     Arrival::Request(Request {
@@ -278,7 +278,7 @@ impl Default for Queues {
 
 impl Queues {
     /// Waits for events.
-    pub fn poll_news(&self, cx: &Context<'_>) -> Poll<News> {
+    pub fn poll_news(&self, cx: &Context<'_>) -> Poll<HomeEvents> {
         let take = |tenants: &mut Tenants| {
             let mut news = std::mem::take(&mut tenants.news);
             tenants.copied.retain(|_, queue| {
@@ -327,8 +327,8 @@ impl Queues {
     }
 
     /// Takes about [`HOME_TAKEN_BYTES_MAX`] of each class.
-    pub fn take(&self, tenant: TenantKey) -> Taken {
-        let mut taken = Taken::default();
+    pub fn take(&self, tenant: TenantKey) -> TenantArrivals {
+        let mut taken = TenantArrivals::default();
         let mut waiters = Vec::new();
         self.0.with(|tenants| {
             let Some(queue) = tenants.queues.get_mut(&tenant) else { return };
@@ -377,7 +377,7 @@ impl Queues {
             })
         };
         let bytes = subject.len() + reply.len() + headers.len() + payload.len();
-        self.add(tenant, destination.class(), bytes, Room::of(waiter), now, request)
+        self.add(tenant, destination.class(), bytes, QueueLimit::of(waiter), now, request)
     }
 
     /// Queues the copy of a message for the session store. With `asked`, the publisher's session gets the answer.
@@ -388,14 +388,14 @@ impl Queues {
         &self,
         message: &Message<'_>,
         request: stored::Request,
-        asked: Option<Asked>,
+        asked: Option<PendingRequest>,
         waiter: Option<&Arc<SessionHandle>>,
         now: Time,
     ) -> Result<(), Full> {
         let caller = Caller { sender: Arc::clone(message.sender), tenant: Arc::clone(message.tenant) };
         let bytes = request.bytes();
         let make = || for_sessions(caller, message.incarnation, request, asked);
-        self.add(message.tenant, Class::Bulk, bytes, Room::of(waiter), now, make)
+        self.add(message.tenant, Class::Bulk, bytes, QueueLimit::of(waiter), now, make)
     }
 
     /// Queues another request for the session store. It needs no room, because each session has only a few.
@@ -404,14 +404,14 @@ impl Queues {
         shared: &Shared,
         caller: &Caller,
         request: stored::Request,
-        asked: Option<Asked>,
+        asked: Option<PendingRequest>,
         follows_publishes: bool,
         now: Time,
     ) {
         let class = if follows_publishes || request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
         let bytes = request.bytes();
         let make = || for_sessions(caller.clone(), shared.incarnation(), request, asked);
-        let _ = self.add(&caller.tenant, class, bytes, Room::Unlimited, now, make);
+        let _ = self.add(&caller.tenant, class, bytes, QueueLimit::Unlimited, now, make);
     }
 
     /// Queues an answer for the copy whose request had this key. Drops it unless a store of the tenant has sent it.
@@ -456,7 +456,7 @@ impl Queues {
         let Undelivered { token, inbox, reply } = body;
         let bytes = inbox.len() + reply.len();
         let report = || Arrival::Undelivered(Address { inbox: inbox.into(), origin, token }, reply);
-        let _ = self.add(tenant, Class::Ctrl, bytes, Room::of(None), now, report);
+        let _ = self.add(tenant, Class::Ctrl, bytes, QueueLimit::of(None), now, report);
     }
 
     fn add(
@@ -464,16 +464,16 @@ impl Queues {
         tenant: &Tenant,
         class: Class,
         bytes: usize,
-        room: Room<'_>,
+        room: QueueLimit<'_>,
         now: Time,
         make: impl FnOnce() -> Arrival,
     ) -> Result<(), Full> {
         let key = tenant.key().own();
         let bytes = bytes + HOME_MESSAGE_OVERHEAD_BYTES;
         let (bytes_max, waiter) = match room {
-            Room::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()), waiter),
-            Room::Own(session) => (HOME_REPUBLISHED_BYTES_MAX, Some(session)),
-            Room::Unlimited => (usize::MAX, None),
+            QueueLimit::Shared(waiter) => (HOME_QUEUE_BYTES_MAX.min(tenant.memory().room()), waiter),
+            QueueLimit::Own(session) => (HOME_REPUBLISHED_BYTES_MAX, Some(session)),
+            QueueLimit::Unlimited => (usize::MAX, None),
         };
         let added = self.0.push_batch(|Tenants { queues, news, .. }| {
             let queue = queues.entry(key).or_insert_with(|| {

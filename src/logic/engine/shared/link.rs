@@ -16,7 +16,7 @@ use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
-use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Order, Pushed, QueuedFrame};
+use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Placement, Pushed, QueuedFrame};
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
@@ -291,7 +291,7 @@ impl EdgeLanes {
 
         // Urgent frames use the handles of brokers, but not those of senders.
         let is_barrier = class == Class::Ctrl && (is_full || !lane.knows_brokers(handles));
-        let order = if is_barrier { Order::Barrier } else { Order::Fifo };
+        let order = if is_barrier { Placement::Barrier } else { Placement::Fifo };
         let announcement = QueuedFrame::new(frames.freeze()).pinned_as(order);
         let pushed = self.sched.push(tenant, class, announcement, now, &mut self.drops);
         // The state changes only if the frames were queued, so that it always equals that of the receiver.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -28,7 +28,7 @@ pub(crate) const PUBLISH_BYTES: usize = 64;
 
 /// Receivers that already have the message of a publish. Its retransmission skips them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Done {
+pub(crate) struct ServedReceivers {
     /// True if the subscribers in reach have the message.
     pub(crate) subscribers: bool,
     /// True if its stream has it.
@@ -42,7 +42,7 @@ pub(crate) struct Done {
     pub(crate) takers: Queued,
 }
 
-impl Done {
+impl ServedReceivers {
     pub(crate) const ALL: Self =
         Self { subscribers: true, store: true, retaining: true, queues: true, takers: Queued::NOBODY };
 
@@ -52,7 +52,7 @@ impl Done {
 
     /// Returns true if a message with the retain flag has reached the home, or a session store that retains it.
     pub(crate) fn is_retained(self) -> bool {
-        self.retaining || (self.queues && self.takers.here == Takers::All)
+        self.retaining || (self.queues && self.takers.here == StoredReceivers::All)
     }
 
     pub(crate) const fn is_any(self) -> bool {
@@ -69,7 +69,7 @@ pub(crate) struct Repeats(Mutex<HashMap<TenantKey, HashMap<SessionKey, Client>>>
 
 #[derive(Debug)]
 struct Client {
-    publishes: BTreeMap<PublishKey, Done>,
+    publishes: BTreeMap<PublishKey, ServedReceivers>,
     until: Time,
     memory: Reserved,
 }
@@ -94,7 +94,13 @@ impl Repeats {
     }
 
     /// Removes a publish, and returns the receivers that already have its message.
-    pub(crate) fn take(&self, tenant: &Tenant, key: &SessionKey, publish: PublishKey, now: Time) -> Option<Done> {
+    pub(crate) fn take(
+        &self,
+        tenant: &Tenant,
+        key: &SessionKey,
+        publish: PublishKey,
+        now: Time,
+    ) -> Option<ServedReceivers> {
         let mut tenants = self.0.lock();
         let clients = tenants.get_mut(&tenant.key())?;
         let client = clients.get_mut(key).filter(|client| now < client.until)?;
@@ -106,7 +112,13 @@ impl Repeats {
     }
 
     /// Adds the publishes of a session that ends, as far as there is room, and renews the client's earlier ones.
-    pub(crate) fn leave(&self, tenant: &Tenant, key: &SessionKey, publishes: Vec<(PublishKey, Done)>, now: Time) {
+    pub(crate) fn leave(
+        &self,
+        tenant: &Tenant,
+        key: &SessionKey,
+        publishes: Vec<(PublishKey, ServedReceivers)>,
+        now: Time,
+    ) {
         let mut tenants = self.0.lock();
         let clients = tenants.entry(tenant.key()).or_default();
         let known = clients.remove(key);

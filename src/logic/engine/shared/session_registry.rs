@@ -90,7 +90,7 @@ impl AddAssign<&Self> for Figures {
 
 /// Usage of a session, an agent or a tenant.
 #[derive(Clone, Debug)]
-pub(crate) struct Line {
+pub(crate) struct UsageRow {
     /// Principal of the session, or of one of the sessions.
     pub(crate) principal: Arc<Principal>,
     /// Number of the session; zero for a sum.
@@ -102,9 +102,9 @@ pub(crate) struct Line {
 #[derive(Debug)]
 pub struct Sample {
     pub(crate) key: TenantKey,
-    pub(crate) tenant: Line,
-    pub(crate) agents: Vec<Line>,
-    pub(crate) sessions: Vec<Line>,
+    pub(crate) tenant: UsageRow,
+    pub(crate) agents: Vec<UsageRow>,
+    pub(crate) sessions: Vec<UsageRow>,
 }
 
 /// Samples of tenants.
@@ -263,7 +263,7 @@ impl Samples {
     /// Keeps only the agents and sessions for which `keep` returns true. The sums of their tenants stay whole.
     #[must_use]
     pub fn of_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
-        let kept = |lines: &[Line]| lines.iter().filter(|line| keep(&line.principal)).cloned().collect();
+        let kept = |lines: &[UsageRow]| lines.iter().filter(|line| keep(&line.principal)).cloned().collect();
         let narrowed = self.ready.iter().map(|sample| Sample {
             key: sample.key,
             tenant: sample.tenant.clone(),
@@ -325,14 +325,14 @@ impl Members {
             let mut figures = read(&entry.handle);
             figures.per_s = figures.total.zip(entry.last, u64::saturating_sub);
             entry.last = figures.total;
-            sessions.push(Line { principal: Arc::clone(entry.handle.principal()), session: *session, figures });
+            sessions.push(UsageRow { principal: Arc::clone(entry.handle.principal()), session: *session, figures });
         }
         for (principal, counts) in std::mem::take(&mut self.ended) {
-            sessions.push(Line { principal, session: 0, figures: Figures { per_s: counts, ..Figures::default() } });
+            sessions.push(UsageRow { principal, session: 0, figures: Figures { per_s: counts, ..Figures::default() } });
         }
 
         let mut agents = by_agent(&sessions);
-        let mut tenant = Line::empty(&agents.first()?.principal);
+        let mut tenant = UsageRow::empty(&agents.first()?.principal);
         for agent in &agents {
             tenant.figures += &agent.figures;
         }
@@ -346,7 +346,7 @@ impl Members {
     }
 }
 
-impl Line {
+impl UsageRow {
     fn empty(principal: &Arc<Principal>) -> Self {
         Self { principal: Arc::clone(principal), session: 0, figures: Figures::default() }
     }
@@ -380,12 +380,12 @@ fn read(handle: &SessionHandle) -> Figures {
 
 /// Returns the sums for each agent, in the order of their first sessions. All sessions without a name count as one
 /// agent.
-fn by_agent(sessions: &[Line]) -> Vec<Line> {
+fn by_agent(sessions: &[UsageRow]) -> Vec<UsageRow> {
     let mut agents = Vec::new();
     let mut places = HashMap::new();
     for line in sessions {
         let place = *places.entry(line.principal.named()).or_insert_with(|| {
-            agents.push(Line::empty(&line.principal));
+            agents.push(UsageRow::empty(&line.principal));
             agents.len() - 1
         });
         if let Some(agent) = agents.get_mut(place) {

@@ -64,7 +64,7 @@ use super::bounds::ledger::AccountId;
 use super::publishing::directives::{Directives, Header};
 use super::requests::answers::rewrite;
 use super::writers::WRITER_HEADER;
-use super::{Author, ConsumerId, Keeper, Owner, Rights, StreamId};
+use super::{Author, ConsumerId, Keeper, Owner, Permissions, StreamId};
 use crate::config::literal;
 use crate::limits::OUTBOX_ROOM_MS;
 use crate::rows::Stored;
@@ -108,9 +108,9 @@ enum Payment {
 #[derive(Default)]
 pub(super) struct Gate {
     /// Rights of the store itself. Without them, it does nothing on behalf of an agent.
-    store: Option<Arc<dyn Rights>>,
+    store: Option<Arc<dyn Permissions>>,
     /// Agent that was needed last, with its name.
-    last_agent: Option<(Box<str>, Arc<dyn Rights>)>,
+    last_agent: Option<(Box<str>, Arc<dyn Permissions>)>,
 }
 
 impl Admission {
@@ -144,7 +144,7 @@ impl From<ApiError> for Stop {
 
 impl Gate {
     /// Returns the present rights of an agent of the tenant.
-    fn agent(&mut self, name: &str) -> Result<Arc<dyn Rights>, ApiError> {
+    fn agent(&mut self, name: &str) -> Result<Arc<dyn Permissions>, ApiError> {
         if let Some((_, rights)) = self.last_agent.as_ref().filter(|(last, _)| **last == *name) {
             return Ok(Arc::clone(rights));
         }
@@ -166,7 +166,7 @@ impl fmt::Debug for Gate {
 
 impl Keeper {
     /// Gives the keeper the rights of its store, through which it finds those of the tenant's agents.
-    pub(crate) fn set_rights(&mut self, store: Arc<dyn Rights>) {
+    pub(crate) fn set_rights(&mut self, store: Arc<dyn Permissions>) {
         self.gate = Gate { store: Some(store), last_agent: None };
     }
 
@@ -182,7 +182,7 @@ impl Keeper {
 
     /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is
     /// removed.
-    fn with_writer(&self, stream: StreamId, message: Stored, rights: &dyn Rights) -> Result<Stored, ApiError> {
+    fn with_writer(&self, stream: StreamId, message: Stored, rights: &dyn Permissions) -> Result<Stored, ApiError> {
         /// Size of the first line of a header block, and of the line ends.
         const FRAME_BYTES: usize = 16;
         if !self.has_writers(stream, &message.subject) {
@@ -232,7 +232,7 @@ impl Keeper {
 }
 
 /// Returns the name under which the store remembers an agent. That of a guest is empty, and names nobody.
-pub(super) fn name_of(rights: &dyn Rights) -> &str {
+pub(super) fn name_of(rights: &dyn Permissions) -> &str {
     match rights.author() {
         Author::Agent(name) => name,
         Author::Guest(_) => "",
@@ -240,27 +240,27 @@ pub(super) fn name_of(rights: &dyn Rights) -> &str {
 }
 
 /// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A lack of this right is not logged.
-pub(super) fn may_request(rights: &dyn Rights, action: &str, stream: &str) -> bool {
+pub(super) fn may_request(rights: &dyn Permissions, action: &str, stream: &str) -> bool {
     matches!(rights.author(), Author::Agent(_)) && writes(rights, &format!("$JS.API.STREAM.{action}.{stream}"))
 }
 
 /// Returns true if an agent may write all names of a filter. A lack of this right is not logged.
-fn writes(rights: &dyn Rights, filter: &str) -> bool {
+fn writes(rights: &dyn Permissions, filter: &str) -> bool {
     RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| rights.writes_all(&filter))
 }
 
 /// Returns true if a sender may read the messages of a subject. A lack of this right is not logged.
-fn sees(rights: &dyn Rights, subject: &str) -> bool {
+fn sees(rights: &dyn Permissions, subject: &str) -> bool {
     RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| rights.readable(&filter) == Extent::All)
 }
 
 /// Checks that a sender may write a subject.
-fn check_write(rights: &dyn Rights, subject: &str) -> Result<(), ApiError> {
+fn check_write(rights: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
     if literal(subject).is_some_and(|name| rights.may_write(name)) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
 /// Checks that an agent could have published a message itself, under a subject to which the store moves it.
-fn check_move(rights: &dyn Rights, subject: &str, headers: &[u8]) -> Result<(), ApiError> {
+fn check_move(rights: &dyn Permissions, subject: &str, headers: &[u8]) -> Result<(), ApiError> {
     if subject.starts_with(RETAINED_PREFIX) {
         return check_retained(rights, subject, &Directives::parse(headers));
     }
@@ -268,7 +268,7 @@ fn check_move(rights: &dyn Rights, subject: &str, headers: &[u8]) -> Result<(), 
 }
 
 /// Checks a retained message of MQTT. A broker of an earlier release has checked only the name with its prefix.
-fn check_retained(rights: &dyn Rights, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
+fn check_retained(rights: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
     check_write(rights, subject)?;
     // Readers of stored messages are not checked for the ownership of inboxes.
     let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);

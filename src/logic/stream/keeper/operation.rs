@@ -35,7 +35,7 @@ impl<'r> Author<'r> {
 ///
 /// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a
 /// refusal, and is logged. The other methods only ask.
-pub trait Rights: Send + Sync {
+pub trait Permissions: Send + Sync {
     /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
 
@@ -85,7 +85,7 @@ pub trait Rights: Send + Sync {
     /// Returns the rights of an agent on whose behalf the store works, or `None` if the tenant can have no such agent.
     ///
     /// The gate keeps the result, so it must follow later changes of the rules.
-    fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Permissions>> {
         None
     }
 
@@ -153,7 +153,7 @@ pub struct Operation {
     /// Requester, if the message has a reply subject.
     pub reply: Option<Address>,
     /// Rights of the sender.
-    pub rights: Arc<dyn Rights>,
+    pub rights: Arc<dyn Permissions>,
     /// Request of an MQTT session at this broker. It takes the place of headers and payload.
     pub mqtt: Option<Arc<Request>>,
 }

@@ -10,7 +10,7 @@ use glocal_core::mqtt::{RETAINED_STREAM, retained_names};
 use glocal_core::name::RawFilter;
 
 use super::state::catalog::Stream;
-use super::{Keeper, Rights, StreamId};
+use super::{Keeper, Permissions, StreamId};
 use crate::config::literal;
 
 impl Keeper {
@@ -22,7 +22,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         self.copies_view().check_bucket_name(stream, filters)?;
         let is_blind = filters.is_empty() || filters.iter().any(is_everything);
@@ -46,7 +46,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filter: &RawFilter,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         if self.reads_all(stream, filter, rights)? {
             return Ok(());
@@ -60,7 +60,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filter: &RawFilter,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<bool, ApiError> {
         self.cache.visit(1);
         let stream = self.catalog.stream(stream)?;
@@ -83,7 +83,11 @@ impl Keeper {
 }
 
 /// Checks that an agent may read all messages that these filters match in a stream.
-pub(super) fn check_filters_in(stream: &Stream, rights: &dyn Rights, filters: &[RawFilter]) -> Result<(), ApiError> {
+pub(super) fn check_filters_in(
+    stream: &Stream,
+    rights: &dyn Permissions,
+    filters: &[RawFilter],
+) -> Result<(), ApiError> {
     let may_read =
         |filter| rights.may_read(filter) && retained_in(stream, filter).is_none_or(|names| rights.may_read(&names));
     if filters.iter().all(may_read) { Ok(()) } else { Err(ApiError::not_permitted()) }
@@ -102,7 +106,7 @@ fn is_everything(filter: &RawFilter) -> bool {
 }
 
 /// Returns the refusal of a filter, and has it counted and logged.
-fn refusal(stream: &Stream, rights: &dyn Rights, filter: &RawFilter) -> ApiError {
+fn refusal(stream: &Stream, rights: &dyn Permissions, filter: &RawFilter) -> ApiError {
     let _ = check_filters_in(stream, rights, std::slice::from_ref(filter));
     ApiError::not_permitted()
 }

@@ -14,7 +14,7 @@ use glocal_core::time::Time;
 use serde_json::{Map, Value};
 
 use super::consuming::consumer::Consumer;
-use super::{Address, ConsumerId, Keeper, Operation, Quota, Rights, Sites, Step, Target};
+use super::{Address, ConsumerId, Keeper, Operation, Permissions, Quota, Sites, Step, Target};
 use crate::Now;
 use crate::config::{ConsumerConfig, StreamConfig};
 use crate::rows::{ConsumerRow, StreamRow};
@@ -28,7 +28,7 @@ pub struct Rehearsal {
 
 struct Owner;
 
-impl Rights for Owner {
+impl Permissions for Owner {
     fn is_own(&self) -> bool {
         true
     }

@@ -21,7 +21,7 @@ use super::publishing::headers::without;
 use super::publishing::messages::READ_AHEAD;
 use super::reading::walk::Walk;
 use super::writers::WRITER_HEADER;
-use super::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use super::{Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, StreamId, done};
 use crate::config::{StreamConfig, literal};
 use crate::limits::{COMMIT_QUANTUM_BYTES, MQTT_PAGE_BYTES};
 use crate::rows::{Stored, StreamRow};
@@ -129,7 +129,7 @@ impl Keeper {
         stream: StreamId,
         asked: Unread,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress<Collected>, StepError> {
         // Until then, a subject may still have its older message.
         done!(self.settle(stream)?);
@@ -149,7 +149,7 @@ impl Keeper {
         &mut self,
         page: &mut Collected,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let stream = page.stream;
         let walk = Walk::new(self.spans(stream)?, filters, page.unread.last.min(self.state(stream)?.last));

@@ -90,7 +90,7 @@ mod wills;
 /// Rights of an agent that may do everything in its tenant.
 pub(super) struct All;
 
-impl Rights for All {
+impl Permissions for All {
     fn is_own(&self) -> bool {
         true
     }
@@ -103,7 +103,7 @@ impl Rights for All {
         true
     }
 
-    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
         Some(Arc::new(Self))
     }
 }
@@ -117,7 +117,7 @@ pub(super) struct Narrow {
     pub(super) others: &'static str,
 }
 
-impl Rights for Narrow {
+impl Permissions for Narrow {
     fn is_own(&self) -> bool {
         true
     }
@@ -134,7 +134,7 @@ impl Rights for Narrow {
         Author::Agent(self.name)
     }
 
-    fn of_agent(&self, name: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, name: &str) -> Option<Arc<dyn Permissions>> {
         Some(Arc::new(Self { filter: if name == self.name { self.filter } else { self.others }, ..*self }))
     }
 }
@@ -147,7 +147,7 @@ pub(super) struct Home {
     /// Largest answer of the store in bytes.
     pub(super) read_bytes: usize,
     pub(super) reads: usize,
-    pub(super) rights: Arc<dyn Rights>,
+    pub(super) rights: Arc<dyn Permissions>,
     /// True if the next commit fails and is stored all the same, false if it fails and is not stored.
     pub(super) fails: Option<bool>,
     /// Number of commits that succeed before `fails` applies.

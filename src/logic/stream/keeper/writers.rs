@@ -13,7 +13,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 
 use super::bounds::ledger::{AccountId, Ledger, Resource};
 use super::publishing::headers::{raw_value, without};
@@ -196,7 +196,7 @@ impl Keeper {
     }
 
     fn refuse_writer(&mut self, writer: AccountId, is_within_share: bool, description: String) -> ApiError {
-        self.refuse_account(writer, Room::Retained, is_within_share);
+        self.refuse_account(writer, StoreResource::Retained, is_within_share);
         ApiError { description, ..ApiError::resource_limits() }
     }
 

@@ -17,7 +17,7 @@ pub struct Position {
     /// Number that tells the stream from others of its name.
     pub(crate) stream: u64,
     /// Latest lives of the stream, oldest first, each up to the last sequence that the copy has of it.
-    pub(crate) lives: Vec<Life>,
+    pub(crate) lives: Vec<HistoryEpoch>,
     pub(crate) match_count: MatchCount,
     pub(crate) report: Report,
     /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their
@@ -29,14 +29,14 @@ pub struct Position {
 /// Epoch in the history of a stream, up to the sequence `end`. A new one begins with the first message after the
 /// stream's rows were read, as after a start or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Life {
+pub(crate) struct HistoryEpoch {
     pub(crate) id: u64,
     pub(crate) end: u64,
 }
 
 /// Long list of lives, oldest first. In JSON it is its encoding in base64, which has a third of the size of an array.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lives(pub(crate) Vec<Life>);
+pub(crate) struct Lives(pub(crate) Vec<HistoryEpoch>);
 
 /// Number of matching messages that a copy has got or missed, as one consumer counts them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,7 +126,8 @@ impl Position {
         let match_count = MatchCount { id: read.number()?, messages: read.number().filter(is_small)? };
         let report = Report { id: read.number()?, is_partial: read.number()? != 0 };
         let erased = Erased { since_ns: read.number()?, count: read.number()? };
-        let lives = list(&mut read, RESUMPTIONS_MAX, |read| Some(Life { id: read.number()?, end: read.number()? }))?;
+        let lives =
+            list(&mut read, RESUMPTIONS_MAX, |read| Some(HistoryEpoch { id: read.number()?, end: read.number()? }))?;
         read.is_over().then_some(Self { through, stream, lives, match_count, report, erased })
     }
 
@@ -155,7 +156,7 @@ impl Lives {
         let lives = list(read, LIVES_MAX + RESUMPTIONS_MAX, |read| {
             let id = read.number()?;
             end = end.wrapping_add(read.number()?);
-            Some(Life { id, end })
+            Some(HistoryEpoch { id, end })
         });
         lives.map(Self)
     }

@@ -12,7 +12,7 @@ use crate::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// Purpose.
-    pub want: Want,
+    pub want: RequestPurpose,
     /// Store of the copy: the name of its site, or `home`.
     pub store: String,
     /// Name of the stream that copies.
@@ -27,7 +27,7 @@ pub struct Request {
     /// Upper bound for the origin's window in bytes, or 0 for none. Even the smallest window admits one batch.
     /// See also [`Self::NO_ROOM`].
     pub window_bytes: u64,
-    /// Name of the agent that has created the copy, see [`crate::keeper::Rights::of_agent`].
+    /// Name of the agent that has created the copy, see [`crate::keeper::Permissions::of_agent`].
     pub creator: String,
     /// Kind of the copy.
     pub mode: Mode,
@@ -43,7 +43,7 @@ pub struct Request {
 
 /// Purpose of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Want {
+pub enum RequestPurpose {
     /// The messages after the position.
     #[default]
     Messages,
@@ -121,10 +121,10 @@ impl Request {
         };
         let mut out = vec![VERSION];
         match self.want {
-            Want::Messages => out.number(0),
-            Want::End => out.number(1),
-            Want::Purge { keep } => out.number(2).number(keep),
-            Want::Claim => out.number(3),
+            RequestPurpose::Messages => out.number(0),
+            RequestPurpose::End => out.number(1),
+            RequestPurpose::Purge { keep } => out.number(2).number(keep),
+            RequestPurpose::Claim => out.number(3),
         };
         out.bytes(self.store.as_bytes()).bytes(self.stream.as_bytes());
         out.number(self.created_ns).number(self.copy).number(self.number).number(self.window_bytes);
@@ -146,10 +146,10 @@ impl Request {
         let mut read = open(payload)?;
         let request = Self {
             want: match read.number()? {
-                0 => Want::Messages,
-                1 => Want::End,
-                2 => Want::Purge { keep: read.number()? },
-                3 => Want::Claim,
+                0 => RequestPurpose::Messages,
+                1 => RequestPurpose::End,
+                2 => RequestPurpose::Purge { keep: read.number()? },
+                3 => RequestPurpose::Claim,
                 _ => return None,
             },
             store: read.text().filter(|name| is_name(name))?.to_owned(),

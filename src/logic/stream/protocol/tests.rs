@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn position() -> Position {
-    let lives = vec![Life { id: u64::MAX, end: 3 }, Life { id: 7, end: 9 }];
+    let lives = vec![HistoryEpoch { id: u64::MAX, end: 3 }, HistoryEpoch { id: 7, end: 9 }];
     Position { through: 9, stream: 1, lives, match_count: MatchCount { id: 2, messages: 8 }, ..Position::default() }
 }
 
@@ -48,8 +48,8 @@ fn join(parts: &[Bytes]) -> Option<CopyBatch> {
 
 #[test]
 fn requests_survive_and_no_beginning_of_one_is_a_request() {
-    let purge = Request { want: Want::Purge { keep: 3 }, ..request() };
-    for request in [request(), Request { want: Want::End, position: None, ..request() }, purge] {
+    let purge = Request { want: RequestPurpose::Purge { keep: 3 }, ..request() };
+    for request in [request(), Request { want: RequestPurpose::End, position: None, ..request() }, purge] {
         let encoded = request.encode();
         assert_eq!(Request::decode(&encoded), Some(request));
         assert!((0..encoded.len()).all(|end| Request::decode(&encoded[..end]).is_none()));

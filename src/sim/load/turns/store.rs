@@ -24,7 +24,7 @@ use glocal_engine::session::home_port::{Port, Response};
 use glocal_engine::shared::home_queues::token;
 use glocal_stream::Now;
 use glocal_stream::home::{Action, Changes, Home};
-use glocal_stream::keeper::{Address, Answer, Operation, Quota, Rights, Target};
+use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
 use glocal_stream::key::Key;
 use glocal_stream::store::{KeyRange, Row, Rows, Term};
 
@@ -84,7 +84,7 @@ struct Run<'r, 'm> {
 /// Agent that may do everything.
 struct Owner;
 
-impl Rights for Owner {
+impl Permissions for Owner {
     fn is_own(&self) -> bool {
         true
     }
@@ -93,7 +93,7 @@ impl Rights for Owner {
         true
     }
 
-    fn of_agent(&self, _: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
         Some(Arc::new(Self))
     }
 

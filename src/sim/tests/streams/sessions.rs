@@ -7,8 +7,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use glocal_core::mqtt::stored::{
-    Acknowledgement, Attachment, Delivery, Event, NewSubscription, Open, OpenId, Publish, Request, Subscription,
-    Takers, packet_id,
+    Acknowledgement, Attachment, Delivery, Event, NewSubscription, Open, OpenId, Publish, Request, StoredReceivers,
+    Subscription, packet_id,
 };
 
 use super::stores::{Stores, TENANT};
@@ -160,8 +160,8 @@ impl Trial {
             let (name, payload) = (format!("orders.{store}"), id.to_be_bytes());
             let publish = Publish {
                 message: Message { qos: 2, name: &name, payload: &payload, ..Message::default() }.encode().into(),
-                here: Takers::Persistent,
-                elsewhere: Takers::All,
+                here: StoredReceivers::Persistent,
+                elsewhere: StoredReceivers::All,
                 key: Some(Arc::clone(&device.key)),
                 packet_id: Some(OpenId { id, fingerprint: id.into(), is_duplicate }),
                 is_arrival: false,

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::part;
 use crate::error::{ArchiveError, Result};
-use crate::folder::Opened;
+use crate::folder::OpenFile;
 use crate::layout::{Files, List};
 use crate::line::{Chunk, Line, Lines};
 use crate::records::Description;
@@ -34,7 +34,7 @@ pub(super) async fn export(
     description: &mut Description,
     mut find: impl FnMut(&StoredMessage) -> Result<Option<Chunk>>,
 ) -> Result<u64> {
-    let (Opened { file, path, .. }, mut count, mut last_seq) = resume(files)?;
+    let (OpenFile { file, path, .. }, mut count, mut last_seq) = resume(files)?;
     let mut file = BufWriter::new(file);
     for round in 0..=ROUNDS {
         let info = store.repeat(name, || store.streams.stream_info(name)).await?;
@@ -77,7 +77,7 @@ pub(super) async fn export(
 }
 
 /// Opens the file behind its last whole message. Returns it with the number of its messages, and the last sequence.
-fn resume(files: &Files) -> Result<(Opened, u64, u64)> {
+fn resume(files: &Files) -> Result<(OpenFile, u64, u64)> {
     let mut list = files.append(List::Messages)?;
     let mut lines = Lines::new(files.read(List::Messages)?);
     while let Ok(Some(_)) = lines.next_message() {}

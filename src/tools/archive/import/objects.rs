@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{Job, messages};
 use crate::error::{ArchiveError, Result};
-use crate::folder::Opened;
+use crate::folder::OpenFile;
 use crate::layout::{AllFacts, missing};
 use crate::names::Kind;
 use crate::records::{Facts, Tally};
@@ -62,7 +62,7 @@ async fn check(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<Tally> {
 }
 
 /// Opens the file of an object, unless its size shows already that it has changed.
-fn open(job: &Job<'_>, facts: &Facts) -> Result<Opened> {
+fn open(job: &Job<'_>, facts: &Facts) -> Result<OpenFile> {
     let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&facts.name)?;
     // An export of 0.8.0 has only the size of the bucket.
     let bytes_max = facts.size.or_else(|| job.description.state.get("bytes")?.as_u64()).unwrap_or(u64::MAX);
@@ -73,7 +73,7 @@ fn open(job: &Job<'_>, facts: &Facts) -> Result<Opened> {
 }
 
 /// Reads the file of an object, and compares its digest.
-async fn copy(mut object: Opened, facts: &Facts, mut upload: Option<&mut Upload>) -> Result<()> {
+async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Upload>) -> Result<()> {
     let (mut digest, mut buffer) = (Digest::new(&SHA256), vec![0; READ_BYTES]);
     while let bytes @ 1.. = object.file.read(&mut buffer).map_err(ArchiveError::reading(&object.path))? {
         let part = buffer.get(..bytes).unwrap_or_default();
@@ -138,7 +138,7 @@ async fn add(job: &Job<'_>, bucket: &ObjectStore, facts: Facts) -> Result<()> {
     )))
 }
 
-async fn upload(bucket: &ObjectStore, object: Opened, facts: &Facts) -> Result<()> {
+async fn upload(bucket: &ObjectStore, object: OpenFile, facts: &Facts) -> Result<()> {
     let mut meta = ObjectMeta::new(&facts.name);
     meta.description.clone_from(&facts.description);
     meta.headers.clone_from(&facts.headers);

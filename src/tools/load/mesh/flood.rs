@@ -15,7 +15,7 @@ use glocal_core::name::Class;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::{Counts, Endpoint, Feed, Link, Wants, first, fits, same_tenant};
+use super::{ConnectionPurpose, Counts, Endpoint, Feed, Link, first, fits, same_tenant};
 use crate::limits::BENCH_WINDOW_BYTES;
 use crate::spread::per_second;
 
@@ -88,7 +88,7 @@ impl Flood {
     /// Connects both ends and waits until a message crosses from one to the other.
     pub async fn connect(from: &Endpoint, to: &Endpoint, subject: String, shape: Shape) -> anyhow::Result<Self> {
         let window = (BENCH_WINDOW_BYTES / shape.size.max(1)).clamp(WINDOW_MIN, CLIENT_IN_FLIGHT_DEFAULT);
-        let wants = Wants { class: shape.class, reconnect: true, window };
+        let wants = ConnectionPurpose { class: shape.class, reconnect: true, window };
         let subscriber = to.connect(wants).await.with_context(|| format!("the flood's subscriber, {}", to.name))?;
         let mut publishers = Vec::new();
         for _ in 0..shape.publishers {

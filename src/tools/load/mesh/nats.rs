@@ -25,7 +25,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use self::dial::{Connected, ServerInfo, Stream, dial};
 pub(super) use self::read::Item;
 use self::read::{Read, take};
-use super::{Counts, Wants, run_number};
+use super::{ConnectionPurpose, Counts, run_number};
 
 /// Batches of messages, each of one read, that a NATS subscription of a measurement buffers before it stops reading.
 /// With messages of the largest payload these are at most as many bytes as for a native subscription.
@@ -90,7 +90,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl NatsLink {
     /// Connects to the first of the addresses.
-    pub async fn connect(options: ConnectOptions, wants: Wants) -> anyhow::Result<Self> {
+    pub async fn connect(options: ConnectOptions, wants: ConnectionPurpose) -> anyhow::Result<Self> {
         let address = options.addresses.first().cloned().context("no broker address is given")?;
         let (connected, info) = dial(&address, &options).await?;
         let shared = Arc::new(Shared {

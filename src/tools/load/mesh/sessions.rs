@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use glocal_core::name::Class;
 use tokio::task::JoinSet;
 
-use super::{Endpoint, Link, Outcomes, Wants, watching};
+use super::{ConnectionPurpose, Endpoint, Link, Outcomes, watching};
 use crate::Progress;
 use crate::cpu::{Cpu, resident_bytes};
 
@@ -51,7 +51,7 @@ async fn connect_all(
             let place = place.clone();
             opening.spawn(async move {
                 let start = Instant::now();
-                let link = place.connect(Wants::once(Class::Live)).await;
+                let link = place.connect(ConnectionPurpose::once(Class::Live)).await;
                 (link, start.elapsed())
             });
             begun += 1;
@@ -89,7 +89,7 @@ impl Idle {
         progress: Progress<'_>,
     ) -> anyhow::Result<Self> {
         // The first session causes memory that is allocated only once.
-        let first = place.connect(Wants::once(Class::Live)).await?;
+        let first = place.connect(ConnectionPurpose::once(Class::Live)).await?;
         tokio::time::sleep(SETTLE).await;
         let before = pid.map(resident_bytes).transpose()?;
         let start = Instant::now();

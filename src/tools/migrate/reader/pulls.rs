@@ -8,7 +8,7 @@ use glocal_stream::protocol::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Wanted;
+use super::MessageParts;
 use crate::MigrateError;
 use crate::account::Account;
 use crate::info::{OWN_DESCRIPTION, Stream};
@@ -51,7 +51,7 @@ impl Pulls {
         account: &mut Account,
         stream: &Stream,
         first: u64,
-        wanted: Wanted,
+        wanted: MessageParts,
     ) -> Result<Self, MigrateError> {
         let idle_ns_max = stream.config.get("consumer_limits").and_then(|limits| limits.get("inactive_threshold"));
         let idle_ns_max = idle_ns_max.and_then(Value::as_u64).filter(|ns| *ns > 0).unwrap_or(u64::MAX);
@@ -60,7 +60,7 @@ impl Pulls {
             "deliver_policy": "by_start_sequence",
             "opt_start_seq": first.max(1),
             "ack_policy": "none",
-            "headers_only": wanted == Wanted::Headers,
+            "headers_only": wanted == MessageParts::Headers,
             "inactive_threshold": CONSUMER_IDLE_NS.min(idle_ns_max),
             "mem_storage": true,
             // With retention by interest, the server demands as many replicas as the stream has. The value 0 means
@@ -115,7 +115,7 @@ impl Pulls {
         first: u64,
         bytes_max: u64,
     ) -> Result<Option<Message>, MigrateError> {
-        let mut pulls = Self::open(account, stream, first, Wanted::Headers).await?;
+        let mut pulls = Self::open(account, stream, first, MessageParts::Headers).await?;
         let message = pulls.pull(account, stream, 1, bytes_max).await?.pop();
         pulls.close(account, stream).await?;
         Ok(message)

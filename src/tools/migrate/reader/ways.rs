@@ -15,7 +15,7 @@ use crate::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
 const OVERHEAD_BYTES_MIN: u64 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum ReadMethod {
     Consumer,
     Gets(GetKind),
 }
@@ -33,10 +33,10 @@ pub(super) struct GetKind {
 
 /// Returns the harmless ways to read about `count` sequences, the best one first. `promised_bytes` is the size that no
 /// message exceeds according to the operator.
-pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<Way> {
+pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<ReadMethod> {
     let Some(link_bytes_max) = stream.link_bytes_max else {
-        let consumer = (stream.is_log() && count >= MIGRATION_GETS_MAX).then_some(Way::Consumer);
-        return consumer.into_iter().chain([Way::Gets(GetKind::default())]).collect();
+        let consumer = (stream.is_log() && count >= MIGRATION_GETS_MAX).then_some(ReadMethod::Consumer);
+        return consumer.into_iter().chain([ReadMethod::Gets(GetKind::default())]).collect();
     };
     let gets = |message_bytes: u64, is_promised: bool| {
         let plain = (false, message_bytes.div_ceil(3).saturating_mul(4));
@@ -46,14 +46,14 @@ pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> 
             answer_bytes_max: bytes.saturating_add(MIGRATION_ENVELOPE_BYTES),
             is_promised,
         });
-        kinds.into_iter().find(|kind| kind.answer_bytes_max <= link_bytes_max).map(Way::Gets)
+        kinds.into_iter().find(|kind| kind.answer_bytes_max <= link_bytes_max).map(ReadMethod::Gets)
     };
     let others_bytes = stream.state.messages.saturating_sub(1).saturating_mul(OVERHEAD_BYTES_MIN);
     let promised_bytes = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min();
     let ways = [
-        stream.is_log().then_some(Way::Consumer),
+        stream.is_log().then_some(ReadMethod::Consumer),
         gets(stream.state.bytes.saturating_sub(others_bytes), false),
-        stream.is_by_interest().then_some(Way::Consumer),
+        stream.is_by_interest().then_some(ReadMethod::Consumer),
         promised_bytes.and_then(|bytes| gets(bytes, true)),
     ];
     ways.into_iter().flatten().collect()
@@ -70,10 +70,10 @@ mod tests {
 
     fn names(stream: &Stream, promised_bytes: Option<u64>) -> Vec<&'static str> {
         let name = |way| match way {
-            Way::Consumer => "consumer",
-            Way::Gets(GetKind { is_direct: true, .. }) => "direct",
-            Way::Gets(GetKind { is_promised: true, .. }) => "promised",
-            Way::Gets(_) => "gets",
+            ReadMethod::Consumer => "consumer",
+            ReadMethod::Gets(GetKind { is_direct: true, .. }) => "direct",
+            ReadMethod::Gets(GetKind { is_promised: true, .. }) => "promised",
+            ReadMethod::Gets(_) => "gets",
         };
         ways(stream, stream.state.messages, promised_bytes).into_iter().map(name).collect()
     }

@@ -31,7 +31,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 /// `INFO` of the server that the command has dialled.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Greeting {
+pub(crate) struct DialledInfo {
     tls_required: bool,
     tls_available: bool,
     nonce: String,
@@ -66,7 +66,7 @@ impl Delivery {
 }
 
 enum Received {
-    Greeting(Greeting),
+    Greeting(DialledInfo),
     Pong,
     Message(Delivery),
 }
@@ -80,7 +80,7 @@ pub(crate) struct ServerConnection {
     /// Beginning of all reply subjects. The number of the request follows.
     inbox: String,
     requests: u64,
-    pub(crate) greeting: Greeting,
+    pub(crate) greeting: DialledInfo,
 }
 
 impl ServerConnection {
@@ -94,7 +94,7 @@ impl ServerConnection {
             is_patient: server.is_patient,
             inbox: format!("_INBOX.{:016x}.", RandomState::new().hash_one(0)),
             requests: 0,
-            greeting: Greeting::default(),
+            greeting: DialledInfo::default(),
         };
         if server.tls.is_first {
             link = link.encrypted(server).await?;

@@ -13,7 +13,7 @@ use glocal_enroll::folder::{CERTIFICATE, KEY, device_options, is_marked_as_devic
 use glocal_enroll::{Chain, Controller, EnrollError, Renewal, api, renew_if_due, renew_if_needed};
 use glocal_fabric::apply::now;
 use glocal_fabric::words::some;
-use glocal_protocol::proxies::Trouble;
+use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -59,7 +59,7 @@ impl Devices {
         Ok(devices)
     }
 
-    pub(super) fn troubles(&self) -> Vec<Trouble> {
+    pub(super) fn troubles(&self) -> Vec<ProxyProblem> {
         let first_expiry = Some(UnixTime(self.report.first_expiry.load(Ordering::Relaxed))).filter(|end| end.0 > 0);
         let ended = first_expiry.filter(|end| *end < now());
         let ended = ended.map(|end| format!("the certificate of a login has ended at {end}; run 'glocal enrol' again"));

@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use glocal_protocol::proxies::Trouble;
+use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use zeroize::Zeroizing;
 
 use super::warning;
-use super::watch::Watch;
+use super::watch::WatchedFiles;
 use crate::error::explain;
 use crate::limits::PROXY_LOGIN_DIALS_MAX;
 use crate::passwords::{self, Hash, Passwords, Refused};
-use crate::{ProxyError, Tell};
+use crate::{Notify, ProxyError};
 
 /// Number of refused lines that are named.
 const LINES_SHOWN: usize = 10;
@@ -42,18 +42,18 @@ pub(super) struct Proof {
 
 pub(super) struct Logins {
     file: PathBuf,
-    pub(super) watch: Watch,
+    pub(super) watch: WatchedFiles,
     /// In the order of their names.
     all: Mutex<Arc<[Arc<Login>]>>,
     flaws: Mutex<Flaws>,
     decoys: RandomState,
-    tell: Tell,
+    tell: Notify,
 }
 
 #[derive(Default)]
 struct Flaws {
     /// `None` unless the file is missing, or cannot be read.
-    of_file: Option<Trouble>,
+    of_file: Option<ProxyProblem>,
     lines: usize,
     first_line: Option<String>,
 }
@@ -73,8 +73,8 @@ impl Proof {
 }
 
 impl Logins {
-    pub(super) fn load(file: PathBuf, tell: Tell) -> Result<Self, ProxyError> {
-        let watch = Watch::new(vec![file.clone()]);
+    pub(super) fn load(file: PathBuf, tell: Notify) -> Result<Self, ProxyError> {
+        let watch = WatchedFiles::new(vec![file.clone()]);
         let Some(text) = passwords::read(&file)? else { return Err(ProxyError::NoLogins(file)) };
         let logins =
             Self { file, watch, all: Mutex::default(), flaws: Mutex::default(), decoys: RandomState::new(), tell };
@@ -90,7 +90,7 @@ impl Logins {
         self.flaws.lock().lines
     }
 
-    pub(super) fn troubles(&self) -> Vec<Trouble> {
+    pub(super) fn troubles(&self) -> Vec<ProxyProblem> {
         let flaws = self.flaws.lock();
         let others =
             if flaws.lines > 1 { format!("; {} further lines give no login", flaws.lines - 1) } else { String::new() };
@@ -120,7 +120,7 @@ impl Logins {
                     self.take("");
                     let text = format!("{} is gone, so no device can log in", self.file.display());
                     (self.tell)("warning", &text);
-                    self.flaws.lock().of_file = Some(Trouble { is_critical: true, text });
+                    self.flaws.lock().of_file = Some(ProxyProblem { is_critical: true, text });
                 }
                 Ok(Some(text)) => {
                     self.take(&text);

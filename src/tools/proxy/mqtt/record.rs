@@ -13,7 +13,7 @@ use super::{Parts, Proxy, Settings};
 use crate::ProxyError;
 
 /// Pause between two looks at the problems.
-const LOOK: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The broker holds the lock for a moment when it looks whether the proxy runs.
 const LOCK_ATTEMPTS: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
@@ -81,7 +81,7 @@ fn forget_earlier(directory: &Path, own: &Record) {
 /// Writes only changes, because sites run on flash. A failed write is repeated at the next look.
 async fn follow(parts: Parts, file: PathBuf, mut written: Record, _lock: File) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let (parts, file, earlier) = (parts.clone(), file.clone(), written.clone());
         let update = move || {
             let record = Record { problems: parts.troubles(), ..earlier.clone() };

@@ -35,7 +35,7 @@ const PROXY_STALL_MS_MAX: u64 = 300_000;
 /// Time for the last bytes of one direction after the other has ended. A close with unread bytes would reset the
 /// connection.
 const LINGER: Duration = Duration::from_secs(2);
-const CLOSE_LOOK: Duration = Duration::from_millis(10);
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Sizes of a direction's buffer in bytes: while messages are small, and after a read has filled that.
 const BUFFER_BYTES: [usize; 2] = [1024, 16 * 1024];
 
@@ -83,7 +83,7 @@ impl Relay {
         self.stop.cancel();
         let closed = async {
             while self.report.open.load(Ordering::Relaxed) > 0 {
-                tokio::time::sleep(CLOSE_LOOK).await;
+                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
             }
         };
         let _ = timeout(LINGER, closed).await;

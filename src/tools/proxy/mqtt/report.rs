@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use glocal_core::limits::PROBLEM_LASTING_MS;
-use glocal_protocol::proxies::Trouble;
+use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 
-use crate::Tell;
+use crate::Notify;
 
 /// Maximum number of log lines in a second about one kind of refusal.
 const PROXY_REFUSAL_LINES_MAX: u64 = 10;
@@ -45,7 +45,7 @@ struct Refusals {
 }
 
 pub(super) struct Report {
-    pub(super) tell: Tell,
+    pub(super) tell: Notify,
     refusals: Mutex<[Refusals; LABELS.len()]>,
     pub(super) open: AtomicU64,
     pub(super) accepted: AtomicU64,
@@ -57,7 +57,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn new(tell: Tell) -> Self {
+    pub(super) fn new(tell: Notify) -> Self {
         Self {
             tell,
             refusals: Mutex::default(),
@@ -102,7 +102,7 @@ impl Report {
     }
 
     /// Returns the recent refusals that no stranger can cause.
-    pub(super) fn troubles(&self) -> Vec<Trouble> {
+    pub(super) fn troubles(&self) -> Vec<ProxyProblem> {
         let all = self.refusals.lock();
         let recent = |reason: Reason| {
             let refusals = all.get(reason as usize)?;
@@ -115,7 +115,7 @@ impl Report {
             recent(Reason::Broker).filter(|(_, accepted)| *accepted == self.accepted.load(Ordering::Relaxed));
         let found = [(of_broker, true), (recent(Reason::Certificate), false), (recent(Reason::Crowded), false)];
         let describe = |(last, is_critical): (Option<&(String, u64)>, bool)| {
-            Some(Trouble { is_critical, text: format!("it refuses {}", last?.0) })
+            Some(ProxyProblem { is_critical, text: format!("it refuses {}", last?.0) })
         };
         found.into_iter().filter_map(describe).collect()
     }

@@ -14,7 +14,7 @@ use glocal_core::time::UnixTime;
 use glocal_fabric::apply::now;
 use glocal_fabric::files::read_existing;
 use glocal_fabric::pki;
-use glocal_protocol::proxies::Trouble;
+use glocal_protocol::proxies::ProxyProblem;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
@@ -22,10 +22,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
 use super::warning;
-use super::watch::Watch;
+use super::watch::WatchedFiles;
 use crate::error::explain;
 use crate::server_config::proxy_server_config;
-use crate::{ProxyError, Tell};
+use crate::{Notify, ProxyError};
 
 /// Time before its end from which the proxy warns. Automatic renewals come earlier.
 const ENDS_SOON_SECONDS: i64 = 14 * 86_400;
@@ -35,11 +35,11 @@ const WARNING_PAUSE: Duration = Duration::from_secs(3_600);
 pub(super) struct ServerCertificate {
     chain: PathBuf,
     key: PathBuf,
-    pub(super) watch: Watch,
+    pub(super) watch: WatchedFiles,
     in_force: Mutex<Loaded>,
     /// Reason why the present files are not in force.
     refusal: Mutex<Option<String>>,
-    tell: Tell,
+    tell: Notify,
 }
 
 struct Loaded {
@@ -49,8 +49,8 @@ struct Loaded {
 }
 
 impl ServerCertificate {
-    pub(super) fn load(chain: PathBuf, key: PathBuf, tell: Tell) -> Result<Self, ProxyError> {
-        let watch = Watch::new(vec![chain.clone(), key.clone()]);
+    pub(super) fn load(chain: PathBuf, key: PathBuf, tell: Notify) -> Result<Self, ProxyError> {
+        let watch = WatchedFiles::new(vec![chain.clone(), key.clone()]);
         Ok(Self { in_force: Mutex::new(read(&chain, &key)?), refusal: Mutex::default(), chain, key, watch, tell })
     }
 
@@ -62,7 +62,7 @@ impl ServerCertificate {
         self.in_force.lock().ends
     }
 
-    pub(super) fn troubles(&self) -> Vec<Trouble> {
+    pub(super) fn troubles(&self) -> Vec<ProxyProblem> {
         self.lapse().into_iter().chain(self.refusal.lock().clone().map(warning)).collect()
     }
 
@@ -91,7 +91,7 @@ impl ServerCertificate {
     }
 
     /// Returns a problem if the certificate is not valid now, or soon will not be.
-    fn lapse(&self) -> Option<Trouble> {
+    fn lapse(&self) -> Option<ProxyProblem> {
         let Loaded { begins, ends, .. } = *self.in_force.lock();
         let now = now();
         let (is_critical, state) = if now < begins {
@@ -103,7 +103,7 @@ impl ServerCertificate {
         } else {
             return None;
         };
-        Some(Trouble { is_critical, text: format!("the certificate '{}' {state}", self.chain.display()) })
+        Some(ProxyProblem { is_critical, text: format!("the certificate '{}' {state}", self.chain.display()) })
     }
 }
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Inode, size and time of the last change.
 type Stamp = Option<(u64, u64, i64, i64)>;
 
 /// Files, with their state when they were last read.
-pub(super) struct Watch {
+pub(super) struct WatchedFiles {
     files: Vec<PathBuf>,
     known: Mutex<Vec<Stamp>>,
 }
 
-impl Watch {
+impl WatchedFiles {
     /// Must be called before the files are read.
     pub(super) fn new(files: Vec<PathBuf>) -> Self {
         Self { known: Mutex::new(stamps(&files)), files }
@@ -28,7 +28,7 @@ impl Watch {
     pub(super) async fn changed(&self) {
         let mut last = stamps(&self.files);
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let present = stamps(&self.files);
             let mut known = self.known.lock();
             if present == last && present != *known {

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::greeting::{self, Refusal};
-use crate::Tell;
+use crate::Notify;
 use crate::error::explain;
 
 /// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy
@@ -36,7 +36,7 @@ const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 pub struct Relay {
     options: ConnectOptions,
     password: Mutex<Option<String>>,
-    tell: Tell,
+    tell: Notify,
     address: SocketAddr,
     brokers: Mutex<Brokers>,
     clients: AtomicU64,
@@ -58,7 +58,7 @@ impl Relay {
         info: Vec<u8>,
         password: Option<String>,
         address: SocketAddr,
-        tell: Tell,
+        tell: Notify,
     ) -> Self {
         let brokers = Mutex::new(Brokers { info, are_away: false });
         let password = Mutex::new(password);

@@ -23,7 +23,7 @@ type Costs<'b> = BTreeMap<&'b Label, StatedCost>;
 
 /// A route between two brokers, before and after a change of the costs.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Moved<'b> {
+struct MovedRoute<'b> {
     ends: [&'b NodeId; 2],
     before: Vec<&'b Label>,
     after: Vec<&'b Label>,
@@ -53,12 +53,12 @@ impl Work<'_> {
     fn name_routes(
         &mut self,
         cause: &str,
-        routes: &BTreeMap<Moved<'_>, Vec<&TenantId>>,
+        routes: &BTreeMap<MovedRoute<'_>, Vec<&TenantId>>,
         next: &Bundle,
         costs: &Costs<'_>,
     ) {
         let mut named = 0;
-        for (Moved { ends: [one, other], before, after }, tenants) in routes {
+        for (MovedRoute { ends: [one, other], before, after }, tenants) in routes {
             let is_metered = |edge: &&Label| next.is_metered(edge);
             let becomes_metered = after.iter().any(is_metered) && !before.iter().any(is_metered);
             if named == NAMED_ROUTES_MAX && !becomes_metered {
@@ -112,7 +112,7 @@ fn moved_routes<'b>(
     bundle: &'b Bundle,
     before: &Costs<'_>,
     after: &Costs<'_>,
-) -> BTreeMap<Moved<'b>, Vec<&'b TenantId>> {
+) -> BTreeMap<MovedRoute<'b>, Vec<&'b TenantId>> {
     let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
     if before == after {
         return routes;
@@ -152,7 +152,7 @@ fn compare<'b>(
     confined: &BTreeSet<&Label>,
     before: &Costs<'_>,
     after: &Costs<'_>,
-) -> Vec<Moved<'b>> {
+) -> Vec<MovedRoute<'b>> {
     let cost = |costs: &Costs<'_>, edge: &Label| 1 + u64::from(costs.get(edge).map_or(0, StatedCost::sum));
     let brokers: BTreeSet<&NodeId> = edges.iter().flat_map(|edge| [&edge.a, &edge.b]).collect();
     let mut moved = Vec::new();
@@ -169,7 +169,7 @@ fn compare<'b>(
             let is_counted_here = start < end || confined.contains(start.region());
             let Some(old) = old.remove(end).filter(|_| is_counted_here) else { continue };
             if old.edges.iter().map(|edge| cost(after, edge)).sum::<u64>() > new.cost {
-                moved.push(Moved { ends: [start, end], before: old.edges, after: new.edges });
+                moved.push(MovedRoute { ends: [start, end], before: old.edges, after: new.edges });
             }
         }
     }

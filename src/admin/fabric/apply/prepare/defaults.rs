@@ -15,7 +15,7 @@ use glocal_core::name::{NodeId, TenantId};
 use glocal_files::SECRET;
 
 use super::Work;
-use super::signing::Known;
+use super::signing::EarlierBundles;
 use crate::error::ApplyError;
 use crate::files::{FileError, state_lines};
 use crate::node_config::SIGNING_CERTIFICATE;
@@ -27,7 +27,7 @@ const DEFAULT_HOMES: &str = "bundle/default-homes";
 
 impl Work<'_> {
     /// Returns the plan with the defaults of this directory.
-    pub(super) fn settled_plan(&mut self, known: &Known) -> Result<Plan, ApplyError> {
+    pub(super) fn settled_plan(&mut self, known: &EarlierBundles) -> Result<Plan, ApplyError> {
         let mut plan = self.plan.clone();
         if let Some(last) = known.last() {
             self.withhold_resigner(&mut plan, last)?;
@@ -80,7 +80,7 @@ impl Work<'_> {
     }
 
     /// Lets tenants keep the home that they got by default, also when the plan has several brokers.
-    fn keep_homes(&mut self, plan: &mut Plan, known: &Known) -> Result<(), ApplyError> {
+    fn keep_homes(&mut self, plan: &mut Plan, known: &EarlierBundles) -> Result<(), ApplyError> {
         let path = PathBuf::from(DEFAULT_HOMES);
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;
         let mut entitled = match parse(existing.as_deref().unwrap_or_default()) {

@@ -5,7 +5,7 @@ use glocal_core::access::bundle::{Bundle, Section};
 
 use super::Work;
 use super::leaves::is_ageing;
-use super::signing::Known;
+use super::signing::EarlierBundles;
 use crate::inspect::date;
 use crate::own_ca;
 use crate::pki::BACKDATE_SECONDS;
@@ -14,7 +14,7 @@ use crate::words::{join, some};
 
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.
-    pub(super) fn warn_of_extensions(&mut self, known: &Known, next: &Bundle) {
+    pub(super) fn warn_of_extensions(&mut self, known: &EarlierBundles, next: &Bundle) {
         // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an
         // administrator's rules.
         if let Some(last) = known.bundles().max_by_key(|bundle| bundle.head().version) {

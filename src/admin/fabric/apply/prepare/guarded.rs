@@ -8,15 +8,15 @@ use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_core::name::NodeId;
 
 use super::Work;
-use super::paths::Placed;
-use super::signing::Known;
+use super::paths::SectionWithHead;
+use super::signing::EarlierBundles;
 use crate::pki;
 use crate::safeguard::{Hazards, Protection, lacks_rules};
 
 impl Work<'_> {
     /// Refuses the hazards of the `next` bundle that the user has not accepted, and warns of administrators without
     /// rules.
-    pub(super) fn guard(&mut self, known: &Known, next: &Bundle, revokes: bool) -> Result<(), Hazards> {
+    pub(super) fn guard(&mut self, known: &EarlierBundles, next: &Bundle, revokes: bool) -> Result<(), Hazards> {
         let newest = known.bundles().max_by_key(|bundle| bundle.head().version);
         let mut hazards = Vec::new();
         for section in next.sections() {
@@ -28,8 +28,8 @@ impl Work<'_> {
             if !next.is_superuser(tenant.as_str()) {
                 self.warn_of_lacking_rules(before.map(|(_, before)| before), section);
             }
-            let earlier = before.map(|(bundle, section)| Placed { head: bundle.head(), section });
-            hazards.extend(self.check_paths(earlier, Placed { head: next.head(), section }));
+            let earlier = before.map(|(bundle, section)| SectionWithHead { head: bundle.head(), section });
+            hazards.extend(self.check_paths(earlier, SectionWithHead { head: next.head(), section }));
             let Some((bundle, before)) = before else { continue };
             let leaves = self.leaves_of_administrators(before, section);
             hazards.extend(Protection::of(bundle, before, &leaves).hazards(&Protection::of(next, section, &leaves)));

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use glocal_core::access::bundle::{Bundle, Section};
 
 use super::Work;
-use super::signing::Known;
+use super::signing::EarlierBundles;
 use crate::bundle::{Issuers, revocations_for};
 use crate::words::some;
 
 impl Work<'_> {
     /// Names the revocations that end with the `next` bundle, and those that stay although the plan lacks them.
-    pub(super) fn report_lifted(&mut self, known: &Known, next: &Bundle, keys: &Issuers) {
+    pub(super) fn report_lifted(&mut self, known: &EarlierBundles, next: &Bundle, keys: &Issuers) {
         let of_nodes = known.bundles().flat_map(|earlier| &earlier.head().revocations);
         let lifted = of_nodes.filter(|one| !next.head().revocations.contains(one));
         let lifted: BTreeSet<_> = lifted.map(ToString::to_string).collect();

@@ -16,12 +16,12 @@ use crate::safeguard::Hazard;
 
 /// A tenant's section, with the head of its bundle.
 #[derive(Clone, Copy)]
-pub(super) struct Placed<'b> {
+pub(super) struct SectionWithHead<'b> {
     pub(super) head: &'b Head,
     pub(super) section: &'b Section,
 }
 
-impl<'b> Placed<'b> {
+impl<'b> SectionWithHead<'b> {
     fn graph(self) -> Graph<&'b NodeId> {
         Graph::of_tenant(self.head, self.section)
     }
@@ -47,7 +47,11 @@ impl<'b> Placed<'b> {
 impl Work<'_> {
     /// Warns of lost paths and of the limits of confinement, and returns the hazards. A new tenant has no state
     /// `before`.
-    pub(super) fn check_paths(&mut self, before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
+    pub(super) fn check_paths(
+        &mut self,
+        before: Option<SectionWithHead<'_>>,
+        after: SectionWithHead<'_>,
+    ) -> Vec<Hazard> {
         let (lost, side_effects) = before.map(|before| losses(before, after)).unwrap_or_default();
         self.warnings.extend(lost.iter().map(|paths| format!("this change cuts off {paths}")));
         for paths in blocked_by_confinement(after.head, after.section).iter().filter(|paths| !lost.contains(paths)) {
@@ -61,12 +65,12 @@ impl Work<'_> {
     }
 
     /// Reports only what is new. There is no state `before` if this apply turns confinement on.
-    fn tell_of_confinement(&mut self, before: Option<Placed<'_>>, after: Placed<'_>) {
+    fn tell_of_confinement(&mut self, before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) {
         let of_tenant = |line: String| format!("tenant {}: {line}", after.section.tenant);
         if before.is_none() {
             self.notes.extend(confinement::rights(after.section, &after.confined_regions()).into_iter().map(of_tenant));
         }
-        let known = before.map(Placed::confinement_warnings).unwrap_or_default();
+        let known = before.map(SectionWithHead::confinement_warnings).unwrap_or_default();
         let new = after.confinement_warnings().into_iter().filter(|line| !known.contains(line));
         self.warnings.extend(new.map(of_tenant));
 
@@ -79,7 +83,7 @@ impl Work<'_> {
 }
 
 /// Returns all lost paths, and those that newly confined regions take away.
-fn losses(before: Placed<'_>, after: Placed<'_>) -> (Vec<LostPaths>, Vec<LostPaths>) {
+fn losses(before: SectionWithHead<'_>, after: SectionWithHead<'_>) -> (Vec<LostPaths>, Vec<LostPaths>) {
     let old = before.graph();
     let new = after.graph();
     if old == new {
@@ -96,7 +100,7 @@ fn losses(before: Placed<'_>, after: Placed<'_>) -> (Vec<LostPaths>, Vec<LostPat
 }
 
 /// Returns a hazard for each site without a path to its home, if one of the two is new.
-fn lone_sites(before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
+fn lone_sites(before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) -> Vec<Hazard> {
     let mut hazards = Vec::new();
     if after.section.sites().is_empty() {
         return hazards;
@@ -105,7 +109,7 @@ fn lone_sites(before: Option<Placed<'_>>, after: Placed<'_>) -> Vec<Hazard> {
     for home in after.homes() {
         let reached = graph.reachable_from(home);
         let with_same_home = before.filter(|before| before.homes().contains(home));
-        let known: BTreeSet<_> = with_same_home.into_iter().flat_map(Placed::sites).collect();
+        let known: BTreeSet<_> = with_same_home.into_iter().flat_map(SectionWithHead::sites).collect();
         for site in after.sites().filter(|site| !reached.contains(site) && !known.contains(site)) {
             let is_confined = graph.clone().confining(&BTreeSet::new()).connects(home, site);
             let tenant = after.section.tenant.clone();

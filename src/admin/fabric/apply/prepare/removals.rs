@@ -12,7 +12,7 @@ use glocal_core::time::UnixTime;
 use glocal_files::SECRET;
 
 use super::Work;
-use super::signing::Known;
+use super::signing::EarlierBundles;
 use crate::bundle::{Changed, Contents};
 use crate::diff::grant_text;
 use crate::error::ApplyError;
@@ -21,7 +21,7 @@ use crate::removed::{FILE, Removed};
 
 impl Work<'_> {
     /// Reads the earlier removals, and adds those of this plan. Returns `None` after a conflict.
-    pub(super) fn removed(&mut self, known: &Known) -> Result<Option<Removed>, ApplyError> {
+    pub(super) fn removed(&mut self, known: &EarlierBundles) -> Result<Option<Removed>, ApplyError> {
         let path = Path::new(FILE);
         let existing = self.read(path, PLAN_BYTES_MAX)?;
         let mut removed = match Removed::parse(existing.as_deref().unwrap_or_default()) {
@@ -44,7 +44,7 @@ impl Work<'_> {
     pub(super) fn inherit(
         &mut self,
         contents: &mut Contents,
-        known: &Known,
+        known: &EarlierBundles,
         removed: &Removed,
     ) -> Result<(), ApplyError> {
         let plan = self.plan;
@@ -95,7 +95,7 @@ impl Work<'_> {
 /// Returns the time at which an earlier tenant of this name was removed.
 ///
 /// A tenant that 0.6.0 has added again is no successor, because its grants may have been given to itself.
-fn predecessor_removed(tenant: &TenantPlan, known: &Known, removed: &Removed) -> Option<UnixTime> {
+fn predecessor_removed(tenant: &TenantPlan, known: &EarlierBundles, removed: &Removed) -> Option<UnixTime> {
     let id = &tenant.id;
     let mut bundles: Vec<_> = known.bundles().collect();
     bundles.sort_by_key(|bundle| Reverse(bundle.head().version));

@@ -30,7 +30,7 @@ const HOMES: &str = "bundle/homes";
 const STORES: &str = "bundle/stores";
 
 /// Earlier bundles of the fabric, from the directory and from `--above`.
-pub(super) struct Known {
+pub(super) struct EarlierBundles {
     /// Bundle in the directory.
     held: Option<Held>,
     /// Bundles in the file of `--above`, and in force at the controller.
@@ -49,7 +49,7 @@ struct Held {
     bundle: Bundle,
 }
 
-impl Known {
+impl EarlierBundles {
     /// Returns the predecessor of the next bundle: that in the directory, or else the first given one.
     pub(super) fn last(&self) -> Option<&Bundle> {
         self.held().or(self.given.first())
@@ -96,7 +96,7 @@ fn lacks_sections(missing: usize, version: u64) -> String {
 
 impl Work<'_> {
     /// Reads the earlier bundles and homes. Returns `None` after a conflict.
-    pub(super) fn known(&mut self, root: &Authority) -> Result<Option<Known>, ApplyError> {
+    pub(super) fn known(&mut self, root: &Authority) -> Result<Option<EarlierBundles>, ApplyError> {
         let homes_file = self.read(Path::new(HOMES), BUNDLE_BYTES_MAX)?;
         let mut homes = match Homes::parse(homes_file.as_deref().unwrap_or_default()) {
             Ok(homes) => homes,
@@ -133,7 +133,7 @@ impl Work<'_> {
         if held.is_none() && self.found && self.out.join(SALT).exists() {
             above = above.max(1);
         }
-        Ok(Some(Known { held, given, above, homes, homes_file, stores, stores_file }))
+        Ok(Some(EarlierBundles { held, given, above, homes, homes_file, stores, stores_file }))
     }
 
     /// Keeps or signs the bundle, and records its homes and sites.
@@ -141,7 +141,7 @@ impl Work<'_> {
         &mut self,
         root: &Authority,
         keys: &Issuers,
-        known: &Known,
+        known: &EarlierBundles,
     ) -> Result<Option<Envelope>, ApplyError> {
         let mut homes = known.homes.clone();
         let mut stores = known.stores.clone();
@@ -170,7 +170,7 @@ impl Work<'_> {
         &mut self,
         root: &Authority,
         keys: &Issuers,
-        known: &Known,
+        known: &EarlierBundles,
         generations: (&Homes, &Stores),
     ) -> Result<Option<Envelope>, ApplyError> {
         let files = ["bundle/bundle-key.pem", "bundle/bundle.key"].map(PathBuf::from);

@@ -17,7 +17,7 @@ use super::{count_failure, identify, refuse_certificate, take};
 use crate::bridge::carrier::Carrier;
 use crate::context::Context;
 use crate::context::edges::status::Transport;
-use crate::context::edges::tunnels::Counted;
+use crate::context::edges::tunnels::TunnelSlot;
 use crate::limits::{BRIDGE_HANDSHAKES_MAX, QUIC_HANDSHAKE_BYTES};
 use crate::trust::Usage;
 use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
@@ -81,7 +81,8 @@ impl TunnelServer {
         let chain = session.peer_certificates().unwrap_or_default();
         let principal = context.trust().identify_node(chain, Usage::Client, unix_now()).map_err(Deny::template)?;
         let peer = principal.node().ok_or("no broker name")?.clone();
-        let Some(counted) = Counted::accepted(&context.bridges.tunnels, &context.shared, &context.edges, &peer) else {
+        let Some(counted) = TunnelSlot::accepted(&context.bridges.tunnels, &context.shared, &context.edges, &peer)
+        else {
             if context.logs_unknown_peer() {
                 tracing::warn!(%peer, "tunnel refused: this peer holds more tunnels than its edges need");
             }

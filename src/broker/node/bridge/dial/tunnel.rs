@@ -17,8 +17,8 @@ use crate::bridge::carrier::Carrier;
 use crate::bridge::ended::{Ended, NO_TUNNELS, of_handshake};
 use crate::context::Context;
 use crate::context::edges::status::{Failure, Transport};
-use crate::context::edges::tunnels::Counted;
-use crate::trust::tls::pace::{self, Timers, Way};
+use crate::context::edges::tunnels::TunnelSlot;
+use crate::trust::tls::pace::{self, PacketTransport, Timers};
 use crate::trust::tls::{self, ALPN_TUNNEL};
 
 /// Returns true if a tunnel to this address leads through the proxy.
@@ -36,7 +36,7 @@ pub(in super::super) async fn connect(
     name: &str,
     timers: Timers,
 ) -> Result<(quinn::Connection, Carrier), Ended> {
-    pace::ask(&mut inner, Way::Tunnel, timers).map_err(|error| unreachable(&error))?;
+    pace::ask(&mut inner, PacketTransport::Tunnel, timers).map_err(|error| unreachable(&error))?;
     let config = context.config();
     // QUIC begins only now, because its timers would count the time of the other handshakes.
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;
@@ -62,7 +62,7 @@ async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostP
         Err(_elapsed) => return Err(of_handshake(&std::io::ErrorKind::TimedOut.into())),
     };
     tls::require_alpn(stream.get_ref().1.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(|_| unreachable(&NO_TUNNELS))?;
-    let counted = Counted::dialled(&context.bridges.tunnels, &context.shared);
+    let counted = TunnelSlot::dialled(&context.bridges.tunnels, &context.shared);
     let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, counted);
     Ok((tunnel.map_err(|error| unreachable(&error))?, ends))
 }

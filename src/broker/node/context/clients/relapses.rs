@@ -28,10 +28,10 @@ const RIVALRY_MS: u64 = 10_000;
 
 /// The latest errors of each tenant's clients, by their names.
 #[derive(Debug, Default)]
-pub struct Relapses(Mutex<BTreeMap<TenantId, BTreeMap<String, Relapse>>>);
+pub struct RepeatedErrors(Mutex<BTreeMap<TenantId, BTreeMap<String, RepeatedError>>>);
 
 #[derive(Debug)]
-struct Relapse {
+struct RepeatedError {
     /// The first of the errors. Later ones with the same remedy only count.
     cause: String,
     remedy: &'static str,
@@ -39,13 +39,13 @@ struct Relapse {
     at: Time,
 }
 
-impl Relapse {
+impl RepeatedError {
     fn is_recent(&self, now: Time) -> bool {
         now < self.at.plus_millis(RELAPSE_MS_MAX)
     }
 }
 
-impl Relapses {
+impl RepeatedErrors {
     /// Notes the end of a connection that `began` at this time.
     pub(crate) fn note(&self, principal: &Principal, end: &MqttEnd, began: Time, now: Time) {
         let is_usual = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
@@ -66,7 +66,7 @@ impl Relapses {
         }
         if clients.len() < RELAPSING_CLIENTS_MAX {
             let cause = printable(cause().as_bytes()).chars().take(CAUSE_CHARS).collect();
-            clients.insert(name, Relapse { cause, remedy, count: 1, at: now });
+            clients.insert(name, RepeatedError { cause, remedy, count: 1, at: now });
         }
     }
 
@@ -78,7 +78,7 @@ impl Relapses {
         let mut lines = Vec::new();
         for (tenant, clients) in tenants.iter().filter(|(tenant, _)| one.is_none_or(|one| one == *tenant)) {
             let mut shown = clients.iter().filter(|(_, known)| known.count >= RELAPSES_MIN && known.is_recent(now));
-            for (name, Relapse { cause, remedy, .. }) in shown.by_ref().take(NAMED) {
+            for (name, RepeatedError { cause, remedy, .. }) in shown.by_ref().take(NAMED) {
                 let line = format!("{tenant}/{name} loses its connection again and again: {cause}; {remedy}");
                 lines.push((tenant.clone(), ClientNames::from_iter([name.clone()]), line));
             }
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn only_a_recent_series_is_shown_and_only_to_its_tenant() {
-        let relapses = Relapses::default();
+        let relapses = RepeatedErrors::default();
         let [acme, beta] = ["acme", "beta"].map(|id| TenantId::parse(id).unwrap());
         let fail_at = |millis| {
             relapses.count(&acme, "hq/a".to_owned(), "fix it", || "bad\n".to_owned(), Time::from_millis(millis));

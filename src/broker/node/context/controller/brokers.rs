@@ -18,10 +18,10 @@ use crate::limits::BROKER_SILENT_SECONDS;
 
 /// The brokers of the plan, without the controller.
 #[derive(Debug, Default)]
-pub struct Brokers(Mutex<BTreeMap<NodeId, Known>>);
+pub struct Brokers(Mutex<BTreeMap<NodeId, TrackedBroker>>);
 
 #[derive(Debug)]
-struct Known {
+struct TrackedBroker {
     /// State according to the controller's directory alone.
     planned: BrokerState,
     /// Start of its last call since the controller's start.
@@ -52,7 +52,7 @@ impl Brokers {
         let mut before = std::mem::take(&mut *all);
         for (node, planned) in planned {
             let earlier = before.remove(&node).filter(|_| planned != BrokerState::Revoked);
-            all.insert(node, Known { planned, ..earlier.unwrap_or(Known::NEW) });
+            all.insert(node, TrackedBroker { planned, ..earlier.unwrap_or(TrackedBroker::NEW) });
         }
     }
 
@@ -60,7 +60,7 @@ impl Brokers {
     /// older release.
     pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
         let mut all = self.0.lock();
-        let known = all.entry(node.clone()).or_insert(Known::NEW);
+        let known = all.entry(node.clone()).or_insert(TrackedBroker::NEW);
         known.called = Some(now);
         known.first_called.get_or_insert(now);
         known.reached = None;
@@ -113,7 +113,7 @@ impl Brokers {
     pub fn note_health(&self, node: NodeId, health: Health, now: Time) {
         let health = Some((now, health.bounded()));
         let mut all = self.0.lock();
-        let known = all.entry(node).or_insert(Known::NEW);
+        let known = all.entry(node).or_insert(TrackedBroker::NEW);
         known.health = health;
         known.skew = None;
     }
@@ -132,7 +132,7 @@ impl Brokers {
     }
 }
 
-impl Known {
+impl TrackedBroker {
     const NEW: Self = Self {
         planned: BrokerState::Awaited,
         called: None,

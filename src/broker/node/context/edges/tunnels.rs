@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::name::NodeId;
-use glocal_core::quota::memory::Aside;
+use glocal_core::quota::memory::SetAside;
 use glocal_engine::shared::Shared;
 use glocal_os::gauge::Gauge;
 use parking_lot::Mutex;
@@ -29,13 +29,13 @@ impl Tunnels {
 }
 
 /// Share of one tunnel in the counts and in the node's memory.
-pub(crate) struct Counted {
+pub(crate) struct TunnelSlot {
     tunnels: Arc<Tunnels>,
     dialler: Option<NodeId>,
-    _memory: Aside,
+    _memory: SetAside,
 }
 
-impl Counted {
+impl TunnelSlot {
     /// Counts a tunnel that this node has dialled.
     pub(crate) fn dialled(tunnels: &Arc<Tunnels>, shared: &Shared) -> Self {
         Self::new(tunnels, shared, None)
@@ -65,7 +65,7 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for TunnelSlot {
     fn drop(&mut self) {
         self.tunnels.open.subtract();
         let Some(peer) = &self.dialler else { return };

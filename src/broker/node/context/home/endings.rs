@@ -11,7 +11,7 @@ use crate::audit;
 
 /// Askers that wait for a commit. Each is a running inquiry, so the limits of inquiries bound their number.
 #[derive(Debug, Default)]
-pub(crate) struct Endings(Mutex<Waiting>);
+pub(crate) struct PendingEndRequests(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
@@ -19,7 +19,7 @@ struct Waiting {
     askers: BTreeMap<u64, oneshot::Sender<Ended>>,
 }
 
-impl Endings {
+impl PendingEndRequests {
     /// Returns the ticket for a new request, and the receiver of its answer.
     pub(crate) fn begin(&self) -> (u64, oneshot::Receiver<Ended>) {
         let Waiting { last_ticket, askers } = &mut *self.0.lock();

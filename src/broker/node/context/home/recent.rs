@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 /// The counts of the last survey, by tenant and name.
 #[derive(Debug, Default)]
-pub(crate) struct Recent(Mutex<BTreeMap<(TenantKey, String), Seen>>);
+pub(crate) struct RecentCounts(Mutex<BTreeMap<(TenantKey, String), Seen>>);
 
 /// Count in a survey.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ struct Seen {
     grown: Option<Time>,
 }
 
-impl Recent {
+impl RecentCounts {
     /// Takes the counts of a survey. Returns for each the milliseconds since it has grown, if that is within
     /// [`PROBLEM_RECENT_MS`].
     pub(crate) fn review(&self, counts: impl Iterator<Item = Count>, now: Time) -> Vec<Option<u64>> {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_count_is_recent_from_its_growth_on() {
-        let recent = Recent::default();
+        let recent = RecentCounts::default();
         let idle_ms = |value, millis| {
             let count = Count { tenant: TenantKey(0), name: "home".to_owned(), value, may_be_new: false };
             recent.review(std::iter::once(count), Time::from_millis(millis))[0]

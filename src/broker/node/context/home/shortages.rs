@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::outcome::{ClientNames, Room};
+use glocal_core::outcome::{ClientNames, StoreResource};
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{NOTABLE_PERCENT, is_client};
 use glocal_stream::keeper::{HolderReport, RefusalReport, SessionsReport};
@@ -37,8 +37,8 @@ impl Shortage {
     pub(crate) fn of_refusal(refusal: &RefusalReport) -> Option<Self> {
         let limit = match refusal.room {
             _ if refusal.is_within_share || refusal.clients.is_empty() => return None,
-            Room::SessionMemory => Limit::Memory,
-            Room::Retained => Limit::Retained,
+            StoreResource::SessionMemory => Limit::Memory,
+            StoreResource::Retained => Limit::Retained,
             _ => return None,
         };
         Some(Self::Refused(limit, refusal.clients.clone()))

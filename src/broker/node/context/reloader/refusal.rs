@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-use glocal_core::access::bundle::Standing;
+use glocal_core::access::bundle::HeadRelation;
 use glocal_core::count::Counter;
 use glocal_core::time::Time;
 use glocal_protocol::bundle::RefusedBundle;
@@ -48,12 +48,12 @@ impl BundleRefusal {
     }
 
     /// Returns the reason to refuse a head with this standing, or `None` if it is newer or the same.
-    pub(crate) const fn of_standing(standing: Standing) -> Option<Self> {
+    pub(crate) const fn of_standing(standing: HeadRelation) -> Option<Self> {
         match standing {
-            Standing::Newer | Standing::Same => None,
-            Standing::Older => Some(Self::Older),
-            Standing::Equivocates => Some(Self::Equivocation),
-            Standing::Foreign => Some(Self::Foreign),
+            HeadRelation::Newer | HeadRelation::Same => None,
+            HeadRelation::Older => Some(Self::Older),
+            HeadRelation::Equivocates => Some(Self::Equivocation),
+            HeadRelation::Foreign => Some(Self::Foreign),
         }
     }
 

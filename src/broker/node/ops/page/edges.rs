@@ -18,7 +18,7 @@ use super::tenants::{Rate, name};
 use crate::context::Context;
 use crate::context::edges::status::{ConnectionState, Transport};
 use crate::ops::problems::facts::Mesh;
-use crate::ops::problems::look::Look;
+use crate::ops::problems::look::Inspection;
 use crate::ops::reports::planned;
 
 /// Number of tenants that a row names.
@@ -73,7 +73,13 @@ pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds:
 }
 
 /// Returns the brokers and edges for the map.
-pub(super) fn map(context: &Context, look: &Look, own: &OwnEdges, reached: &BTreeSet<&str>, query: &Query) -> Value {
+pub(super) fn map(
+    context: &Context,
+    look: &Inspection,
+    own: &OwnEdges,
+    reached: &BTreeSet<&str>,
+    query: &Query,
+) -> Value {
     let node = context.shared.node.to_string();
     let mut critical = BTreeSet::new();
     for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {

@@ -13,7 +13,7 @@ use super::edges::{self, OwnEdges};
 use super::tenants::{self, Traffics, name};
 use crate::context::Context;
 use crate::limits::{PAGE_SAMPLE_ITEMS, PAGE_SAMPLE_MS_MIN};
-use crate::ops::problems::look::{Look, Patience, look};
+use crate::ops::problems::look::{Inspection, StoreWait, look};
 
 /// Factor by which samples are rarer while no page is open. They let a new page show the past.
 const PAGE_CLOSED_FACTOR: u64 = 5;
@@ -33,7 +33,7 @@ pub(super) struct Samples {
     pub(super) traffics: Traffics,
     pub(super) own_edges: OwnEdges,
     /// State and problems of the broker at the last sample.
-    pub(super) look: Look,
+    pub(super) look: Inspection,
     pub(super) charts: Charts,
     pub(super) usage: super::usage::Usage,
 }
@@ -73,7 +73,7 @@ impl Sampler {
         if samples.at.is_some_and(|at| context.clock.now() < at.plus_millis(samples.interval_ms)) {
             return Some(samples);
         }
-        samples.look = look(context, None, Patience::Long).await?;
+        samples.look = look(context, None, StoreWait::Long).await?;
         let context = context.clone();
         // The work grows with the number of tenants, so it stays outside the threads of sessions.
         let sampled = tokio::task::spawn_blocking(move || {

@@ -11,7 +11,7 @@ use glocal_protocol::health::{self, Reason};
 use glocal_protocol::problems::builder::{Step, counted};
 use glocal_protocol::problems::{Level, Problem, Summary};
 
-use super::facts::{Facts, Standing};
+use super::facts::{ControllerRelation, Facts};
 use super::mesh::explain;
 
 /// Reported problems that share one entry.
@@ -145,7 +145,7 @@ fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [
 
 /// Returns the summary of a controller with these problems.
 pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> {
-    if facts.standing != Standing::Controller || facts.is_for_one_tenant {
+    if facts.standing != ControllerRelation::Controller || facts.is_for_one_tenant {
         return None;
     }
     let mut summary = Summary { brokers: 1 + facts.brokers.len(), ..Summary::default() };

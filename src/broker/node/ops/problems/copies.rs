@@ -7,7 +7,7 @@ use glocal_protocol::problems::builder::counted;
 use glocal_protocol::problems::{Level, Problem};
 use glocal_stream::keeper::{CopyReport, CopyState, Gap};
 
-use super::facts::{Facts, Owner, Standing};
+use super::facts::{ControllerRelation, Facts, Owner};
 
 /// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
 const STALLED_MS: u64 = 60_000;
@@ -72,7 +72,7 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     if let Some(error) = &copy.error {
         problem.text = stopped(&origin(copy), &copy.stream, &owner.tenant, copy.state.code(), error);
     }
-    if facts.standing == Standing::Controller {
+    if facts.standing == ControllerRelation::Controller {
         problem.brokers = lost.cloned().unwrap_or_default();
     }
     Some(problem.since(copy.silent_ms.filter(|_| is_silent).map(|ms| ms / 1000)))

@@ -33,7 +33,7 @@ pub(crate) struct Facts {
     /// State directory, as a word for the shell.
     pub(crate) directory: String,
     pub(crate) log: Log,
-    pub(crate) standing: Standing,
+    pub(crate) standing: ControllerRelation,
     pub(crate) remarks: Vec<Remark>,
     pub(crate) backup: Option<LastBackup>,
     pub(crate) clock_skew: Option<Skew>,
@@ -78,7 +78,7 @@ pub(crate) enum Log {
 
 /// Relation of the broker to a controller. It decides who watches the other brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum ControllerRelation {
     /// It is the controller.
     Controller,
     /// It reports to a controller.

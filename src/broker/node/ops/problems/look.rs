@@ -23,12 +23,12 @@ use glocal_protocol::last_backup::LastBackup;
 use glocal_protocol::routes::KnownEdge;
 use glocal_protocol::status::{BundleStatus, Outlook};
 
-use super::facts::{Facts, Load, Log, Mesh, OwnCertificate, Standing, TenantLoad, Use};
+use super::facts::{ControllerRelation, Facts, Load, Log, Mesh, OwnCertificate, TenantLoad, Use};
 use super::{Findings, find};
 use crate::context::Context;
 use crate::context::home::HomeRefusal;
 use crate::context::problems::absences::Grace;
-use crate::limits::PROBLEM_LOOK_MS_MAX;
+use crate::limits::PROBLEM_CHECK_MS_MAX;
 use crate::ops::outlook::outlook;
 use crate::reload::awaited;
 use crate::state_dir::restored_clock::RestoredClock;
@@ -40,7 +40,7 @@ const SHORT: Duration = Duration::from_secs(1);
 
 /// Time for which a look waits for a busy store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum StoreWait {
     Short,
     /// As long as the store may take for each step.
     Long,
@@ -48,7 +48,7 @@ pub(crate) enum Patience {
 
 /// Result of a look.
 #[derive(Debug, Default)]
-pub(crate) struct Look {
+pub(crate) struct Inspection {
     pub(crate) facts: Facts,
     pub(crate) findings: Findings,
     /// All edges of the fabric.
@@ -77,11 +77,11 @@ struct Answers {
 pub(crate) async fn keep_looking(context: Context) {
     let looking = async {
         loop {
-            look(&context, None, Patience::Long).await;
-            let mut due = context.clock.now().plus_millis(PROBLEM_LOOK_MS_MAX);
+            look(&context, None, StoreWait::Long).await;
+            let mut due = context.clock.now().plus_millis(PROBLEM_CHECK_MS_MAX);
             while context.clock.now() < due {
                 tokio::time::sleep_until(context.clock.instant(due)).await;
-                due = due.max(context.ops.watch.survey().0.plus_millis(PROBLEM_LOOK_MS_MAX));
+                due = due.max(context.ops.watch.survey().0.plus_millis(PROBLEM_CHECK_MS_MAX));
             }
         }
     };
@@ -91,7 +91,7 @@ pub(crate) async fn keep_looking(context: Context) {
 
 /// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the
 /// broker ends.
-pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience: Patience) -> Option<Look> {
+pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience: StoreWait) -> Option<Inspection> {
     let began = context.clock.now();
     let (survey, refusals, outlook, edges) = tokio::join!(
         within(patience, context.streams.survey()),
@@ -110,15 +110,15 @@ pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience:
         let grace = absences::sample(&context, &trust.bundle().grace_periods(), &edges);
         let view = View { context: &context, trust, tenants, only: only.as_deref(), now: context.clock.now(), grace };
         let facts = view.facts(answers, &edges);
-        Look { findings: find(&facts), facts, edges }
+        Inspection { findings: find(&facts), facts, edges }
     });
     looked.await.ok()
 }
 
-async fn within<T: Default>(patience: Patience, answer: impl Future<Output = T>) -> T {
+async fn within<T: Default>(patience: StoreWait, answer: impl Future<Output = T>) -> T {
     match patience {
-        Patience::Short => tokio::time::timeout(SHORT, answer).await.unwrap_or_default(),
-        Patience::Long => answer.await,
+        StoreWait::Short => tokio::time::timeout(SHORT, answer).await.unwrap_or_default(),
+        StoreWait::Long => answer.await,
     }
 }
 
@@ -192,15 +192,17 @@ impl View<'_> {
         self.now.micros_since(time) / 1000
     }
 
-    fn standing(&self, mesh: &Mesh) -> Standing {
+    fn standing(&self, mesh: &Mesh) -> ControllerRelation {
         if self.context.config().controller.is_some() {
-            return Standing::Controller;
+            return ControllerRelation::Controller;
         }
         if self.trust.identity().controller().is_none() {
-            return Standing::Alone;
+            return ControllerRelation::Alone;
         }
         let controller = self.trust.bundle().head().resigner.as_ref();
-        Standing::Follower { reaches_controller: controller.is_none_or(|node| !mesh.lost.contains(&node.to_string())) }
+        ControllerRelation::Follower {
+            reaches_controller: controller.is_none_or(|node| !mesh.lost.contains(&node.to_string())),
+        }
     }
 
     fn bundle(&self) -> BundleStatus {

@@ -11,7 +11,7 @@ use glocal_protocol::problems::builder::{Step, counted};
 use glocal_protocol::problems::{Level, Problem};
 use glocal_protocol::routes::KnownEdge;
 
-use super::facts::{Facts, Outage, OwnEdge, SlowPath, Standing};
+use super::facts::{ControllerRelation, Facts, Outage, OwnEdge, SlowPath};
 use crate::context::edges::status::Failure;
 use crate::limits::PROBLEM_CONNECTING_MS;
 
@@ -37,11 +37,11 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
         _ if is_lost && facts.tells_of_loss(peer) => return None,
         _ if is_new || (is_lost && facts.grace.covers(peer)) => Level::Note,
         _ if !is_lost => Level::Warning,
-        Standing::Alone | Standing::Follower { reaches_controller: false } => Level::Critical,
-        Standing::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
+        ControllerRelation::Alone | ControllerRelation::Follower { reaches_controller: false } => Level::Critical,
+        ControllerRelation::Controller if is_expected(facts, peer) => Level::critical_if(has_failed),
         // An edge that was never tried may wait for a broker that has not joined.
-        Standing::Follower { .. } if has_failed => Level::Warning,
-        Standing::Controller | Standing::Follower { .. } => Level::Note,
+        ControllerRelation::Follower { .. } if has_failed => Level::Warning,
+        ControllerRelation::Controller | ControllerRelation::Follower { .. } => Level::Note,
     };
     let title = if is_lost {
         format!("Edge {name} is down, and {peer} cannot be reached")
@@ -101,7 +101,7 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
 /// Congestion is never critical, and any large file fills a slow link for a moment. It is a warning once publishers can
 /// be refused. A broker with a metered edge waits longer, because each new warning costs a report to the controller.
 pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
-    let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, Standing::Controller) {
+    let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, ControllerRelation::Controller) {
         PROBLEM_LASTING_MS
     } else {
         RELIABLE_WAIT_MS_MAX
@@ -121,9 +121,9 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
     }
     let level = match facts.standing {
         _ if facts.is_starting() => Level::Note,
-        Standing::Alone => Level::Critical,
-        Standing::Controller => Level::Warning,
-        Standing::Follower { .. } => Level::Note,
+        ControllerRelation::Alone => Level::Critical,
+        ControllerRelation::Controller => Level::Warning,
+        ControllerRelation::Follower { .. } => Level::Note,
     };
     let title = format!("{} cannot be reached", counted(lost.names.len() as u64, "broker"));
     let cause = format!(
@@ -135,7 +135,8 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
 
 fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdge) -> Problem {
     // With a controller, the two ends report it.
-    let level = if facts.standing == Standing::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
+    let level =
+        if facts.standing == ControllerRelation::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
     let cause = format!(
         "Other paths lead to {one} and {other}, perhaps not for all tenants. Only these two brokers know the cause."
     );

@@ -7,7 +7,7 @@ use glocal_protocol::health::Reason;
 use glocal_protocol::status::{EdgeSummary, Status, WaitingCopy};
 
 use super::copies::stopped;
-use super::facts::{Facts, Mesh, Outage, OwnCertificate, OwnEdge, Remark, Standing, Store};
+use super::facts::{ControllerRelation, Facts, Mesh, Outage, OwnCertificate, OwnEdge, Remark, Store};
 use crate::context::edges::status::Failure;
 use crate::trust::ending::Certificates;
 
@@ -18,7 +18,7 @@ pub(super) fn facts(status: &Status) -> Facts {
         date: unix_now(),
         uptime_ms: status.uptime_s.saturating_mul(1000),
         directory: "DIR".to_owned(),
-        standing: if status.brokers.is_empty() { Standing::Alone } else { Standing::Controller },
+        standing: if status.brokers.is_empty() { ControllerRelation::Alone } else { ControllerRelation::Controller },
         remarks: remarks(status),
         certificate: status.certificate.as_ref().map(certificate),
         bundle: Some(status.bundle.clone()),

@@ -1,6 +1,6 @@
 //! Finds problems in the work that the store has lately refused for lack of room.
 
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 use glocal_protocol::health::Reason;
 use glocal_protocol::problems::builder::{Step, naming};
 use glocal_protocol::problems::{Level, Problem};
@@ -46,19 +46,21 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
 fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
     let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
     let (reason, room, remedy, step) = match refusal.room {
-        Room::Quota | Room::Backlog => {
+        StoreResource::Quota | StoreResource::Backlog => {
             (Reason::QuotaFull, "Its quota", quota_remedy(owner), owner.command("stream list", None))
         }
-        Room::Disk => (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk()),
-        Room::Retained => {
+        StoreResource::Disk => {
+            (Reason::DiskFull, "The disk", "Free some space, or purge a stream.", facts.measure_disk())
+        }
+        StoreResource::Retained => {
             let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
             (Reason::NoRoom, "Its space for retained messages", remedy, holders())
         }
-        Room::SessionMemory => {
+        StoreResource::SessionMemory => {
             let remedy = "Delete the stored sessions of the clients that use the most, or raise memory_bytes.";
             (Reason::NoRoom, "Its memory for stored MQTT sessions", remedy, holders())
         }
-        Room::StreamMemory | Room::Stream | Room::Count | Room::Request => {
+        StoreResource::StreamMemory | StoreResource::Stream | StoreResource::Count | StoreResource::Request => {
             let remedy = "Delete consumers, shorten a duplicate_window, or raise memory_bytes.";
             (Reason::NoRoom, "Its memory for streams", remedy, owner.command("stream usage", None))
         }
@@ -70,18 +72,18 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
 fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
     let stream = refusal.stream.as_deref();
     let (lack, remedy) = match refusal.room {
-        Room::Stream => return of_stream(owner, stream),
-        Room::Backlog => (
+        StoreResource::Stream => return of_stream(owner, stream),
+        StoreResource::Backlog => (
             "Their backlog for the home is far larger than that of other writers. The site reserves its remaining \
              space for the others.",
             "Slow them down, repair the link, or raise the site's stream_bytes in the plan.",
         ),
-        Room::Count => ("A limit of streams or consumers is reached.", "Delete some, or raise the limit."),
-        Room::StreamMemory | Room::SessionMemory | Room::Retained => (
+        StoreResource::Count => ("A limit of streams or consumers is reached.", "Delete some, or raise the limit."),
+        StoreResource::StreamMemory | StoreResource::SessionMemory | StoreResource::Retained => (
             "They need more than their share of the store's memory.",
             "Use fewer consumers, message ids and batches, or raise memory_bytes.",
         ),
-        Room::Request | Room::Quota | Room::Disk => {
+        StoreResource::Request | StoreResource::Quota | StoreResource::Disk => {
             ("They exceed a size or rate limit.", "The client's error names the limit.")
         }
     };

@@ -9,7 +9,7 @@ use glocal_protocol::problems::{Level, Problem};
 use glocal_protocol::routes::KnownEdge;
 use glocal_protocol::status::Drain;
 
-use super::facts::{Facts, MeteredRoute, MissingPath, Standing};
+use super::facts::{ControllerRelation, Facts, MeteredRoute, MissingPath};
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     let routing = &facts.mesh.routing;
@@ -47,7 +47,9 @@ fn missing_path(facts: &Facts, path: &MissingPath) -> Problem {
         _ if *is_excluded_here => Level::Critical,
         Some(outage) if outage.failure.is_some() => Level::critical_if(outage.since_ms >= facts.grace.fabric_ms),
         // Without a controller, no other broker's report arrives here.
-        None if facts.standing == Standing::Alone && !facts.is_starting() => Level::critical_if(!path.is_down),
+        None if facts.standing == ControllerRelation::Alone && !facts.is_starting() => {
+            Level::critical_if(!path.is_down)
+        }
         _ => Level::Note,
     };
     let title = format!("{tenant} has no path to {}", counted(brokers.len() as u64, "broker"));
@@ -97,7 +99,8 @@ fn unsteady_brokers(facts: &Facts) -> Option<Problem> {
     if brokers.is_empty() {
         return None;
     }
-    let level = if matches!(facts.standing, Standing::Follower { .. }) { Level::Note } else { Level::Critical };
+    let level =
+        if matches!(facts.standing, ControllerRelation::Follower { .. }) { Level::Note } else { Level::Critical };
     let title = format!("Contact with {} is lost again and again", counted(brokers.names.len() as u64, "broker"));
     let cause = format!(
         "The outages of {brokers} add up to more than the grace period. Check the link, and whether the broker restarts."

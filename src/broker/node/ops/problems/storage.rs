@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PROBLEM_LASTING_MS;
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 use glocal_protocol::health::Reason;
 use glocal_protocol::problems::builder::counted;
 use glocal_protocol::problems::{Level, Problem};
@@ -14,7 +14,7 @@ use glocal_stream::keeper::{Queue, QueueState, Storage};
 use super::facts::{Facts, Owner, Use};
 use super::refusals::quota_remedy;
 use crate::context::problems::absences::DATABASE;
-use crate::limits::PROBLEM_LOOK_MS_MAX;
+use crate::limits::PROBLEM_CHECK_MS_MAX;
 
 /// Remaining time from which a quota or a disk is a problem, in seconds.
 const SOON_S: u64 = 24 * 60 * 60;
@@ -53,7 +53,7 @@ fn of_store(facts: &Facts) -> Vec<Problem> {
     }
     if let Some(silent_ms) = store.silent_ms {
         // A busy store can miss one request. Its last answer may be from the look before.
-        let level = Level::critical_if(silent_ms >= PROBLEM_LOOK_MS_MAX + PROBLEM_LASTING_MS);
+        let level = Level::critical_if(silent_ms >= PROBLEM_CHECK_MS_MAX + PROBLEM_LASTING_MS);
         let cause = "Its task is overloaded. Its figures and problems shown here may be out of date.";
         let title = "The home of streams does not respond";
         found.push(
@@ -88,8 +88,11 @@ fn disk(facts: &Facts) -> Option<Problem> {
 /// Returns one problem for each quota that is full or nearly so, unless its refusals tell of it.
 fn quotas(facts: &Facts) -> Vec<Problem> {
     let store = &facts.store;
-    let refusing =
-        store.survey.refusals.iter().filter(|(_, of)| of.room == Room::Quota && of.is_within_share && of.is_lasting);
+    let refusing = store
+        .survey
+        .refusals
+        .iter()
+        .filter(|(_, of)| of.room == StoreResource::Quota && of.is_within_share && of.is_lasting);
     let refusing: BTreeSet<TenantKey> = refusing.map(|(key, _)| *key).collect();
     let mut found = Vec::new();
     let mut told = BTreeSet::new();

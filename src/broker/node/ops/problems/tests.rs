@@ -9,13 +9,13 @@ use glocal_core::deny::Deny;
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{Class, SiteName};
-use glocal_core::outcome::{ClientNames, Room};
+use glocal_core::outcome::{ClientNames, StoreResource};
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use glocal_protocol::health::{HEALTH_PROBLEMS_MAX, Reason};
 use glocal_stream::home::Survey;
 use glocal_stream::keeper::{Backlog, CopyReport, CopyState, Queue, QueueState, RefusalReport};
 
-use super::facts::{Incident, Outage, OwnEdge, Owner, Remark, SlowPath, Standing};
+use super::facts::{ControllerRelation, Incident, Outage, OwnEdge, Owner, Remark, SlowPath};
 use super::*;
 use crate::context::edges::status::Failure;
 use crate::context::problems::incidents::IncidentKind;
@@ -23,13 +23,13 @@ use crate::context::problems::incidents::IncidentKind;
 const ACME: TenantKey = TenantKey(0);
 const BETA: TenantKey = TenantKey(1);
 
-fn running(standing: Standing) -> Facts {
+fn running(standing: ControllerRelation) -> Facts {
     Facts { standing, uptime_ms: 3_600_000, directory: "state".to_owned(), ..Facts::default() }
 }
 
 /// Returns a home of `acme` and `beta` with this survey.
 fn home(change: impl FnOnce(&mut Survey)) -> Facts {
-    let mut facts = running(Standing::Controller);
+    let mut facts = running(ControllerRelation::Controller);
     let mut survey = Survey::default();
     change(&mut survey);
     facts.store.survey = Arc::new(survey);
@@ -46,7 +46,7 @@ fn names(names: &[&str]) -> ClientNames {
     names.iter().map(ToString::to_string).collect()
 }
 
-fn refusal(room: Room, is_within_share: bool, stream: &str, client: &str) -> RefusalReport {
+fn refusal(room: StoreResource, is_within_share: bool, stream: &str, client: &str) -> RefusalReport {
     RefusalReport {
         room,
         is_within_share,
@@ -100,7 +100,7 @@ fn cut_edge(peer: &str) -> OwnEdge {
 #[test]
 fn a_refusal_for_room_is_critical_while_it_lasts_and_a_limit_of_the_owner_is_a_warning() {
     let of = |refusal: RefusalReport| find(&home(|survey| survey.refusals.push((ACME, refusal)))).problems.remove(0);
-    let full = refusal(Room::Quota, true, "readings", "plant/press");
+    let full = refusal(StoreResource::Quota, true, "readings", "plant/press");
     let problem = of(full.clone());
     assert_eq!(
         (problem.level, problem.reason, &problem.clients[..]),
@@ -111,14 +111,14 @@ fn a_refusal_for_room_is_critical_while_it_lasts_and_a_limit_of_the_owner_is_a_w
     );
     assert_eq!(of(RefusalReport { is_lasting: false, ..full }).level, Level::Warning);
 
-    let markers = of(refusal(Room::Stream, false, "KV_config", "hq/alice"));
+    let markers = of(refusal(StoreResource::Stream, false, "KV_config", "hq/alice"));
     assert_eq!((markers.level, &*markers.command), (Level::Warning, "glocal kv compact --context CONTEXT config"));
 }
 
 #[test]
 fn only_failures_of_allowed_work_are_critical_and_only_for_a_while() {
     let level = |kind, idle_ms| {
-        let mut facts = running(Standing::Alone);
+        let mut facts = running(ControllerRelation::Alone);
         facts.incidents.push(Incident { tenant: Some("acme".to_owned()), ..Incident::new(kind, 9, idle_ms) });
         let Findings { problems, notes, .. } = find(&facts);
         assert_eq!(problems.len() + notes.len(), 1);
@@ -140,7 +140,7 @@ fn only_failures_of_allowed_work_are_critical_and_only_for_a_while() {
 
 #[test]
 fn a_client_that_is_locked_out_is_critical_beside_the_one_that_has_taken_the_room() {
-    let mut facts = running(Standing::Alone);
+    let mut facts = running(ControllerRelation::Alone);
     facts.incidents.push(Incident {
         tenant: Some("acme".to_owned()),
         clients: names(&["plant/greedy"]),
@@ -173,7 +173,7 @@ fn hostile_topics_stay_short_text_and_do_not_hide_the_topic_of_a_fleet() {
         at: glocal_core::time::Time(0),
     };
     let unreceived = [&"\x1b'".repeat(200), "a", "b", "reading.p2", "reading.p1"].map(publisher).to_vec();
-    let mut facts = running(Standing::Alone);
+    let mut facts = running(ControllerRelation::Alone);
     facts.publishers.push(facts::Publishers { tenant: "acme".to_owned(), unreceived, refused: Vec::new() });
     assert_eq!(levels(&facts), [(Level::Warning, Reason::MessagesUnreceived)]);
     let text = find(&facts).problems.remove(0).text;
@@ -212,14 +212,14 @@ fn a_lost_broker_is_critical_only_for_those_who_watch_it_and_for_itself() {
         facts.mesh.lost = ["plant/b1".to_owned(), "far/b1".to_owned()].into();
         levels(&facts).into_iter().map(|(level, _)| level).collect::<Vec<_>>()
     };
-    assert_eq!(level(Standing::Alone), [Level::Critical; 2]);
-    assert_eq!(level(Standing::Follower { reaches_controller: false }), [Level::Critical]);
-    assert_eq!(level(Standing::Follower { reaches_controller: true }), [Level::Warning]);
+    assert_eq!(level(ControllerRelation::Alone), [Level::Critical; 2]);
+    assert_eq!(level(ControllerRelation::Follower { reaches_controller: false }), [Level::Critical]);
+    assert_eq!(level(ControllerRelation::Follower { reaches_controller: true }), [Level::Warning]);
 }
 
 #[test]
 fn a_hundred_sites_with_seven_cut_off_and_one_full_begin_with_these_eight() {
-    let mut facts = running(Standing::Controller);
+    let mut facts = running(ControllerRelation::Controller);
     for number in 0..100 {
         let name = format!("s{number:02}/b1");
         let ending =
@@ -250,7 +250,7 @@ fn a_hundred_sites_with_seven_cut_off_and_one_full_begin_with_these_eight() {
 
 #[test]
 fn a_broker_with_invented_tenants_has_no_more_turns_than_another() {
-    let mut facts = running(Standing::Controller);
+    let mut facts = running(ControllerRelation::Controller);
     let invented = (0..16).map(|number| report_of(Reason::QuotaFull, true, &format!("t{number}"), "x".to_owned()));
     facts.brokers.push(broker("a/thief", BrokerState::Problems, invented.collect()));
     facts.brokers.push(broker(
@@ -278,10 +278,10 @@ fn no_tenant_cause_or_client_pushes_another_out_of_a_report() {
                 ACME,
                 Queue { stream: "jobs".into(), consumer: format!("w{number}"), is_of_copy: false, backlog },
             ));
-            survey.refusals.push((ACME, refusal(Room::Stream, false, &format!("s{number}"), "plant/greedy")));
+            survey.refusals.push((ACME, refusal(StoreResource::Stream, false, &format!("s{number}"), "plant/greedy")));
         }
-        survey.refusals.push((ACME, refusal(Room::Stream, false, "orders", "plant/press")));
-        survey.refusals.push((BETA, refusal(Room::Stream, false, "mail", "hq/bob")));
+        survey.refusals.push((ACME, refusal(StoreResource::Stream, false, "orders", "plant/press")));
+        survey.refusals.push((BETA, refusal(StoreResource::Stream, false, "mail", "hq/bob")));
     });
     facts.remarks.push(Remark::new(Reason::StreamsMissing, None, "missing".to_owned()));
     let mut problems = find(&facts).problems;
@@ -311,7 +311,7 @@ fn the_name_of_a_stream_cannot_change_a_command_and_a_count_cannot_change_a_text
 #[test]
 fn the_advice_for_a_store_follows_its_state_and_not_the_words_of_a_refusal() {
     let has_advice = |refusal: &str, has_failed| {
-        let mut facts = running(Standing::Alone);
+        let mut facts = running(ControllerRelation::Alone);
         facts.remarks.push(Remark::new(Reason::StreamsRefused, Some("acme"), refusal.to_owned()));
         facts.store.has_failed = has_failed;
         levels(&facts).contains(&(Level::Critical, Reason::StoreFailed))
@@ -322,7 +322,7 @@ fn the_advice_for_a_store_follows_its_state_and_not_the_words_of_a_refusal() {
 
 #[test]
 fn congestion_is_a_warning_that_names_its_edge() {
-    let mut facts = running(Standing::Follower { reaches_controller: true });
+    let mut facts = running(ControllerRelation::Follower { reaches_controller: true });
     facts.mesh.own_edges.push(OwnEdge { name: "near".into(), peer: "hq/relay".into(), ..OwnEdge::default() });
     facts.mesh.slow_paths.push(SlowPath {
         tenant: "acme".into(),
@@ -351,7 +351,7 @@ fn full_edges_without_a_stated_line_name_its_settings() {
         ..OwnEdge::default()
     };
     let cause_with = |edges: Vec<OwnEdge>| {
-        let mut facts = running(Standing::Alone);
+        let mut facts = running(ControllerRelation::Alone);
         facts.mesh.own_edges = edges;
         lines::find(&facts).next().map(|problem| problem.cause)
     };
@@ -368,7 +368,7 @@ fn full_edges_without_a_stated_line_name_its_settings() {
 
 #[test]
 fn a_peer_that_ignores_the_line_is_named() {
-    let mut facts = running(Standing::Alone);
+    let mut facts = running(ControllerRelation::Alone);
     facts.mesh.own_edges.push(OwnEdge { peer: "plant/b".into(), peer_ignores_line: true, ..OwnEdge::default() });
     assert_eq!(levels(&facts), [(Level::Warning, Reason::LineIgnored)]);
     assert!(find(&facts).problems[0].text.contains("ignored by plant/b"));

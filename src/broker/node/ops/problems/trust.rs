@@ -10,7 +10,7 @@ use glocal_protocol::problems::builder::{Step, counted};
 use glocal_protocol::problems::{Level, Problem};
 use glocal_protocol::status::BundleStatus;
 
-use super::facts::{Facts, OwnCertificate, Standing};
+use super::facts::{ControllerRelation, Facts, OwnCertificate};
 
 /// Remaining validity below which the end of the broker's certificate or of the bundle is critical, in seconds. Both
 /// stop every client.
@@ -50,8 +50,10 @@ fn own_certificate(facts: &Facts, OwnCertificate { remark, ends, is_ahead }: &Ow
         (level_of_end(facts, *ends), "This broker's certificate ends soon")
     };
     let step = match facts.standing {
-        Standing::Alone => Step::at("glocal fabric apply PLAN --out DIR --renew", PLAN_MACHINE),
-        Standing::Controller | Standing::Follower { .. } => Step::at("glocal status", "at the controller"),
+        ControllerRelation::Alone => Step::at("glocal fabric apply PLAN --out DIR --renew", PLAN_MACHINE),
+        ControllerRelation::Controller | ControllerRelation::Follower { .. } => {
+            Step::at("glocal status", "at the controller")
+        }
     };
     Problem::new(level, Reason::OwnCertificate, title, remark, step).text(remark)
 }

@@ -19,7 +19,7 @@ use glocal_stream::keeper::{CopyReport, CopyState, Receiver};
 use super::{bridge, names, permitted, planned};
 use crate::context::Context;
 use crate::ops::problems::facts::{Owner, Store};
-use crate::ops::problems::look::{Look, Patience, look};
+use crate::ops::problems::look::{Inspection, StoreWait, look};
 
 /// Maximum number of problems in a broker's status. It counts the others.
 const STATUS_PROBLEMS_MAX: usize = 1_000;
@@ -28,7 +28,7 @@ const STATUS_PROBLEMS_MAX: usize = 1_000;
 pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Option<Status> {
     let one = permit.tenant();
     let inspection = context.control.inspect().await;
-    let Look { facts, mut findings, .. } = look(context, one.cloned(), Patience::Short).await?;
+    let Inspection { facts, mut findings, .. } = look(context, one.cloned(), StoreWait::Short).await?;
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();

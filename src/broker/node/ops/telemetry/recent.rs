@@ -8,12 +8,12 @@ const RECENT_BYTES_MAX: usize = 256 * 1024;
 
 /// The last whole lines of the log.
 #[derive(Debug)]
-pub(super) struct Recent {
+pub(super) struct LogTail {
     lines: VecDeque<Box<str>>,
     bytes: usize,
 }
 
-impl Recent {
+impl LogTail {
     pub(super) const EMPTY: Self = Self { lines: VecDeque::new(), bytes: 0 };
 
     /// Adds the lines of an event, and drops the oldest ones that no longer fit.
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn only_the_newest_whole_lines_stay() {
-        let mut recent = Recent::EMPTY;
+        let mut recent = LogTail::EMPTY;
         (0..100_000).for_each(|number| recent.add(format!("{number:07}\n").as_bytes()));
         assert_eq!(recent.last(2), ["0099998", "0099999"]);
         assert_eq!(recent.last(usize::MAX).len(), RECENT_BYTES_MAX / 8);

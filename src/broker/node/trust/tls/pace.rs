@@ -36,16 +36,16 @@ pub(crate) struct Timers {
 
 /// Transport of a connection's packets.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Way {
+pub(crate) enum PacketTransport {
     Udp,
     Tunnel,
 }
 
 /// Changes the settings of a dial to those of the timers.
-pub(crate) fn ask(config: &mut quinn::ClientConfig, way: Way, timers: Timers) -> Result<(), TlsError> {
+pub(crate) fn ask(config: &mut quinn::ClientConfig, way: PacketTransport, timers: Timers) -> Result<(), TlsError> {
     let mut transport = match way {
-        Way::Udp => bridge_transport()?,
-        Way::Tunnel => tunnel_transport()?,
+        PacketTransport::Udp => bridge_transport()?,
+        PacketTransport::Tunnel => tunnel_transport()?,
     };
     let mark = match timers.pace {
         Pace::Fast => timers.has_rare_acks.then_some(FAST_MARK),

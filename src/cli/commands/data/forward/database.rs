@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use glocal_config::StreamStore;
-use glocal_forward::{Database, GuestUrl, Wording};
+use glocal_forward::{Database, GuestUrl, SettingNames};
 use glocal_migrate::SYSTEM_CA_LISTS;
 use glocal_node::context::home::{Leniency, database_with};
 
 use crate::shared::terminal::failure::usage;
 
-const FLAGS: Wording = Wording {
+const FLAGS: SettingNames = SettingNames {
     program: "forward",
     url: "--to",
     ca: "--database-ca",

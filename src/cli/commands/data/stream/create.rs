@@ -11,7 +11,9 @@ use glocal_client::{ConsumerConfig, ConsumerInfo, ErrorKind, StreamConfig, Strea
 use glocal_core::limits::{DUPLICATE_WINDOW_NS_MAX, DUPLICATE_WINDOW_NS_MIN};
 use glocal_tenant::names::name;
 use glocal_tenant::site_mark;
-use glocal_tenant::stream_settings::{Given, Limits, Reader, consumer_defaults, dead_letter_stream, grows_unseen};
+use glocal_tenant::stream_settings::{
+    ConsumerSettings, Limits, StreamSettings, consumer_defaults, dead_letter_stream, grows_unseen,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -61,14 +63,14 @@ pub(super) struct Args {
     #[arg(long)]
     update: bool,
     #[command(flatten)]
-    given: Flags<Given>,
+    given: Flags<StreamSettings>,
     /// With --queue: creates no consumer. A source can collect only the jobs that no consumer takes.
     #[arg(long, requires = "queue", conflicts_with_all = ["consumer", "filter", "filter-topic", "lease", "deliveries", "ordered", "sync"])]
     no_consumer: bool,
     #[command(flatten)]
     sites: at_sites::Args,
     #[command(flatten)]
-    reader: Flags<Reader>,
+    reader: Flags<ConsumerSettings>,
 }
 
 /// Stream or consumer that the command has dealt with.
@@ -139,9 +141,9 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, given: Flags(flags), reader: Flags(reader), .. } = args;
     let limits = &flags.limits;
-    let mut given = Given { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
+    let mut given = StreamSettings { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
     let mut defaults = given.defaults(stream);
-    let has_consumer = *reader != Reader::default() || needs_workers(home, args).await;
+    let has_consumer = *reader != ConsumerSettings::default() || needs_workers(home, args).await;
     // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
     if defers_limits {
@@ -163,7 +165,8 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
         make_consumer(home, args, &config, parts).await?;
     }
     if defers_limits {
-        let (limited, _) = ensure_stream(home, config, &Given { limits: *limits, ..Given::default() }, true).await?;
+        let (limited, _) =
+            ensure_stream(home, config, &StreamSettings { limits: *limits, ..StreamSettings::default() }, true).await?;
         if let (Change::Updated(_), Some(first)) = (&limited.change, parts.first_mut()) {
             *first = limited;
         }
@@ -196,7 +199,7 @@ async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &
     let old = home.streams.consumer_info(stream, &defaults.name).await;
     let old = home.found(&format!("consumer {}", defaults.name), old, ErrorKind::ConsumerNotFound)?;
     if let Some(dead) = dead_letter_stream(config, old.as_ref().map(|old| &old.config)) {
-        let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &Given::default(), false).await?;
+        let (part, _) = ensure_stream(home, StreamConfig::new(&dead), &StreamSettings::default(), false).await?;
         parts.push(part);
         defaults = defaults.dead_letter(dead);
     }
@@ -208,7 +211,7 @@ async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &
 async fn ensure_stream(
     home: &Home,
     defaults: StreamConfig,
-    given: &Given,
+    given: &StreamSettings,
     may_update: bool,
 ) -> anyhow::Result<(Part, StreamConfig)> {
     let stream = defaults.name.clone();

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{Args, checks, unsaved_proxy, warn};
 use crate::shared::connection::context_store::Store;
 use crate::shared::connection::forms;
-use crate::shared::connection::keys::{Keys, Stored, Way, urls};
+use crate::shared::connection::keys::{BrokerAccess, Keys, Stored, urls};
 use crate::shared::connection::retry::patiently;
 use crate::shared::machine::installation::quoted;
 use crate::shared::terminal::failure::WithHint as _;
@@ -41,7 +41,8 @@ pub(super) fn join(
     let key = keys.key(id)?;
     let (enrolled, way, mut warnings) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
-        let mut way = Way { brokers: patiently(|| enrolled.controller.brokers()).await?, proxy: proxy.cloned() };
+        let mut way =
+            BrokerAccess { brokers: patiently(|| enrolled.controller.brokers()).await?, proxy: proxy.cloned() };
         let warnings = checks::brokers(&mut way, enrolled.chain.controller()).await;
         Ok((enrolled, way, warnings))
     })?;

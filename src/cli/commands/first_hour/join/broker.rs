@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::{Args, checks, unsaved_proxy, warn};
 use crate::shared::connection::http_proxy::{PASSWORD_FILE, ProxyKeys, keep_password};
-use crate::shared::connection::join_lock::Turn;
+use crate::shared::connection::join_lock::JoinLock;
 use crate::shared::connection::keys::key_in;
 use crate::shared::connection::retry::patiently;
 use crate::shared::machine::installation::{Installation, Paths, quoted, taken_port};
@@ -44,7 +44,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     let root = applicant.root_pem();
     check_installation(&installation, &node, applicant)?;
     installation.create()?;
-    let turn = installation.as_owner(|| Ok(Turn::take(std::fs::File::create(installation.dir.join(LOCK))?)?))?;
+    let turn = installation.as_owner(|| Ok(JoinLock::take(std::fs::File::create(installation.dir.join(LOCK))?)?))?;
     // Another join may have run meanwhile.
     if has_joined(&installation, id) {
         drop(turn);

@@ -15,7 +15,7 @@ use glocal_net::sockets::beyond_loopback;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-use crate::shared::connection::keys::Way;
+use crate::shared::connection::keys::BrokerAccess;
 use crate::shared::terminal::output::complain;
 
 /// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
@@ -44,7 +44,7 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
 /// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's
 /// exceptions. Such a broker is inside the local network. Returns a warning for each one that is out of reach in both
 /// ways.
-pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<String> {
+pub(super) async fn brokers(way: &mut BrokerAccess, controller: Option<HostPort>) -> Vec<String> {
     let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
     let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
     let unknown = addresses.filter(|address| Some(address) != controller.as_ref());
@@ -71,7 +71,7 @@ pub(super) async fn brokers(way: &mut Way, controller: Option<HostPort>) -> Vec<
 
 /// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's
 /// enrolment proxy accepts that target, so only a handshake shows it.
-pub(super) async fn session(way: &Way, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
+pub(super) async fn session(way: &BrokerAccess, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
     let controller = enrolled.chain.controller()?;
     let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
     if way.brokers.servers != [controller.to_string()] {

@@ -10,7 +10,7 @@ use glocal_enroll::Chain;
 use glocal_enroll::api::ClientInfo;
 use glocal_fabric::words::some;
 
-use crate::shared::control::desk::Desk;
+use crate::shared::control::desk::AdminSession;
 use crate::shared::control::rules::SCHEDULES_STAY;
 use crate::shared::terminal::failure::{rehint, with_hint};
 use crate::shared::terminal::output::{complain, note};
@@ -49,7 +49,7 @@ pub(super) async fn explain_lock_out<T>(
 ) -> anyhow::Result<T> {
     let Err(error) = result else { return result };
     // Only the controller's own port answers such an administrator.
-    let Ok(desk) = Desk::open(options.clone(), timeout).await else { return Err(error) };
+    let Ok(desk) = AdminSession::open(options.clone(), timeout).await else { return Err(error) };
     let held = if desk.is_at_controller() { desk.ask(None).await.ok() } else { None };
     let section = held.map(|held| Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part, 0));
     desk.close().await;
@@ -77,7 +77,7 @@ fn print_rules(own: &NodeId) {
 }
 
 /// Names the clients that lose all rights in a closed tenant.
-pub(super) async fn warn_of_closing(desk: &Desk, before: &Section, after: &Section) {
+pub(super) async fn warn_of_closing(desk: &AdminSession, before: &Section, after: &Section) {
     if !AgentRule::are_closed(&after.rules) {
         return;
     }

@@ -14,16 +14,16 @@ use glocal_fabric::safeguard::Consent;
 use glocal_fabric::words::some;
 use glocal_settings::ConfigErrors;
 use glocal_tenant::declared::Declared;
-use glocal_tenant::purposes::Known;
-use glocal_tenant::steps::{Held, Steps};
+use glocal_tenant::purposes::PurposeScope;
+use glocal_tenant::steps::{HomeState, Steps};
 use serde_json::json;
 
-use super::requests::{self, Way};
+use super::requests::{self, SendMode};
 use super::{cautions, streams};
 use crate::shared::connection::connect::connect;
 use crate::shared::control::client_list::warn_of_confinement;
 use crate::shared::control::controller::WaitArgs;
-use crate::shared::control::desk::Desk;
+use crate::shared::control::desk::AdminSession;
 use crate::shared::control::reach::{self, Reporter};
 use crate::shared::control::safeguard;
 use crate::shared::streams::home::Home;
@@ -53,7 +53,7 @@ pub(super) struct Change<'c> {
 
 /// The rules of a file, beside those in force.
 struct Rules<'d> {
-    desk: &'d Desk,
+    desk: &'d AdminSession,
     file: PartFile,
     held: TenantAnswer,
     lines: Vec<String>,
@@ -74,7 +74,8 @@ impl Change<'_> {
             ));
         }
         // A file with nothing but streams leaves the rules alone, and needs no administrator.
-        let desk = if part.is_given { Some(Desk::open(self.options.clone(), self.timeout).await?) } else { None };
+        let desk =
+            if part.is_given { Some(AdminSession::open(self.options.clone(), self.timeout).await?) } else { None };
         let needs_home = !declared.is_empty() || !part.purposes.is_empty();
         let client = if needs_home { Some(connect(self.options.clone()).await?) } else { None };
         let home = client.map(|client| Home::new(client, self.timeout, self.json));
@@ -107,7 +108,7 @@ impl Change<'_> {
         home: &Home,
         declared: &Declared,
         file: &mut PartFile,
-    ) -> anyhow::Result<(Held, Steps)> {
+    ) -> anyhow::Result<(HomeState, Steps)> {
         let held = streams::read(home, Some(declared)).await;
         let held = cautions::explain_lock_out(self.options, self.timeout, held).await?;
         let mut steps = Steps::between(&held, declared);
@@ -115,12 +116,12 @@ impl Change<'_> {
             return Err(ConfigErrors::sorted(steps.mistakes).into());
         }
         super::quarantine::recommend(&held, declared, &steps, &file.part);
-        let warnings = Known { held: &held, declared, steps: &steps }.expand(file)?;
+        let warnings = PurposeScope { held: &held, declared, steps: &steps }.expand(file)?;
         steps.warnings.extend(warnings);
         Ok((held, steps))
     }
 
-    async fn compare_rules<'d>(&self, desk: &'d Desk, file: PartFile) -> anyhow::Result<Rules<'d>> {
+    async fn compare_rules<'d>(&self, desk: &'d AdminSession, file: PartFile) -> anyhow::Result<Rules<'d>> {
         let held = desk.ask(None).await?;
         // Only the tenant's own part is compared.
         let before = Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part.clone(), 0);
@@ -151,12 +152,12 @@ impl Change<'_> {
         &self,
         rules: Option<&Rules<'_>>,
         home: Option<&Home>,
-        held: &Held,
+        held: &HomeState,
         steps: &Steps,
-    ) -> anyhow::Result<Way> {
+    ) -> anyhow::Result<SendMode> {
         let way = match home {
             Some(home) => requests::check(home, held, steps, self.mode != Mode::Diff).await?,
-            None => Way::Together,
+            None => SendMode::Together,
         };
         // Where the rules are the only change, the apply checks them by itself.
         let needs_check = self.mode == Mode::DryRun || (self.mode != Mode::Diff && !steps.steps.is_empty());
@@ -172,7 +173,7 @@ impl Change<'_> {
         rules: Option<Rules<'_>>,
         home: Option<&Home>,
         declared: &Declared,
-        (held, steps): (Held, Steps),
+        (held, steps): (HomeState, Steps),
     ) -> anyhow::Result<ExitCode> {
         let way = self.check(rules.as_ref(), home, &held, &steps).await?;
         let mut lines: Vec<_> =

@@ -15,8 +15,8 @@ use glocal_fabric::words::some;
 use serde_json::Value;
 
 use crate::shared::connection::connect::connect;
-use crate::shared::connection::inquire::{Inquirer, Way};
-use crate::shared::control::desk::Desk;
+use crate::shared::connection::inquire::{Inquirer, InquiryRoute};
+use crate::shared::control::desk::AdminSession;
 use crate::shared::ranking::survey::Surveyor;
 use crate::shared::terminal::output::{complain, escape};
 
@@ -24,7 +24,7 @@ use crate::shared::terminal::output::{complain, escape};
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Prints the rights of confined sites under new rules, and warns of what a thief would get.
-pub(super) async fn tell(desk: &Desk, options: &ConnectOptions, before: &Section, after: &Section) {
+pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
     if before.confines_sites() && !after.confines_sites() {
         complain(
             "warning",
@@ -61,7 +61,7 @@ pub(super) async fn tell(desk: &Desk, options: &ConnectOptions, before: &Section
 }
 
 async fn tell_of_clients(client: Client, regions: &[Label]) {
-    let mut surveyor = Surveyor::new(Way::Session(Inquirer::new(client, PATIENCE)), None);
+    let mut surveyor = Surveyor::new(InquiryRoute::Session(Inquirer::new(client, PATIENCE)), None);
     let survey = surveyor.survey(Query { limit: USAGE_ROWS_MAX - 1, ..Query::default() }).await;
     surveyor.close().await;
     let Ok(survey) = survey else {

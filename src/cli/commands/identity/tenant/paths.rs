@@ -12,7 +12,7 @@ use glocal_fabric::safeguard::{Consent, Hazard};
 use crate::shared::connection::connect::connect;
 use crate::shared::connection::inquire::Inquirer;
 use crate::shared::control::consent::refused;
-use crate::shared::control::desk::Desk;
+use crate::shared::control::desk::AdminSession;
 use crate::shared::terminal::output::{complain, escape};
 
 /// Time for a broker's response.
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Refuses a file that cuts off brokers, unless the user accepts that, or the file also revokes certificates.
 pub(super) async fn check(
-    desk: &Desk,
+    desk: &AdminSession,
     options: &ConnectOptions,
     (before, after): (&Section, &Section),
     consent: &Consent,

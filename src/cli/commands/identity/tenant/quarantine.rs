@@ -4,14 +4,14 @@ use glocal_client::StreamConfig;
 use glocal_core::access::bundle::{AgentRule, TenantPart};
 use glocal_fabric::words::some;
 use glocal_tenant::declared::Declared;
-use glocal_tenant::steps::{Held, Steps};
+use glocal_tenant::steps::{HomeState, Steps};
 use glocal_tenant::stream_settings::quarantine_bytes;
 use serde_json::Value;
 
 use crate::shared::terminal::output::{complain, escape};
 
 /// Prints a note if such a stream has no quarantine after the apply, unless the file turns it off on purpose.
-pub(super) fn recommend(held: &Held, declared: &Declared, steps: &Steps, part: &TenantPart) {
+pub(super) fn recommend(held: &HomeState, declared: &Declared, steps: &Steps, part: &TenantPart) {
     // The home also knows if the operator's plan confines the sites.
     let is_confined = held.usage.get("has_confined_sites") == Some(&Value::Bool(true));
     if !is_confined && !part.rules.iter().any(AgentRule::is_confining) {

@@ -11,7 +11,7 @@ use glocal_client::{ErrorKind, PublishError, RequestError, StreamError};
 use glocal_core::name::SiteName;
 use glocal_settings::ConfigErrors;
 use glocal_tenant::rehearsal::{Outcome, check_locally, encode, find_order, rehearsal};
-use glocal_tenant::steps::{Held, Step, Steps};
+use glocal_tenant::steps::{HomeState, Step, Steps};
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -24,17 +24,17 @@ const SITE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Way in which checked steps are sent.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum SendMode {
     Together,
     /// One by one, with these positions in the list of steps.
     Singly(Vec<usize>),
 }
 
 /// Checks the steps, and changes nothing. With `asks_home`, that needs the rights for the steps.
-pub(super) async fn check(home: &Home, held: &Held, all: &Steps, asks_home: bool) -> anyhow::Result<Way> {
+pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home: bool) -> anyhow::Result<SendMode> {
     let steps = &all.steps;
     if steps.is_empty() {
-        return Ok(Way::Singly(Vec::new()));
+        return Ok(SendMode::Singly(Vec::new()));
     }
     let mut limitation = "the home has a release before 0.9.0";
     if held.takes_sets() && asks_home {
@@ -43,7 +43,7 @@ pub(super) async fn check(home: &Home, held: &Held, all: &Steps, asks_home: bool
             answer => {
                 let answer = answer.map_err(|error| refusal_of_set(home, steps, error))?;
                 require(&Outcome::deserialize(answer)?, steps)?;
-                return Ok(Way::Together);
+                return Ok(SendMode::Together);
             }
         }
     }
@@ -61,17 +61,17 @@ pub(super) async fn check(home: &Home, held: &Held, all: &Steps, asks_home: bool
         })?;
         let risk = "your rights are checked only then, and a moved subject is without a stream for a moment";
         complain("note", &format!("{limitation}, so the changes are made one by one; {risk}"));
-        return Ok(Way::Singly(order));
+        return Ok(SendMode::Singly(order));
     }
-    Ok(Way::Together)
+    Ok(SendMode::Together)
 }
 
 /// Sends the steps. After a failure, it says which ones are done.
-pub(super) async fn make(home: &Home, steps: &[Step], way: &Way) -> anyhow::Result<()> {
+pub(super) async fn make(home: &Home, steps: &[Step], way: &SendMode) -> anyhow::Result<()> {
     let mut made = Vec::new();
     let result = match way {
-        Way::Together => make_together(home, steps, &mut made).await,
-        Way::Singly(order) => make_singly(home, steps, order, &mut made).await,
+        SendMode::Together => make_together(home, steps, &mut made).await,
+        SendMode::Singly(order) => make_singly(home, steps, order, &mut made).await,
     };
     if result.is_err() && !made.is_empty() {
         tell_done(made.iter().filter_map(|index| steps.get(*index)));

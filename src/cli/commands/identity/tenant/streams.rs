@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use glocal_client::{BucketKind, ConsumerConfig, StreamConfig};
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_fabric::words::quoted;
-use glocal_tenant::bucket_settings::Bucket;
+use glocal_tenant::bucket_settings::BucketSettings;
 use glocal_tenant::declared::{Declared, is_of_bucket};
 use glocal_tenant::site_mark;
-use glocal_tenant::steps::{Held, lines, reads_all};
-use glocal_tenant::stream_settings::{Given, Reader, collide, own_subjects};
+use glocal_tenant::steps::{HomeState, lines, reads_all};
+use glocal_tenant::stream_settings::{ConsumerSettings, StreamSettings, collide, own_subjects};
 use glocal_tenant::table::{Keys, Settings};
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ use crate::shared::terminal::output::complain;
 
 /// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home
 /// can follow the file.
-pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<Held> {
+pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<HomeState> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
     let marks = declared.into_iter().flat_map(|declared| {
         let of_buckets = declared.buckets.iter().map(|entry| entry.settings.at_sites);
@@ -42,7 +42,7 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     if declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.quarantine_bytes > Some(0)) {
         home::check_quarantine_support(home, &usage)?;
     }
-    let mut held = Held { usage, ..Held::default() };
+    let mut held = HomeState { usage, ..HomeState::default() };
 
     for info in home.repeat("streams", || home.streams.list_streams()).await? {
         let name = info.config.name.clone();
@@ -65,7 +65,7 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
 }
 
 /// Returns the tables for all that the home has and a file can declare.
-pub(super) fn render(held: &Held) -> String {
+pub(super) fn render(held: &HomeState) -> String {
     let mut text = String::new();
     let mut push = |kind: &str, names: &[(&str, &str)], keys: &Keys| {
         let names = names.iter().map(|(key, name)| format!("{key} = {}", quoted(name)));
@@ -76,18 +76,21 @@ pub(super) fn render(held: &Held) -> String {
         let kind = if name.starts_with("KV_") { BucketKind::KeyValue } else { BucketKind::Objects };
         match held.buckets.get(name) {
             Some(bucket) if bucket.origin.is_none() => {
-                let settings =
-                    Bucket { kind, config: bucket.config.clone(), at_sites: Some(site_mark::is_marked(config)) };
-                push("bucket", &[("name", &bucket.name)], &Bucket::keys(&settings));
+                let settings = BucketSettings {
+                    kind,
+                    config: bucket.config.clone(),
+                    at_sites: Some(site_mark::is_marked(config)),
+                };
+                push("bucket", &[("name", &bucket.name)], &BucketSettings::keys(&settings));
             }
             _ if is_of_bucket(name) => {
                 complain("note", &format!("{name} is left out, because the file has no table for it"));
             }
-            _ => push("stream", &[("name", name)], &Given::keys(config)),
+            _ => push("stream", &[("name", name)], &StreamSettings::keys(config)),
         }
     }
     for ((stream, name), config) in held.consumers.iter().filter(|(_, config)| is_of_workers(config)) {
-        let mut keys = Reader::keys(config);
+        let mut keys = ConsumerSettings::keys(config);
         if held.streams.get(stream).is_some_and(|stream| has_followed(config, stream)) {
             keys.retain(|(key, _)| *key != "subjects");
         }

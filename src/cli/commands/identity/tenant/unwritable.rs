@@ -15,7 +15,7 @@ use glocal_tenant::stream_settings::{collide, covers, own_subjects};
 
 use super::streams;
 use crate::shared::connection::connect::connect;
-use crate::shared::control::desk::Desk;
+use crate::shared::control::desk::AdminSession;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{complain, escape};
 
@@ -31,7 +31,11 @@ struct Places {
 
 /// Prints the warnings for a file with these rules and steps. If it has only one of them, the other half is the one in
 /// force.
-pub(super) async fn warn(options: &ConnectOptions, rules: Option<(&Desk, &[AgentRule])>, steps: Option<&Steps>) {
+pub(super) async fn warn(
+    options: &ConnectOptions,
+    rules: Option<(&AdminSession, &[AgentRule])>,
+    steps: Option<&Steps>,
+) {
     let streams = steps.map(|steps| Vec::from_iter(steps.streams.values().filter(|one| is_collected(one)).cloned()));
     if streams.as_ref().is_some_and(Vec::is_empty) {
         return;
@@ -55,7 +59,7 @@ async fn in_time(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec
     tokio::time::timeout(PATIENCE, Box::pin(lines)).await.ok().flatten()
 }
 
-async fn for_rules(options: &ConnectOptions, desk: &Desk, rules: &[AgentRule]) -> Option<Vec<String>> {
+async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
     let places = Some(Places::read(desk, options).await).filter(|places| !places.site_regions.is_empty())?;
     let home = Home::new(connect(options.clone()).await.ok()?, PATIENCE, false);
     let held = streams::read(&home, Some(&Declared::default())).await;
@@ -65,7 +69,7 @@ async fn for_rules(options: &ConnectOptions, desk: &Desk, rules: &[AgentRule]) -
 }
 
 async fn for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Option<Vec<String>> {
-    let desk = Desk::open(options.clone(), PATIENCE).await.ok()?;
+    let desk = AdminSession::open(options.clone(), PATIENCE).await.ok()?;
     let lines = match desk.ask(None).await {
         Ok(held) => Some(Places::read(&desk, options).await.warnings(&held.part.rules, streams)),
         Err(_) => None,
@@ -75,7 +79,7 @@ async fn for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Opti
 }
 
 impl Places {
-    async fn read(desk: &Desk, options: &ConnectOptions) -> Self {
+    async fn read(desk: &AdminSession, options: &ConnectOptions) -> Self {
         let reach = desk.reach().await.unwrap_or_default();
         let listed = reach.administrators.iter().filter_map(|name| NodeId::parse(name).ok());
         let administrators = listed.chain(own_name(options)).collect();
@@ -146,11 +150,11 @@ mod tests {
     use glocal_fabric::plan::parse_tenant_file;
 
     use super::*;
-    use glocal_tenant::steps::Held;
+    use glocal_tenant::steps::HomeState;
 
     fn warnings(text: &str, site_regions: &[&str]) -> String {
         let (file, declared) = parse_tenant_file(text, "f", Declared::read).unwrap();
-        let steps = Steps::between(&Held::default(), &declared);
+        let steps = Steps::between(&HomeState::default(), &declared);
         let streams = Vec::from_iter(steps.streams.into_values().filter(is_collected));
         let site_regions = site_regions.iter().map(ToString::to_string).collect();
         let places = Places { site_regions, administrators: vec![NodeId::parse("hq/admin").unwrap()] };

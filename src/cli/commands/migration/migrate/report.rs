@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use glocal_migrate::{Event, Moved, Need, Note, NoteKind, Plan, Stage, StreamPlan};
+use glocal_migrate::{Event, Need, Note, NoteKind, Plan, Stage, StreamPlan, StreamResult};
 use glocal_settings::human::show_size;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -150,7 +150,7 @@ pub(super) fn followed(copied: u64, is_json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the result of the last pass. `closed` names the tenant's streams that are still closed.
-pub(super) fn moved(streams: &[Moved], closed: &[String], is_json: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn moved(streams: &[StreamResult], closed: &[String], is_json: bool) -> anyhow::Result<ExitCode> {
     print(is_json, &json!({ "streams": streams, "closed": closed }), |out| {
         for moved in streams {
             out.line(&result(moved))?;
@@ -185,8 +185,8 @@ pub(super) fn moved(streams: &[Moved], closed: &[String], is_json: bool) -> anyh
     Err(with_hint(anyhow!(behind.join("\n")), hint))
 }
 
-fn result(moved: &Moved) -> String {
-    let Moved { stream, messages, first_seq, last_seq, .. } = moved;
+fn result(moved: &StreamResult) -> String {
+    let StreamResult { stream, messages, first_seq, last_seq, .. } = moved;
     let contents = match messages {
         0 => format!("no messages, last sequence {last_seq}"),
         _ => format!("{} from {first_seq} to {last_seq}", counted(messages, "message")),

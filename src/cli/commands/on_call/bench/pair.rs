@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use glocal_core::name::Class;
 use glocal_load::mesh::pair::{Figures, Pair};
-use glocal_load::mesh::{Wants, fits, same_tenant};
+use glocal_load::mesh::{ConnectionPurpose, fits, same_tenant};
 use serde_json::json;
 
 use super::link::LinkArgs;
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let (figures, nodes) = runtime.block_on(async {
-        let wants = Wants::once(args.class);
+        let wants = ConnectionPurpose::once(args.class);
         let subscriber = to.connect(wants).await.context("the subscriber")?;
         let publisher = from.connect(wants).await.context("the publisher")?;
         same_tenant(&publisher, &subscriber)?;

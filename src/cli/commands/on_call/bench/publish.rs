@@ -8,7 +8,7 @@ use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 use glocal_core::name::Class;
 use glocal_load::latency::Latency;
 use glocal_load::mesh::stream::Stream;
-use glocal_load::mesh::{Counts, Link, Wants, fits};
+use glocal_load::mesh::{ConnectionPurpose, Counts, Link, fits};
 use glocal_load::spread::per_second;
 use serde_json::json;
 
@@ -75,7 +75,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut links = Vec::new();
     for _ in 0..args.publishers {
-        let link = runtime.block_on(place.connect(Wants::once(args.class)))?;
+        let link = runtime.block_on(place.connect(ConnectionPurpose::once(args.class)))?;
         fits(&link, args.size, "--size")?;
         links.push(link);
     }

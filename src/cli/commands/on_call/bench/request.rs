@@ -9,7 +9,7 @@ use glocal_core::limits::BENCH_FLOW_MESSAGES_MAX;
 use glocal_core::name::Class;
 use glocal_load::latency::{Latency, micros};
 use glocal_load::mesh::request::{Requester, respond};
-use glocal_load::mesh::{Outcomes, Wants, fits, run_number, same_tenant};
+use glocal_load::mesh::{ConnectionPurpose, Outcomes, fits, run_number, same_tenant};
 use glocal_load::pace::Schedule;
 use glocal_load::spread::{cpu_json, cpu_lines, per_second};
 use glocal_load::watch::{Watch, late_line, starved};
@@ -81,11 +81,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let to = args.link.saved_or_place(args.to.as_deref())?;
     let requesting = runtime("ask", 1)?;
     let answering = runtime("answer", 1)?;
-    let link = requesting.block_on(from.connect(Wants::once(args.class))).context("the requester")?;
+    let link = requesting.block_on(from.connect(ConnectionPurpose::once(args.class))).context("the requester")?;
     fits(&link, args.size, "--size")?;
     let subject = args.subject.clone().unwrap_or_else(|| format!("bench.request.{:x}", run_number()));
     if args.subject.is_none() {
-        let responder = answering.block_on(to.connect(Wants::once(args.class))).context("the responder")?;
+        let responder = answering.block_on(to.connect(ConnectionPurpose::once(args.class))).context("the responder")?;
         same_tenant(&link, &responder)?;
         let feed = answering.block_on(responder.subscribe(&subject)).context("the responder")?;
         answering.spawn(respond(responder, feed));

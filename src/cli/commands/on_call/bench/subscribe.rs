@@ -8,7 +8,7 @@ use std::time::Duration;
 use glocal_core::name::Class;
 use glocal_load::head::FlowCount;
 use glocal_load::mesh::stream::Received;
-use glocal_load::mesh::{Counts, Wants, watching};
+use glocal_load::mesh::{ConnectionPurpose, Counts, watching};
 use glocal_load::spread::per_second;
 use serde_json::json;
 
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let runtime = runtime("load", 2)?;
     let mut progress = Progress::start(args.report.progress);
     let (received, counts) = runtime.block_on(async {
-        let link = place.connect(Wants::once(Class::Live)).await?;
+        let link = place.connect(ConnectionPurpose::once(Class::Live)).await?;
         let mut feed = link.subscribe(&args.filter).await?;
         report_ready(args.ready_file.as_deref())?;
         let mut received = Received::default();

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use glocal_core::name::Class;
 use glocal_load::latency::Latency;
 use glocal_load::mesh::flood::{Flood, Flooded, Shape};
-use glocal_load::mesh::{Counts, Endpoint, FIRST, Link, Wants, fits, run_number, same_tenant, silent};
+use glocal_load::mesh::{ConnectionPurpose, Counts, Endpoint, FIRST, Link, fits, run_number, same_tenant, silent};
 use glocal_load::victim::{Arrivals, Phase, Trickle, Victim};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime;
@@ -143,7 +143,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     progress.end();
 
-    let found = Found { alone, beside, flooded };
+    let found = Measurements { alone, beside, flooded };
     let code = report::print(args.report, &found.json(args, &ends), &found.lines(args, &ends));
     flood_runtime.shutdown_background();
     ends.close();
@@ -189,7 +189,7 @@ impl Ends {
     fn connect(args: &Args, from: &Endpoint, to: &Endpoint) -> anyhow::Result<Self> {
         let publishing = runtime("victim-out", 1)?;
         let listening = runtime("victim-in", 1)?;
-        let wants = Wants::once(args.victim_class);
+        let wants = ConnectionPurpose::once(args.victim_class);
         let publisher = publishing.block_on(from.connect(wants)).context("the victim's publisher")?;
         let subscriber = listening.block_on(to.connect(wants)).context("the victim's subscriber")?;
         same_tenant(&publisher, &subscriber)?;
@@ -253,13 +253,13 @@ fn phase_lines(name: &str, Measured { phase, counts }: &Measured) -> Vec<String>
 }
 
 /// Results of both phases and of the floods.
-struct Found {
+struct Measurements {
     alone: Measured,
     beside: Measured,
     flooded: Vec<Flooded>,
 }
 
-impl Found {
+impl Measurements {
     /// Returns the latency during the flood, divided by that alone. Returns `None` without latencies.
     fn ratio(&self, of: fn(&Latency) -> u64) -> Option<f64> {
         let alone = &self.alone.phase.flows.latency;

@@ -11,7 +11,7 @@ use glocal_engine::inquiry::reach::Reach;
 use glocal_engine::inquiry::stored::{Ended, Selection};
 use serde::Serialize;
 
-use crate::shared::connection::inquire::{Common, Inquirer, Prefer, Silent, Socket, Way};
+use crate::shared::connection::inquire::{Common, Inquirer, InquiryRoute, Prefer, Silent, Socket};
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::{self, counted};
 use crate::shared::terminal::runtime::block_on;
@@ -89,10 +89,10 @@ pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &Common) 
     let (outcome, is_local) = block_on(async {
         let way = common.open(Prefer::Socket, false).await?;
         let outcome = match &way {
-            Way::Socket(socket) => ask_socket(socket, &tenant, at, &question).await,
-            Way::Session(inquirer) => ask_stores(inquirer, &tenant, at, &question).await,
+            InquiryRoute::Socket(socket) => ask_socket(socket, &tenant, at, &question).await,
+            InquiryRoute::Session(inquirer) => ask_stores(inquirer, &tenant, at, &question).await,
         };
-        let is_local = matches!(way, Way::Socket(_));
+        let is_local = matches!(way, InquiryRoute::Socket(_));
         way.close().await;
         Ok((outcome?, is_local))
     })?;

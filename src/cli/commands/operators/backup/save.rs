@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
-use glocal_backup::{BackupError, CONTEXTS, Job, List, PIPE, Piped, Shelf, check_disk, path_of, resolved};
+use glocal_backup::{BackupDirectory, BackupError, CONTEXTS, Job, List, PIPE, Piped, check_disk, path_of, resolved};
 use glocal_core::name::TenantId;
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::words::some;
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if !is_piped {
         check_disk(&args.to, state).map_err(for_user)?;
     }
-    let shelf = (!is_piped).then(|| Shelf::open(&args.to, &inventory.node)).transpose().map_err(for_user)?;
+    let shelf = (!is_piped).then(|| BackupDirectory::open(&args.to, &inventory.node)).transpose().map_err(for_user)?;
     let key = key.map_or_else(|| create_key(args, shelf.as_ref()), Ok)?;
     let job = Job {
         inventory: &inventory,
@@ -128,9 +128,9 @@ fn inventory(broker: &Broker) -> anyhow::Result<Inventory> {
 }
 
 /// Creates the missing key file, unless its name is more likely a mistake.
-fn create_key(args: &Args, shelf: Option<&Shelf>) -> anyhow::Result<Keys> {
+fn create_key(args: &Args, shelf: Option<&BackupDirectory>) -> anyhow::Result<Keys> {
     let file = args.key.key_file.as_deref().context("a backup needs a key")?;
-    if !shelf.map(Shelf::backups).transpose()?.unwrap_or_default().is_empty() {
+    if !shelf.map(BackupDirectory::backups).transpose()?.unwrap_or_default().is_empty() {
         return Err(anyhow!("the key file {} is missing, but '{}' has backups", file.display(), args.to.display()))
             .hint("pass the key file of those backups; or, to start with a new key, use another directory");
     }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use glocal_config::Config;
-use glocal_controller::directory::{Change, ChangeError, Changed, Turn};
+use glocal_controller::directory::{Change, ChangeError, Changed, DirectoryLock};
 use glocal_core::limits::PEM_BYTES_MAX;
 use glocal_fabric::ApplyError;
 use glocal_fabric::apply::now;
@@ -144,7 +144,7 @@ fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
 }
 
 /// A rekey also signs from a restored directory, whose plan may lack what has closed a tenant since.
-fn check_hazards(control: &Control, turn: &Turn<'_>) -> anyhow::Result<()> {
+fn check_hazards(control: &Control, turn: &DirectoryLock<'_>) -> anyhow::Result<()> {
     match turn.preview(Change { is_rekey: true, ..control.change() }) {
         Err(ChangeError::Apply(ApplyError::Hazards(hazards))) => Err(consent::refused(&hazards)),
         // The rekey may repair other failures, such as a root that has expired.

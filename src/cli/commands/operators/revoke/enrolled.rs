@@ -13,7 +13,7 @@ const OLD_CONTROLLER: &str =
     "the controller has a release before 0.9.0, which forgets enrollers 90 days after their tokens' end";
 
 /// The controller's answer.
-pub(super) struct Found {
+pub(super) struct EnrolledClients {
     /// Clients with a key of the administrator's tokens that is not revoked.
     pub(super) names: BTreeSet<String>,
     /// Clients whose enroller is not known.
@@ -23,7 +23,7 @@ pub(super) struct Found {
 }
 
 /// Without an administrator, the answer has only gaps.
-pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> anyhow::Result<Found> {
+pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
     let enrolled = match actor {
         Actor::Operator(control) => {
             Some(control.installation.as_owner(|| control.decide(|issuer| Ok(issuer.enrolled(tenant, by)?)))?)
@@ -52,15 +52,15 @@ pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> any
     if has_own_ca && by.is_none() {
         gaps.push(format!("the controller does not know the clients of the own CA of '{tenant}'"));
     }
-    Ok(Found { names: names.into_iter().collect(), unknown, gaps })
+    Ok(EnrolledClients { names: names.into_iter().collect(), unknown, gaps })
 }
 
-fn from_tokens(actor: &Actor, by: Option<&NodeId>) -> anyhow::Result<Found> {
+fn from_tokens(actor: &Actor, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
     let Some(by) = by.map(ToString::to_string) else {
         let gap = "the controller has a release before 0.9.0, and does not say whether it knows all clients";
-        return Ok(Found { names: BTreeSet::new(), unknown: Vec::new(), gaps: vec![gap.to_owned()] });
+        return Ok(EnrolledClients { names: BTreeSet::new(), unknown: Vec::new(), gaps: vec![gap.to_owned()] });
     };
     let own = tokens::list(actor)?.into_iter().filter(|token| token.by.as_ref() == Some(&by));
     let names = own.flat_map(|token| token.enrolled).collect();
-    Ok(Found { names, unknown: Vec::new(), gaps: vec![OLD_CONTROLLER.to_owned()] })
+    Ok(EnrolledClients { names, unknown: Vec::new(), gaps: vec![OLD_CONTROLLER.to_owned()] })
 }

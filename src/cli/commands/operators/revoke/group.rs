@@ -14,11 +14,11 @@ use glocal_enroll::api::TokenInfo;
 use glocal_fabric::safeguard::Consent;
 use serde_json::json;
 
-use super::enrolled::{self, Found};
+use super::enrolled::{self, EnrolledClients};
 use super::{parse_agent, schedules_stay, still_connects};
 use crate::shared::control::actor::{Actor, Common};
 use crate::shared::control::controller::{advised, with_tenant_id};
-use crate::shared::control::left_schedules::Left;
+use crate::shared::control::left_schedules::LeftSchedules;
 use crate::shared::control::revocation::{revocations, revoke};
 use crate::shared::control::{client_list, reach, tokens};
 use crate::shared::terminal::failure::with_hint;
@@ -67,7 +67,7 @@ impl Group {
     }
 
     /// Returns the names in the group that are not revoked yet, and the limits of that knowledge.
-    fn find(&self, actor: &Actor) -> anyhow::Result<Found> {
+    fn find(&self, actor: &Actor) -> anyhow::Result<EnrolledClients> {
         let mut clients = client_list::list(actor, Some(self.tenant.as_str()))?;
         let mut found = enrolled::find(actor, &self.tenant, self.by.as_ref())?;
         let names = &mut found.names;
@@ -156,7 +156,8 @@ pub(super) fn run(
         "unknown_enroller": found.unknown,
         "unchecked": found.gaps,
     });
-    let left = if places.is_empty() { Left::default() } else { Left::of(&actor, &group.tenant, &places) };
+    let left =
+        if places.is_empty() { LeftSchedules::default() } else { LeftSchedules::of(&actor, &group.tenant, &places) };
     left.add_to(&mut document);
     left.warn();
     output::print(common.json, &document, |out| {
@@ -171,7 +172,7 @@ pub(super) fn run(
 }
 
 /// Fails if the group may have further clients.
-fn require_whole(found: &Found) -> anyhow::Result<()> {
+fn require_whole(found: &EnrolledClients) -> anyhow::Result<()> {
     let mut lines = found.gaps.clone();
     if !found.unknown.is_empty() {
         lines.push(format!(

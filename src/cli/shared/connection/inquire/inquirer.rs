@@ -25,7 +25,7 @@ pub(crate) struct Inquirer {
 }
 
 /// Sends a session's inquiries about one tenant, and receives the answers on reply subjects of its own.
-pub(crate) struct Desk {
+pub(crate) struct TenantInquiries {
     client: Client,
     timeout: Duration,
     pub(crate) tenant: String,
@@ -47,7 +47,7 @@ impl Inquirer {
     }
 
     /// Opens the desk for a tenant, by default for the session's own.
-    pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<Desk> {
+    pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<TenantInquiries> {
         let session = self.client.whoami();
         let tenant = tenant.unwrap_or(&session.tenant).to_owned();
         let prefix = if tenant == session.tenant { String::new() } else { format!("T.{tenant}.ctrl.") };
@@ -75,7 +75,17 @@ impl Inquirer {
             Err(error) => return Err(error.into()),
         };
         let (client, events) = (self.client.clone(), self.client.events());
-        Ok(Desk { client, timeout: self.timeout, tenant, prefix, inbox, replies, events, goodbye: None, asked: 0 })
+        Ok(TenantInquiries {
+            client,
+            timeout: self.timeout,
+            tenant,
+            prefix,
+            inbox,
+            replies,
+            events,
+            goodbye: None,
+            asked: 0,
+        })
     }
 
     pub(super) async fn close(self) {
@@ -83,7 +93,7 @@ impl Inquirer {
     }
 }
 
-impl Desk {
+impl TenantInquiries {
     /// Asks one broker, by default that of the session. Any failure is an error.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 use glocal_controller::directory::Changed;
-use glocal_controller::directory::reports::{self, Standing};
+use glocal_controller::directory::reports::{self, Membership};
 use glocal_core::access::bundle::Bundle;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_enroll::api::TokenInfo;
@@ -16,17 +16,17 @@ use glocal_fabric::plan::{NodePlan, sections_of};
 use glocal_fabric::words::{join, some};
 use serde_json::{Value, json};
 
-use super::{Control, LOOK, PATIENCE, WaitArgs};
+use super::{Control, PATIENCE, POLL_INTERVAL, WaitArgs};
 use crate::shared::terminal::output;
 
 /// State of each broker after a change: whether it has the new bundle, and otherwise why not.
 #[derive(Default)]
-pub(crate) struct Spread {
+pub(crate) struct Rollout {
     version: u64,
     confirmed: Vec<NodeId>,
     /// Brokers that fetch their bundle, and have not fetched this one.
     pending: Vec<NodeId>,
-    /// Brokers without a report, see [`Standing`].
+    /// Brokers without a report, see [`Membership`].
     absent: Vec<NodeId>,
     /// Those of the pending and absent brokers that may run with an older bundle.
     lacking: Vec<NodeId>,
@@ -40,7 +40,7 @@ pub(crate) struct Spread {
 
 impl Control {
     /// Makes the controller take a change, and waits for the brokers that follow it.
-    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Spread> {
+    pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Rollout> {
         let signed_at = now();
         self.tell_remarks(changed);
         let version = changed.applied.bundle_version;
@@ -52,43 +52,43 @@ impl Control {
         let spread = self.await_brokers(changed)?;
         // A revocation covers the whole of this second, and would also hit the token that is made next.
         while changed.revokes && now() == signed_at {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(Spread { ended, ..spread })
+        Ok(Rollout { ended, ..spread })
     }
 
     /// Waits for the brokers to take a change that the controller has.
-    pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Spread> {
+    pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Rollout> {
         let version = changed.applied.bundle_version;
         let is_running = self.installation.is_running();
         let bundle = self.directory.bundle()?;
         let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
         let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
         while is_running && !spread.awaited().is_empty() && Instant::now() < deadline {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             spread = self.survey(&changed.plan, &bundle, version, true);
         }
         Ok(spread)
     }
 
-    fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Spread {
-        let mut spread = Spread { version, is_controller_running, wait: self.wait, ..Spread::default() };
+    fn survey(&self, plan: &Plan, bundle: &Bundle, version: u64, is_controller_running: bool) -> Rollout {
+        let mut spread = Rollout { version, is_controller_running, wait: self.wait, ..Rollout::default() };
         for node in &plan.nodes {
             let standing = match node.is_controller() {
-                true if is_controller_running => Standing::Reported(version),
-                true => Standing::Reported(0),
+                true if is_controller_running => Membership::Reported(version),
+                true => Membership::Reported(0),
                 false => reports::standing(&self.directory, plan, bundle, node),
             };
             let list = match standing {
-                Standing::Reported(reported) if reported >= version => &mut spread.confirmed,
-                Standing::Reported(_) => &mut spread.pending,
-                Standing::Silent | Standing::Revoked | Standing::NotJoined => &mut spread.absent,
+                Membership::Reported(reported) if reported >= version => &mut spread.confirmed,
+                Membership::Reported(_) => &mut spread.pending,
+                Membership::Silent | Membership::Revoked | Membership::NotJoined => &mut spread.absent,
             };
             list.push(node.id.clone());
             if standing.may_lack(version) {
                 spread.lacking.push(node.id.clone());
             }
-            if standing == Standing::Revoked {
+            if standing == Membership::Revoked {
                 spread.revoked.push(node.id.clone());
             }
         }
@@ -96,7 +96,7 @@ impl Control {
     }
 }
 
-impl Spread {
+impl Rollout {
     /// Prints the result of a change, see [`Control::conclude`]. With `--wait`, it then fails unless all brokers have
     /// the change.
     pub(crate) fn print(

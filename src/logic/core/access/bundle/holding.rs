@@ -42,7 +42,7 @@ pub struct SignedHead {
 
 /// A section with its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct EncodedSection {
     /// Decoded contents.
     pub section: Arc<Section>,
     /// SHA-256 of its bytes.
@@ -53,7 +53,7 @@ pub struct Piece {
 
 /// Relation of a head to the one that is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum HeadRelation {
     /// It is newer.
     Newer,
     /// It is identical.
@@ -68,7 +68,7 @@ pub enum Standing {
 
 /// Sections that await their successors, with the last head that listed them. This head verifies them after a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Earlier {
+pub struct SupersededSections {
     /// The head.
     pub signed: Arc<SignedHead>,
     /// The time at which the sections end if no successor has arrived.
@@ -76,7 +76,7 @@ pub struct Earlier {
     /// True if this time has passed. The tenants are then unknown until their new sections arrive.
     pub ended: bool,
     /// The sections, by tenant.
-    pub pieces: BTreeMap<TenantId, Piece>,
+    pub pieces: BTreeMap<TenantId, EncodedSection>,
 }
 
 /// A tenant whose newer section has not arrived.
@@ -94,23 +94,23 @@ pub struct Awaited<'h> {
 
 /// The bundle as one broker holds it.
 #[derive(Clone, Debug)]
-pub struct Holding {
+pub struct HeldBundle {
     signed: Arc<SignedHead>,
-    pieces: BTreeMap<TenantId, Piece>,
+    pieces: BTreeMap<TenantId, EncodedSection>,
     by_digest: BTreeMap<SectionDigest, TenantId>,
     /// Earlier sections, in the order of their heads. A tenant is in at most one group, and then not in `pieces`.
-    earlier: Vec<Earlier>,
+    earlier: Vec<SupersededSections>,
     /// Edges of each tenant's previous section. Brokers at edges that the new section drops must receive it too.
     before: BTreeMap<TenantId, Vec<Label>>,
     bundle: Arc<Bundle>,
 }
 
-impl Holding {
+impl HeldBundle {
     /// Creates the holding from a head and its sections.
     ///
     /// # Errors
     /// The invariant that does not hold.
-    pub fn new(signed: SignedHead, pieces: Vec<Piece>) -> Result<Self, BundleError> {
+    pub fn new(signed: SignedHead, pieces: Vec<EncodedSection>) -> Result<Self, BundleError> {
         let listed = pieces.iter().map(|piece| (piece.digest, Arc::clone(&piece.section))).collect();
         let bundle = Arc::new(Bundle::assemble(signed.head.clone(), listed)?);
         let by_digest = pieces.iter().map(|piece| (piece.digest, piece.section.tenant.clone())).collect();
@@ -123,7 +123,7 @@ impl Holding {
     ///
     /// # Errors
     /// The invariant that does not hold.
-    pub fn restored(mut self, earlier: Vec<Earlier>, now: UnixTime) -> Result<Self, BundleError> {
+    pub fn restored(mut self, earlier: Vec<SupersededSections>, now: UnixTime) -> Result<Self, BundleError> {
         self.earlier = earlier;
         for group in &mut self.earlier {
             group.until = group.until.min(await_until(now));
@@ -143,24 +143,24 @@ impl Holding {
     }
 
     /// The sections that the head lists, by tenant.
-    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
+    pub fn pieces(&self) -> impl Iterator<Item = &EncodedSection> {
         self.pieces.values()
     }
 
     /// Returns the section with this digest if the head lists it and it is held.
     #[must_use]
-    pub fn piece(&self, digest: &SectionDigest) -> Option<&Piece> {
+    pub fn piece(&self, digest: &SectionDigest) -> Option<&EncodedSection> {
         self.pieces.get(self.by_digest.get(digest)?)
     }
 
     /// Returns a tenant's section if the head lists it and it is held.
     #[must_use]
-    pub fn piece_of(&self, tenant: &TenantId) -> Option<&Piece> {
+    pub fn piece_of(&self, tenant: &TenantId) -> Option<&EncodedSection> {
         self.pieces.get(tenant)
     }
 
     /// Returns the sections that await successors. They are stored together with those that the head lists.
-    pub fn earlier(&self) -> &[Earlier] {
+    pub fn earlier(&self) -> &[SupersededSections] {
         &self.earlier
     }
 
@@ -178,16 +178,16 @@ impl Holding {
 
     /// Returns the relation of a head to the one that is held.
     #[must_use]
-    pub fn standing(&self, head: &Head, digest: &[u8; 32]) -> Standing {
+    pub fn standing(&self, head: &Head, digest: &[u8; 32]) -> HeadRelation {
         let held = &self.signed.head;
         if head.fabric != held.fabric {
-            return Standing::Foreign;
+            return HeadRelation::Foreign;
         }
         match (head.epoch, head.version).cmp(&(held.epoch, held.version)) {
-            std::cmp::Ordering::Greater => Standing::Newer,
-            std::cmp::Ordering::Less => Standing::Older,
-            std::cmp::Ordering::Equal if *digest == self.signed.digest => Standing::Same,
-            std::cmp::Ordering::Equal => Standing::Equivocates,
+            std::cmp::Ordering::Greater => HeadRelation::Newer,
+            std::cmp::Ordering::Less => HeadRelation::Older,
+            std::cmp::Ordering::Equal if *digest == self.signed.digest => HeadRelation::Same,
+            std::cmp::Ordering::Equal => HeadRelation::Equivocates,
         }
     }
 
@@ -201,16 +201,16 @@ impl Holding {
     pub fn renewed(
         &self,
         signed: SignedHead,
-        pieces: Vec<Piece>,
+        pieces: Vec<EncodedSection>,
         complete: bool,
         now: UnixTime,
     ) -> Result<Self, BundleError> {
         let mut next = self.clone();
         let whole = complete.then(|| signed.head.clone());
-        if self.standing(&signed.head, &signed.digest) == Standing::Newer {
+        if self.standing(&signed.head, &signed.digest) == HeadRelation::Newer {
             let signed = std::mem::replace(&mut next.signed, Arc::new(signed));
             let pieces = std::mem::take(&mut next.pieces);
-            next.earlier.push(Earlier { signed, until: await_until(now), ended: false, pieces });
+            next.earlier.push(SupersededSections { signed, until: await_until(now), ended: false, pieces });
             next.shorten_switches(now);
         }
         let listed = pieces.into_iter().filter(|piece| next.signed.head.section(&piece.digest).is_some());
@@ -222,7 +222,7 @@ impl Holding {
     ///
     /// # Errors
     /// [`BundleError::UnlistedSection`] if the head does not list one of them, or the invariant that does not hold.
-    pub fn with(&self, pieces: impl IntoIterator<Item = Piece>) -> Result<Self, BundleError> {
+    pub fn with(&self, pieces: impl IntoIterator<Item = EncodedSection>) -> Result<Self, BundleError> {
         let mut next = self.clone();
         for piece in pieces {
             let tenant = piece.section.tenant.clone();
@@ -239,7 +239,7 @@ impl Holding {
     /// # Errors
     /// The invariant that does not hold.
     pub fn expired(&self, now: UnixTime) -> Option<Result<Self, BundleError>> {
-        let is_over = |group: &Earlier| !group.ended && group.until <= now;
+        let is_over = |group: &SupersededSections| !group.ended && group.until <= now;
         if !self.earlier.iter().any(is_over) {
             return None;
         }
@@ -256,10 +256,10 @@ impl Holding {
     fn shorten_switches(&mut self, now: UnixTime) {
         let listed: HashSet<SectionId> = self.signed.head.sections.iter().filter_map(|entry| entry.id).collect();
         let soon = UnixTime(now.0.saturating_add(BUNDLE_SWITCH_SECONDS_MAX));
-        for Earlier { signed, until, ended, pieces } in std::mem::take(&mut self.earlier) {
+        for SupersededSections { signed, until, ended, pieces } in std::mem::take(&mut self.earlier) {
             let (steady, switched) = pieces.into_iter().partition(|(_, piece)| listed.contains(&piece.section.id()));
-            self.earlier.push(Earlier { signed: Arc::clone(&signed), until, ended, pieces: steady });
-            self.earlier.push(Earlier { signed, until: until.min(soon), ended, pieces: switched });
+            self.earlier.push(SupersededSections { signed: Arc::clone(&signed), until, ended, pieces: steady });
+            self.earlier.push(SupersededSections { signed, until: until.min(soon), ended, pieces: switched });
         }
     }
 
@@ -269,7 +269,7 @@ impl Holding {
         let head = &self.signed.head;
         let successors: HashMap<_, SectionDigest> =
             head.sections.iter().filter_map(|entry| Some((entry.id?.lineage(), entry.digest))).collect();
-        let awaits = |piece: &Piece| {
+        let awaits = |piece: &EncodedSection| {
             let successor = successors.get(&piece.section.id().lineage());
             successor.is_some_and(|digest| whole.is_none_or(|whole| whole.section(digest).is_none()))
         };
@@ -312,7 +312,7 @@ impl Holding {
     }
 
     fn reassembled(mut self) -> Result<Self, BundleError> {
-        let of = |piece: &Piece| (piece.digest, Arc::clone(&piece.section));
+        let of = |piece: &EncodedSection| (piece.digest, Arc::clone(&piece.section));
         let listed = self.pieces.values().map(of).collect();
         let in_force = self.earlier.iter().filter(|group| !group.ended);
         let earlier = in_force.flat_map(|group| group.pieces.values().map(of)).collect();
@@ -353,7 +353,7 @@ impl Holding {
     /// Returns true if a section that arrived over an edge is taken. The head must list it, it must not be held yet,
     /// and it must be allowed on the edge. `configured` is true if the edge's configuration has the tenant.
     #[must_use]
-    pub fn admits(&self, piece: &Piece, edge: &Label, configured: bool) -> bool {
+    pub fn admits(&self, piece: &EncodedSection, edge: &Label, configured: bool) -> bool {
         configured && self.wants(&piece.digest) && self.may_cross(&piece.section, edge)
     }
 
@@ -361,7 +361,7 @@ impl Holding {
     /// configuration has.
     #[must_use]
     pub fn offers(&self, edge: &Label, configured: impl Fn(&TenantId) -> bool) -> Vec<SectionDigest> {
-        let fits = |piece: &&Piece| configured(&piece.section.tenant) && self.may_cross(&piece.section, edge);
+        let fits = |piece: &&EncodedSection| configured(&piece.section.tenant) && self.may_cross(&piece.section, edge);
         self.pieces.values().filter(fits).map(|piece| piece.digest).collect()
     }
 }

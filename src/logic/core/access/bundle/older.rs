@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Bundle, Head, Piece, Section};
+use super::{Bundle, EncodedSection, Head, Section};
 
 /// Contents of an older bundle that are not in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ impl Bundle {
     /// Compares an older bundle with this one. Returns `None` if they differ only as a re-signer changes a bundle: in
     /// version and dates, and in the parts of tenants' administrators.
     #[must_use]
-    pub fn lacks(&self, older: &Head, pieces: &[Piece]) -> Option<NotInForce> {
+    pub fn lacks(&self, older: &Head, pieces: &[EncodedSection]) -> Option<NotInForce> {
         let mut differs = !is_renewal(self.head(), older);
         let mut revocations = older.revocations.iter().filter(|one| !self.node_revocations.includes(one)).count();
         for piece in pieces.iter().filter(|piece| self.head().section(&piece.digest).is_none()) {

@@ -10,13 +10,13 @@ use crate::fixtures::{filter, label, node, section, tenant};
 use crate::limits::{BUNDLE_VERSION_STEP as STEP, TENANT_CHANGES_MS_MIN};
 
 /// Returns a piece with a digest that differs for different contents.
-fn piece(section: Section) -> Piece {
+fn piece(section: Section) -> EncodedSection {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();
     format!("{section:?}").hash(&mut hasher);
     let mut digest = [0; 32];
     digest[..8].copy_from_slice(&hasher.finish().to_le_bytes());
-    Piece { section: Arc::new(section), digest, bytes: Bytes::new() }
+    EncodedSection { section: Arc::new(section), digest, bytes: Bytes::new() }
 }
 
 fn bundle(version: u64, sections: &[Section]) -> Bundle {

@@ -8,7 +8,7 @@
 
 use super::super::RecordError;
 use super::super::mesh::Mesh;
-use super::{Moved, Presences};
+use super::{PresenceChange, Presences};
 use crate::keys::TenantKey;
 use crate::mesh::edge::EdgeKey;
 use crate::mesh::interest::presence::{Freshness, Presence, Subject};
@@ -28,7 +28,11 @@ impl Presences {
 
     /// Notes the incarnation that a broker is in. Returns `None` if it is the same as before. Otherwise, statements for
     /// the one before are void, and the result has every tenant for which the broker's presence has changed.
-    pub(in super::super) fn note_incarnation(&mut self, mesh: &Mesh, broker: BrokerIndex) -> Option<Vec<Moved>> {
+    pub(in super::super) fn note_incarnation(
+        &mut self,
+        mesh: &Mesh,
+        broker: BrokerIndex,
+    ) -> Option<Vec<PresenceChange>> {
         let incarnation = mesh.incarnation_of(broker);
         let before = self.incarnations.insert(broker, incarnation).unwrap_or(0);
         if incarnation == before {
@@ -46,7 +50,7 @@ impl Presences {
 
     /// Forgets the statements of a broker before its incarnation `now`. Without `now`, forgets all its statements: its
     /// later incarnation was an error, or its key is unknown.
-    fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<Moved> {
+    fn end_incarnation(&mut self, tenant: TenantKey, origin: BrokerIndex, now: Option<u64>) -> Option<PresenceChange> {
         let state = self.tenants.change(tenant)?;
         let ended = match now {
             Some(now) => state.view.begin_incarnation(origin, now),
@@ -55,7 +59,7 @@ impl Presences {
         if ended.iter().any(|subject| matches!(subject, Subject::Edge(_))) {
             self.exclusions_changed.insert(tenant);
         }
-        ended.contains(&Subject::Subscribers(origin)).then_some(Moved { tenant, origin })
+        ended.contains(&Subject::Subscribers(origin)).then_some(PresenceChange { tenant, origin })
     }
 
     /// Processes a statement from the lanes of a tenant. Keeps it if its broker is not yet known to be in the named
@@ -70,7 +74,7 @@ impl Presences {
         tenant: TenantKey,
         subject: Subject,
         presence: Presence,
-    ) -> Result<Option<Moved>, RecordError> {
+    ) -> Result<Option<PresenceChange>, RecordError> {
         if let Subject::Edge(exclusion) = &subject
             && !Self::is_end(mesh, tenant, exclusion)?
         {
@@ -91,7 +95,7 @@ impl Presences {
             }
         }
         if let Subject::Subscribers(origin) = subject {
-            return Ok(Some(Moved { tenant, origin }));
+            return Ok(Some(PresenceChange { tenant, origin }));
         }
         if before.is_some_and(|before| before.present) != presence.present {
             self.exclusions_changed.insert(tenant);
@@ -106,7 +110,7 @@ impl Presences {
         tenant: TenantKey,
         broker: BrokerIndex,
         incarnation: u64,
-    ) -> Option<Moved> {
+    ) -> Option<PresenceChange> {
         let mut of_incarnation = Vec::new();
         self.tenants.change(tenant)?.early.retain(|subject, (edge, presence)| {
             if subject.broker() != broker || presence.incarnation > incarnation {

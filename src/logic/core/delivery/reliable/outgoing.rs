@@ -56,7 +56,7 @@ pub struct Route {
 
 /// Target of a message.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct MessageTarget {
     /// The broker.
     pub broker: BrokerIndex,
     /// Queue groups with a member at this broker.
@@ -407,7 +407,7 @@ impl<M: Clone, R> Outgoing<M, R> {
         &mut self,
         message: M,
         bytes: usize,
-        wanted: &[Wanted],
+        wanted: &[MessageTarget],
         receipt: Receipt,
         budget: &Budget,
         now: Time,

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::Budget;
 use super::incoming::{Deliverer, Incoming, Position, Verdict};
 use super::outgoing::{
-    Accepted, AckError, Finished, FirstHop, Outgoing, Receipt, ReceivedAck, Route, Sending, Step, Wanted,
+    Accepted, AckError, Finished, FirstHop, MessageTarget, Outgoing, Receipt, ReceivedAck, Route, Sending, Step,
 };
 use crate::limits::{
     MEMORY_STEP_BYTES, RELIABLE_BACKOFF_MS_MAX, RELIABLE_EARLY_BYTES_MAX, RELIABLE_EARLY_MESSAGES_MAX,
@@ -48,8 +48,8 @@ fn route(bridge: u64) -> Option<Route> {
     way(bridge).map(|way| Route { way, round_trip_ms: 0 })
 }
 
-fn wanted(broker: u32, bridge: u64) -> Wanted {
-    Wanted {
+fn wanted(broker: u32, bridge: u64) -> MessageTarget {
+    MessageTarget {
         broker: BrokerIndex(broker),
         groups: SmallVec::new(),
         plain: true,
@@ -59,9 +59,9 @@ fn wanted(broker: u32, bridge: u64) -> Wanted {
     }
 }
 
-fn in_group(broker: u32, group: &str) -> Wanted {
+fn in_group(broker: u32, group: &str) -> MessageTarget {
     let groups = SmallVec::from_iter([QueueGroup::parse(group).unwrap()]);
-    Wanted { groups, plain: false, ..wanted(broker, 0) }
+    MessageTarget { groups, plain: false, ..wanted(broker, 0) }
 }
 
 /// Copy in flight: its sequence number and additional fields.
@@ -330,7 +330,12 @@ proptest! {
     }
 }
 
-fn send(outgoing: &mut Outgoing<u64, u64>, wanted: &[Wanted], budget: &Budget, now: Time) -> (u64, Vec<Option<Step>>) {
+fn send(
+    outgoing: &mut Outgoing<u64, u64>,
+    wanted: &[MessageTarget],
+    budget: &Budget,
+    now: Time,
+) -> (u64, Vec<Option<Step>>) {
     let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, wanted, Receipt::default(), budget, now);
     (seq, steps.to_vec())
 }
@@ -636,7 +641,7 @@ fn copies_for_groups_without_members_are_redirected_under_the_same_receipt() {
     let group = QueueGroup::parse("g").unwrap();
     assert!(outgoing.restarted(BrokerIndex(0), 9, &budget).is_empty(), "no target yet");
     let receipt = outgoing.receipt(7, 1);
-    let known = Wanted { incarnation: 4, ..in_group(0, "g") };
+    let known = MessageTarget { incarnation: 4, ..in_group(0, "g") };
     let Accepted { seq, steps, .. } = outgoing.accept(0, BYTES, &[known], receipt, &budget, now);
     assert_eq!(steps[0], Some(Step { back: 0, incarnation: 4 }));
     outgoing.release(receipt);

@@ -44,7 +44,7 @@ pub(crate) enum Trust {
 
 /// Result of a message from the origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct UpdateOutcome {
     /// Filters that were added and removed, in order.
     pub(crate) changes: Vec<Change>,
     /// Number of the list to which the changes belong.
@@ -59,7 +59,7 @@ pub(crate) struct Taken {
 
 /// Interest of one origin for one tenant.
 #[derive(Debug, Default)]
-pub(crate) struct Pulled {
+pub(crate) struct RemoteInterest {
     list: List,
     /// New list that is being received while the old one stays in use.
     staging: Option<List>,
@@ -94,7 +94,7 @@ pub(crate) struct Pulled {
     has_long_lease: bool,
 }
 
-impl Pulled {
+impl RemoteInterest {
     /// Returns an empty list with a number. Its memory is charged to `account`.
     pub(crate) fn new(number: u8, account: Option<Arc<Account>>) -> Self {
         Self { list: List::new(number, account.as_ref()), newest: number, account, ..Self::default() }
@@ -154,8 +154,8 @@ impl Pulled {
     }
 
     /// Takes one message of the origin. Messages of other streams, and repeats, change nothing.
-    pub(crate) fn take(&mut self, update: Update, now: Time, filters_max: usize) -> Taken {
-        let mut taken = Taken::default();
+    pub(crate) fn take(&mut self, update: Update, now: Time, filters_max: usize) -> UpdateOutcome {
+        let mut taken = UpdateOutcome::default();
         if self.stream == 0 || update.stream != self.stream || update.number < self.next {
             return taken;
         }
@@ -338,7 +338,7 @@ impl Pulled {
 }
 
 /// Applies changes to a list until it is full, and adds those that the table needs to `taken`.
-fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut Taken) {
+fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut UpdateOutcome) {
     let more_bytes = changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
     // Without memory, only the removals before the first addition are applied.
     let filters_max = if list.reserve(more_bytes) { filters_max } else { 0 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::presence::{Freshness, Presence, Subject, View};
-use super::pulled::Pulled;
+use super::pulled::RemoteInterest;
 use super::stream::{Pull, Start, Streams, Update};
 use super::*;
 use crate::fixtures::filter;
@@ -111,7 +111,7 @@ fn the_newest_record_of_a_broker_wins() {
 struct Pair {
     local: Local,
     streams: Streams,
-    pulled: Pulled,
+    pulled: RemoteInterest,
     next: u64,
     now: Time,
     pulls: Vec<Pull>,
@@ -342,7 +342,7 @@ fn nothing_is_said_of_a_stream_that_is_over() {
     let now = Time::default();
     let update = |number, complete| Update { stream: 1, number, start: None, changes: Vec::new(), complete };
     for (number, complete) in [(5, None), (1, Some(Sum { digest: 7, count: 1 }))] {
-        let mut pulled = Pulled::default();
+        let mut pulled = RemoteInterest::default();
         assert_eq!(pulled.ask(1, now).stream, 1);
         assert!(!pulled.take(update(0, None), now, 10).broken);
         assert!(pulled.take(update(number, complete), now, 10).broken);
@@ -428,7 +428,7 @@ fn streams_that_lag_too_far_get_the_whole_list() {
 
 #[test]
 fn endless_lists_are_truncated() {
-    let mut pulled = Pulled::default();
+    let mut pulled = RemoteInterest::default();
     pulled.ask(1, Time::default());
     let mut overfull = false;
     for number in 0..100u64 {
@@ -444,7 +444,7 @@ fn endless_lists_are_truncated() {
 #[test]
 fn a_list_takes_no_more_than_its_tenants_memory() {
     let pool = Arc::new(Pool::new(MemoryBounds::of_node(8 << 20)));
-    let mut pulled = Pulled::new(0, Some(pool.open(TenantKey(0))));
+    let mut pulled = RemoteInterest::new(0, Some(pool.open(TenantKey(0))));
     pulled.ask(1, Time::default());
     let mut number = 0;
     let mut overfull = false;
@@ -463,7 +463,7 @@ fn a_list_takes_no_more_than_its_tenants_memory() {
 
 #[test]
 fn unrequested_updates_change_nothing() {
-    let mut pulled = Pulled::default();
+    let mut pulled = RemoteInterest::default();
     let complete = Some(Sum { digest: interest("a").digest(), count: 1 });
     let update =
         |stream, number| Update { stream, number, start: Some(Start::Anew), changes: vec![added("a")], complete };

@@ -36,7 +36,7 @@ pub struct SilenceNotice {
 
 /// Notice with the time at which its silence became known here.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct DatedNotice {
     pub(super) notice: SilenceNotice,
     since: Time,
     holds: bool,
@@ -59,7 +59,7 @@ impl FabricEdge {
     }
 
     /// Returns the latest notice of one end, if it is of the present epoch.
-    pub(super) fn notice(&self, by: usize) -> Option<&Known> {
+    pub(super) fn notice(&self, by: usize) -> Option<&DatedNotice> {
         self.notices.get(by)?.as_deref().filter(|known| Some(known.notice.epoch) == self.epoch_if_up())
     }
 
@@ -83,7 +83,7 @@ impl Topology {
         Some(&reached(true) - &reached(false))
     }
 
-    fn notice(&self, place: usize, by: usize) -> Option<&Known> {
+    fn notice(&self, place: usize, by: usize) -> Option<&DatedNotice> {
         self.edges.get(place)?.notice(by)
     }
 
@@ -130,7 +130,7 @@ impl Topology {
         let (by, holds) = (notice.by, notice.number % 2 == 1);
         let since = self.notice(place, by).filter(|_| !holds).map_or(self.ticked, |known| known.since);
         let Some(slot) = self.edges.get_mut(place).and_then(|edge| edge.notices.get_mut(by)) else { return };
-        *slot = Some(Box::new(Known { notice, since, holds }));
+        *slot = Some(Box::new(DatedNotice { notice, since, holds }));
         self.changes.silences = true;
         self.flood(Item::Silence(place, by), Some(from));
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge,
-    Patience, Topology,
+    ProposalTimer, Topology,
 };
 use crate::limits::{LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_DIGEST_MS, LINK_REVIEW_MS};
 use crate::mesh::edge::{EdgeKey, Pace};
@@ -52,7 +52,7 @@ impl Topology {
         own.is_silent = false;
         own.returned = None;
         own.first_epoch = None;
-        own.patience = Patience::new(own.pace);
+        own.patience = ProposalTimer::new(own.pace);
         own.epoch = None;
         own.proposed = proposed;
         own.quality.restart();

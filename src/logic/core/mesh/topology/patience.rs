@@ -9,13 +9,13 @@ use crate::limits::{DEAD_ROUND_TRIPS, LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_M
 use crate::mesh::edge::Pace;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct ProposalTimer {
     waited_ticks: u32,
     limit_ticks: u32,
     longest_ticks: u32,
 }
 
-impl Patience {
+impl ProposalTimer {
     /// Returns the wait of a new bridge.
     pub(super) const fn new(pace: Pace) -> Self {
         let longest_ticks = match pace {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::class_round::ClassRound;
-use super::lane::{Cut, Lane, Lost};
+use super::lane::{DroppedFrames, Lane, SliceLimits};
 use super::{Backlog, DropReason, Drops, Pushed, QueuedFrame};
 use crate::access::bundle::EdgeTerms;
 use crate::keys::TenantKey;
@@ -171,7 +171,7 @@ impl ClassQueue {
         if frame.is_empty() {
             return Pushed::Queued;
         }
-        let mut lost = Lost::default();
+        let mut lost = DroppedFrames::default();
         if !frame.admitted && (excess > 0 || !self.has_room(config, class, frame.len())) {
             let lane = self.lane(class);
             let fits = lane.kept() == lane.pinned_held() || lane.kept() + frame.held() <= config.lane_max(class);
@@ -226,8 +226,8 @@ impl ClassQueue {
 
     /// Drops the oldest frames until the lane holds at most `held_max` and has room. The lane keeps its turn, since a
     /// frame follows at once.
-    fn drop_until(&mut self, config: &ClassConfig, class: Class, len: usize, held_max: usize) -> Lost {
-        let mut lost = Lost::default();
+    fn drop_until(&mut self, config: &ClassConfig, class: Class, len: usize, held_max: usize) -> DroppedFrames {
+        let mut lost = DroppedFrames::default();
         while self.lane(class).held() > held_max || !self.has_room(config, class, len) {
             let Some(one) = self.lane_mut(class).drop_oldest() else { break };
             lost += one;
@@ -236,7 +236,7 @@ impl ClassQueue {
     }
 
     /// Drops the oldest frame of `class` that is neither pinned nor partly sent.
-    fn drop_oldest(&mut self, class: Class) -> Option<Lost> {
+    fn drop_oldest(&mut self, class: Class) -> Option<DroppedFrames> {
         let lost = self.lane_mut(class).drop_oldest()?;
         self.end_round_if_empty();
         Some(lost)
@@ -263,9 +263,9 @@ impl ClassQueue {
             } else {
                 self.next_class(config, max_bytes)?
             };
-            let cut = Cut { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
+            let cut = SliceLimits { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
             let lane = self.lane_mut(class);
-            let mut aged = Lost::default();
+            let mut aged = DroppedFrames::default();
             let begins_frame = !lane.is_mid_frame();
             let (bytes, contents) = lane.take(cut, class == Class::Live, now, out, &mut aged);
             let ends_frame = !lane.is_mid_frame();
@@ -285,7 +285,7 @@ impl ClassQueue {
 
     /// Removes the first frame of a lane, out of turn. Adds expired frames to `drops`.
     pub(super) fn pop_frame(&mut self, class: Class, now: Time, drops: &mut Drops) -> Option<QueuedFrame> {
-        let mut aged = Lost::default();
+        let mut aged = DroppedFrames::default();
         let frame = self.lane_mut(class).pop(class == Class::Live, now, &mut aged);
         drops.add(None, class, DropReason::Aged, aged);
         self.end_round_if_empty();

@@ -30,7 +30,7 @@ use super::classes::{ClassConfig, ClassQueue, ClassSlice};
 use super::credit::Credits;
 use super::lane::Contents;
 use super::line::LaneCredit;
-use super::pace::Pace;
+use super::pace::TenantShaper;
 use super::round::{Credit, Round, part_of};
 use super::shaper::Shaper;
 use super::{CumulativeAck, Drops};
@@ -108,7 +108,7 @@ pub struct Hdwrr {
     /// Weights other than one.
     weights: HashMap<TenantKey, u32>,
     /// Caps and class weights of tenants, unless they are the default ones.
-    paces: HashMap<TenantKey, Box<Pace>>,
+    paces: HashMap<TenantKey, Box<TenantShaper>>,
     /// Tenants that rest because they are above a cap, by the end of their rest.
     resting: BTreeSet<(Time, TenantKey)>,
     shaper: Option<Shaper>,
@@ -494,7 +494,13 @@ impl Hdwrr {
 }
 
 /// Charges a slice to the caps of its queue. Granted messages count towards the caps of the whole tenant, too.
-fn charge_caps(paces: &mut HashMap<TenantKey, Box<Pace>>, tenant: TenantKey, class: Class, bytes: usize, now: Time) {
+fn charge_caps(
+    paces: &mut HashMap<TenantKey, Box<TenantShaper>>,
+    tenant: TenantKey,
+    class: Class,
+    bytes: usize,
+    now: Time,
+) {
     if let Some(pace) = paces.get_mut(&tenant) {
         pace.charge(class, bytes, now);
     }

@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 
 use bytes::{Bytes, BytesMut};
 
-use super::urgent::{CumulativeAck, Order, Urgent};
+use super::urgent::{CumulativeAck, Placement, Urgent};
 use super::{Pushed, QueuedFrame};
 use crate::limits::{ANSWERS_TOGETHER_BYTES_MAX, LANE_KEEP_FRAMES, LIVE_AGE_MS_MAX, QUEUED_FRAME_OVERHEAD_BYTES};
 use crate::time::Time;
@@ -23,12 +23,12 @@ pub(super) struct Contents {
 
 /// Frames removed from a lane without being sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Lost {
+pub(super) struct DroppedFrames {
     pub(super) frames: u64,
     pub(super) bytes: u64,
 }
 
-impl Lost {
+impl DroppedFrames {
     fn add(&mut self, frame: &QueuedFrame) {
         self.frames += u64::from(frame.frames);
         self.bytes += frame.len() as u64;
@@ -40,7 +40,7 @@ impl Lost {
     }
 }
 
-impl AddAssign for Lost {
+impl AddAssign for DroppedFrames {
     fn add_assign(&mut self, other: Self) {
         self.frames += other.frames;
         self.bytes += other.bytes;
@@ -49,7 +49,7 @@ impl AddAssign for Lost {
 
 /// Limits of a lane for one slice.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cut {
+pub(super) struct SliceLimits {
     /// A new frame is begun only below this many bytes.
     pub(super) begin_below: usize,
     /// The slice ends at this many bytes, even inside a frame.
@@ -98,10 +98,10 @@ impl Lane {
         fronts.chain(self.urgent_frames().next()).map(|frame| frame.queued).min()
     }
 
-    /// Returns true if a frame of [`Order::Leading`] waits, or is partly sent.
+    /// Returns true if a frame of [`Placement::Leading`] waits, or is partly sent.
     #[inline]
     pub(super) fn has_leading(&self) -> bool {
-        let is_begun = || self.partial.as_ref().is_some_and(|frame| frame.order == Order::Leading);
+        let is_begun = || self.partial.as_ref().is_some_and(|frame| frame.order == Placement::Leading);
         self.urgent.as_ref().is_some_and(|urgent| urgent.has_leading() || is_begun())
     }
 
@@ -144,9 +144,9 @@ impl Lane {
         if frame.pinned {
             self.pinned_held += frame.held();
             match frame.order {
-                Order::Fifo => {}
-                Order::Barrier => self.urgent.get_or_insert_default().note_barrier(),
-                Order::Urgent | Order::Leading => return self.urgent.get_or_insert_default().push(frame),
+                Placement::Fifo => {}
+                Placement::Barrier => self.urgent.get_or_insert_default().note_barrier(),
+                Placement::Urgent | Placement::Leading => return self.urgent.get_or_insert_default().push(frame),
             }
         }
         self.frames.push_back(frame);
@@ -175,14 +175,14 @@ impl Lane {
     }
 
     /// Drops the oldest frame that is neither pinned nor partly sent, if there is one.
-    pub(super) fn drop_oldest(&mut self) -> Option<Lost> {
+    pub(super) fn drop_oldest(&mut self) -> Option<DroppedFrames> {
         while let Some(frame) = self.frames.pop_front() {
             if frame.pinned {
                 self.ahead.push_back(frame);
                 continue;
             }
             self.bytes -= frame.len();
-            let mut lost = Lost::default();
+            let mut lost = DroppedFrames::default();
             lost.add(&frame);
             return Some(lost);
         }
@@ -190,8 +190,8 @@ impl Lane {
     }
 
     /// Drops all frames, including a partly sent one.
-    pub(super) fn clear(&mut self) -> Lost {
-        let mut lost = Lost::default();
+    pub(super) fn clear(&mut self) -> DroppedFrames {
+        let mut lost = DroppedFrames::default();
         for frame in self.partial.take().iter().chain(&self.ahead).chain(&self.frames).chain(self.urgent_frames()) {
             lost.add(frame);
         }
@@ -208,11 +208,11 @@ impl Lane {
     /// frames are added to `aged` instead.
     pub(super) fn take(
         &mut self,
-        cut: Cut,
+        cut: SliceLimits,
         ages: bool,
         now: Time,
         out: &mut Vec<Bytes>,
-        aged: &mut Lost,
+        aged: &mut DroppedFrames,
     ) -> (usize, Contents) {
         let mut taken = 0;
         let mut contents = Contents::default();
@@ -240,7 +240,7 @@ impl Lane {
     }
 
     /// Removes the first frame as a whole. If `ages`, expired frames are added to `aged` instead.
-    pub(super) fn pop(&mut self, ages: bool, now: Time, aged: &mut Lost) -> Option<QueuedFrame> {
+    pub(super) fn pop(&mut self, ages: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
         let frame = self.next_frame(true, ages, now, aged);
         self.bytes -= frame.as_ref().map_or(0, QueuedFrame::len);
         if self.bytes == 0 {
@@ -250,7 +250,7 @@ impl Lane {
     }
 
     #[inline]
-    fn next_frame(&mut self, begin: bool, ages: bool, now: Time, aged: &mut Lost) -> Option<QueuedFrame> {
+    fn next_frame(&mut self, begin: bool, ages: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
         if let Some(frame) = self.partial.take() {
             return Some(frame);
         }

@@ -26,7 +26,7 @@ pub(super) const fn turn_bytes(unfinished: usize) -> usize {
 }
 
 /// Tenant of a turn, or `None` for the session's own.
-pub(super) type Turn = Option<TenantKey>;
+pub(super) type TurnOwner = Option<TenantKey>;
 
 #[derive(Debug, Default)]
 struct ObservedTenant {
@@ -47,7 +47,7 @@ pub(super) struct ObservedLanes {
     /// Bytes held, with the bookkeeping of frames.
     held: usize,
     /// Tenant of a partly sent frame.
-    inside: Turn,
+    inside: TurnOwner,
 }
 
 impl ObservedLanes {
@@ -89,7 +89,7 @@ impl ObservedLanes {
     }
 
     /// Returns the next tenant. One with a partly sent frame continues.
-    pub(super) fn next(&self, own_is_empty: bool) -> Turn {
+    pub(super) fn next(&self, own_is_empty: bool) -> TurnOwner {
         let (served, tenant) = *self.order.first()?;
         self.inside.or_else(|| (own_is_empty || served < self.own_served.max(self.clock)).then_some(tenant))
     }

@@ -13,13 +13,13 @@ use crate::time::Time;
 
 /// Terms of a tenant on one edge, with the state of its caps.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct TenantShaper {
     terms: EdgeTerms,
     all: Option<Cap>,
     classes: [Option<Cap>; 4],
 }
 
-impl Pace {
+impl TenantShaper {
     /// Adopts other terms. Tokens and debt stay, up to the new burst.
     pub(super) fn set(&mut self, terms: EdgeTerms, now: Time) {
         Cap::adapt(&mut self.all, terms.bytes_per_s, now);

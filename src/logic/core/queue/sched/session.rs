@@ -9,9 +9,9 @@ use bytes::Bytes;
 use super::backpressure::Backpressure;
 use super::classes::{ClassQueue, ClassSlice, Pressure};
 use super::lane::Contents;
-use super::lane::Lost;
+use super::lane::DroppedFrames;
 use super::observed::{ObservedLanes, turn_bytes};
-use super::{Backlog, ClassConfig, DropReason, Drops, Output, Pushed, QueuedFrame, Taken};
+use super::{Backlog, ClassConfig, Dequeued, DropReason, Drops, Output, Pushed, QueuedFrame};
 use crate::keys::TenantKey;
 use crate::limits::{
     QUEUED_FRAME_OVERHEAD_BYTES, SESSION_CONTROL_QUEUE_BYTES_MAX, SESSION_CONTROL_QUEUE_BYTES_MIN,
@@ -237,7 +237,7 @@ impl SessionLanes {
             Pushed::Queued => Ok(()),
             Pushed::DroppedNewest => self.push_control(answer),
             Pushed::DroppedOldest { frames, bytes } => {
-                self.displaced.add(None, class, self.lost_by(), Lost { frames, bytes });
+                self.displaced.add(None, class, self.lost_by(), DroppedFrames { frames, bytes });
                 Ok(())
             }
         }
@@ -352,13 +352,13 @@ impl SessionLanes {
             if is_between_frames && !self.control.is_empty() {
                 let bytes = self.take_control(left, out);
                 self.full_since = None;
-                drops.take(Taken { tenant: None, class: None, messages: 0, counted: Volume::default(), bytes });
+                drops.take(Dequeued { tenant: None, class: None, messages: 0, counted: Volume::default(), bytes });
                 filled += bytes;
                 continue;
             }
             let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
             let Contents { messages, counted, .. } = slice.contents;
-            drops.take(Taken { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
+            drops.take(Dequeued { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
             filled += slice.bytes;
             self.sent_messages += messages;
             self.sent_bytes += slice.bytes as u64;

@@ -18,7 +18,7 @@ const COMPARED_MAX: usize = 128;
 
 /// Rule for the position of a frame in its lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum Placement {
     /// The frame leaves after all earlier ones, apart from urgent ones.
     Fifo,
     /// The frame overtakes the [`Self::Fifo`] frames since the last barrier.
@@ -85,7 +85,7 @@ impl Urgent {
     }
 
     pub(super) fn push(&mut self, frame: QueuedFrame) {
-        self.leading += usize::from(frame.order == Order::Leading);
+        self.leading += usize::from(frame.order == Placement::Leading);
         self.entries.push_back(Entry { frame, barriers: self.barriers_pushed, ack: None });
     }
 
@@ -113,11 +113,11 @@ impl Urgent {
     /// Returns the urgent frame that goes before the ordinary frame `next`. After `None`, the caller must send `next`.
     pub(super) fn pop_before(&mut self, next: Option<&QueuedFrame>) -> Option<QueuedFrame> {
         let is_ready = self.entries.front().is_some_and(|entry| entry.barriers <= self.barriers_sent);
-        let is_barrier = next.is_some_and(|next| next.order == Order::Barrier);
+        let is_barrier = next.is_some_and(|next| next.order == Placement::Barrier);
         let has_had_share = next.is_some_and(|next| self.overtaken_bytes >= next.len() && !self.leads(next));
         if is_ready && (is_barrier || !has_had_share) {
             let frame = self.entries.pop_front()?.frame;
-            self.leading -= usize::from(frame.order == Order::Leading);
+            self.leading -= usize::from(frame.order == Placement::Leading);
             self.overtaken_bytes += next.map_or(0, |_| frame.len());
             return Some(frame);
         }
@@ -141,7 +141,7 @@ impl Urgent {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::lane::{Lane, Lost};
+    use super::super::lane::{DroppedFrames, Lane};
     use super::*;
     use crate::time::Time;
 
@@ -152,18 +152,18 @@ mod tests {
         for (word, micros) in words.split(' ').zip(0..) {
             let frame = QueuedFrame { queued: Time(micros), ..QueuedFrame::new(Bytes::from(word.to_owned())) };
             match *word.as_bytes() {
-                [b'!', ..] => lane.push(frame.pinned_as(Order::Urgent)),
-                [b'^', ..] => lane.push(frame.pinned_as(Order::Leading)),
-                [b'|', ..] => lane.push(frame.pinned_as(Order::Barrier)),
+                [b'!', ..] => lane.push(frame.pinned_as(Placement::Urgent)),
+                [b'^', ..] => lane.push(frame.pinned_as(Placement::Leading)),
+                [b'|', ..] => lane.push(frame.pinned_as(Placement::Barrier)),
                 [b'+', class, through] => {
                     let flow = AckedFlow { from: BrokerIndex(1), to: BrokerIndex(2), incarnation: 1, class };
-                    lane.push(frame.pinned_as(Order::Urgent));
+                    lane.push(frame.pinned_as(Placement::Urgent));
                     lane.merge_last(CumulativeAck { flow, through: through.into() });
                 }
                 _ => lane.push(frame),
             }
         }
-        let frames = std::iter::from_fn(|| lane.pop(false, Time(0), &mut Lost::default()));
+        let frames = std::iter::from_fn(|| lane.pop(false, Time(0), &mut DroppedFrames::default()));
         let words: Vec<_> = frames.map(|frame| String::from_utf8(frame.bytes.to_vec()).unwrap()).collect();
         assert_eq!((lane.held(), lane.pinned_held()), (0, 0));
         words.join(" ")

@@ -4,7 +4,7 @@
 //! A path delays all packets alike, without regard to tenants. So the window is kept near `rate × least round trip`,
 //! and all other frames wait in the scheduler. The rate is the configured one of the edge, or the greatest recent
 //! delivery rate, measured as in BBR (draft-cardwell-iccrg-bbr-congestion-control). A few lost packets change nothing,
-//! because radio links lose them without being full. Decisions are made once in a [`Round`]:
+//! because radio links lose them without being full. Decisions are made once in a [`RoundSample`]:
 //!
 //! - **Start.** The window doubles in each round trip, until the rate stops growing or a queue forms.
 //! - **No queue.** If the fastest packet of a round did not wait, the path may carry more. The window then gets
@@ -41,7 +41,7 @@ use cap::Cap;
 use headroom::Headroom;
 use least_rtt::LeastRtt;
 use peaks::{Greatest, NeededBurst};
-use round::Round;
+use round::RoundSample;
 use stalls::Stalls;
 
 /// Time that bytes may queue on the path, in microseconds.
@@ -84,7 +84,7 @@ pub struct SendWindow {
     burst: Greatest,
     needed: NeededBurst,
     rtt: Option<LeastRtt>,
-    round: Option<Round>,
+    round: Option<RoundSample>,
     headroom: Headroom,
     stalls: Stalls,
     cap: Cap,
@@ -222,10 +222,10 @@ impl SendWindow {
         self.on_burst(delivered.bytes, now);
         match &mut self.round {
             Some(round) => round.add(Delivered { limited: delivered.limited || is_measuring, ..delivered }),
-            None => self.round = Some(Round::new(now)),
+            None => self.round = Some(RoundSample::new(now)),
         }
         if let Some(round) = self.round.take_if(|round| round.is_over(rtt_micros, now)) {
-            self.round = Some(Round::new(now));
+            self.round = Some(RoundSample::new(now));
             self.on_round(&round, now);
         }
         self.follow_target(delivered);
@@ -244,7 +244,7 @@ impl SendWindow {
         self.bytes = self.target().clamp(least, most);
     }
 
-    fn on_round(&mut self, round: &Round, now: Time) {
+    fn on_round(&mut self, round: &RoundSample, now: Time) {
         let rate = round.rate(now);
         self.foreign_micros = self.foreign_micros.min(self.mean_delay_micros(round));
         let path_micros = self.path_micros();
@@ -293,7 +293,7 @@ impl SendWindow {
     }
 
     /// Takes the rate that TCP delivers. Its delays are no sign of congestion.
-    fn follow_tunnel(&mut self, round: &Round, now: Time) {
+    fn follow_tunnel(&mut self, round: &RoundSample, now: Time) {
         self.foreign_micros = 0;
         self.full_rounds = FULL_ROUNDS;
         self.was_congested = true;
@@ -312,7 +312,7 @@ impl SendWindow {
     }
 
     /// Ends a backoff that has not shortened the queue. That queue then counts as a part of the path.
-    fn judge_backoff(&mut self, round: &Round, now: Time) {
+    fn judge_backoff(&mut self, round: &RoundSample, now: Time) {
         let rtt_micros = round.mean_rtt_micros().max(1);
         let backoff = self.backoff.get_or_insert(Backoff { bytes: self.bytes, rtt_micros, rounds: 0 });
         backoff.rounds += 1;
@@ -376,7 +376,7 @@ impl SendWindow {
     }
 
     /// Returns by how much the mean round trip of a round exceeds the least one.
-    fn mean_delay_micros(&self, round: &Round) -> u64 {
+    fn mean_delay_micros(&self, round: &RoundSample) -> u64 {
         round.mean_rtt_micros().saturating_sub(self.least_rtt_micros()).saturating_sub(self.return_micros)
     }
 
@@ -389,7 +389,7 @@ impl SendWindow {
     }
 
     /// Returns true if a delay that varies has made the window small. The sender's own queue would be steady.
-    fn is_starved_by_jitter(&self, round: &Round) -> bool {
+    fn is_starved_by_jitter(&self, round: &RoundSample) -> bool {
         let delay_micros = self.mean_delay_micros(round);
         let is_delayed = delay_micros > self.foreign_micros.saturating_add(LONG_QUEUE_MICROS_MIN);
         is_delayed && self.bytes <= 2 * self.least_bytes() && self.headroom.jitter_micros() > delay_micros / 5
@@ -397,7 +397,7 @@ impl SendWindow {
 
     /// Returns true if the rate has fallen by a fifth, and a short queue is still there. The sender's own would have
     /// drained. Any other delay lowers the rate of each round, which lowers the window, without an end.
-    fn is_worn_down(&self, round: &Round) -> bool {
+    fn is_worn_down(&self, round: &RoundSample) -> bool {
         self.rate.value() < self.unqueued_rate / 5 * 4 && self.headroom.finds_queue(round, self.path_micros())
     }
 

@@ -15,14 +15,14 @@ const LOANS_NODE_PARTS: usize = 8;
 
 /// Memory that one owner has set aside. It is given back on drop.
 #[derive(Debug)]
-pub struct Aside {
+pub struct SetAside {
     pool: Arc<Pool>,
     bytes: usize,
 }
 
 /// Memory that is set aside for an owner that can also work without it. It is given back on drop.
 #[derive(Debug)]
-pub struct Loan(Aside);
+pub struct Loan(SetAside);
 
 impl Pool {
     /// Sets `bytes` aside, unless the budget for loans is spent or half of the node's memory is taken.
@@ -39,9 +39,9 @@ impl Pool {
 
     /// Takes `bytes` from the memory for messages.
     #[must_use]
-    pub fn set_aside(self: &Arc<Self>, bytes: usize) -> Aside {
+    pub fn set_aside(self: &Arc<Self>, bytes: usize) -> SetAside {
         self.aside.fetch_add(bytes, Ordering::Relaxed);
-        Aside { pool: Arc::clone(self), bytes }
+        SetAside { pool: Arc::clone(self), bytes }
     }
 
     /// Returns the number of bytes that are set aside, including those for the allocator's rounding of the queued
@@ -65,7 +65,7 @@ impl Pool {
     }
 }
 
-impl Drop for Aside {
+impl Drop for SetAside {
     fn drop(&mut self) {
         self.pool.aside.fetch_sub(self.bytes, Ordering::Relaxed);
     }

@@ -25,11 +25,11 @@ pub enum Owner {
 
 /// Number of bytes of each owner that has any.
 #[derive(Debug, Default)]
-pub(super) struct Holdings(HashMap<Owner, usize>);
+pub(super) struct BytesByOwner(HashMap<Owner, usize>);
 
 /// Result of [`Account::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub(crate) enum ClaimOutcome {
     /// No limit for names applies.
     Free,
     /// The bytes count for the name until [`Account::unclaim`].
@@ -41,11 +41,11 @@ pub(crate) enum Claim {
 pub struct NameClaim {
     account: Arc<Account>,
     name: Option<u64>,
-    claim: Claim,
+    claim: ClaimOutcome,
     bytes: usize,
 }
 
-impl Holdings {
+impl BytesByOwner {
     pub(super) fn held(&self, owner: Owner) -> usize {
         self.0.get(&owner).copied().unwrap_or(0)
     }
@@ -72,14 +72,16 @@ impl Account {
 
     /// Counts `bytes` that a client is about to reserve, by the hash of its name. Returns `None` if that name holds too
     /// much.
-    pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<Claim> {
-        let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else { return Some(Claim::Free) };
-        self.claim_for(Owner::Client(name), bytes, 0).then_some(Claim::Counted)
+    pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<ClaimOutcome> {
+        let Some(name) = name.filter(|_| self.limits_names.load(Ordering::Relaxed)) else {
+            return Some(ClaimOutcome::Free);
+        };
+        self.claim_for(Owner::Client(name), bytes, 0).then_some(ClaimOutcome::Counted)
     }
 
     /// Reverses [`Self::claim`].
-    pub(crate) fn unclaim(&self, claim: Claim, name: Option<u64>, bytes: usize) {
-        let (Claim::Counted, Some(name)) = (claim, name) else { return };
+    pub(crate) fn unclaim(&self, claim: ClaimOutcome, name: Option<u64>, bytes: usize) {
+        let (ClaimOutcome::Counted, Some(name)) = (claim, name) else { return };
         self.names.lock().replace(Owner::Client(name), bytes, 0);
     }
 

@@ -10,7 +10,7 @@ use crate::time::Time;
 
 /// Answer to a session that asks for memory for a large message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum ReadGrant {
     /// The session may read the message. The room is charged.
     Given,
     /// There is no room now. The session must not read more of the message before it asks again.
@@ -53,14 +53,14 @@ impl Reading {
     }
 
     /// Asks for a buffer of `bytes` in place of the current one.
-    pub fn ask(&mut self, bytes: usize, now: Time) -> Room {
+    pub fn ask(&mut self, bytes: usize, now: Time) -> ReadGrant {
         if self.claim(bytes) {
             self.short = None;
             self.charge_for(bytes);
-            return Room::Given;
+            return ReadGrant::Given;
         }
         let since = *self.short.get_or_insert(now);
-        if now < since.plus_millis(RELIABLE_WAIT_MS_MAX) { Room::Later } else { Room::Never }
+        if now < since.plus_millis(RELIABLE_WAIT_MS_MAX) { ReadGrant::Later } else { ReadGrant::Never }
     }
 
     /// Notes that the buffer has shrunk to `bytes`, which is no more than was granted.
@@ -127,7 +127,7 @@ mod tests {
     }
 
     fn begin(sessions: &mut [Reading], steps: usize) -> usize {
-        sessions.iter_mut().filter_map(|one| (one.ask(steps * STEP, at(0)) == Room::Given).then_some(())).count()
+        sessions.iter_mut().filter_map(|one| (one.ask(steps * STEP, at(0)) == ReadGrant::Given).then_some(())).count()
     }
 
     const fn at(millis: u64) -> Time {
@@ -142,12 +142,12 @@ mod tests {
         assert_eq!((account.used(), account.room()), (90 * STEP, usize::MAX));
         // A finished session makes room for the next one.
         sessions[0].keep(0);
-        assert_eq!(sessions[10].ask(30 * STEP, at(0)), Room::Given);
-        assert_eq!(sessions[11].ask(30 * STEP, at(0)), Room::Later);
-        assert_eq!(sessions[12].ask(10 * STEP, at(0)), Room::Given, "there is room for less");
+        assert_eq!(sessions[10].ask(30 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(sessions[11].ask(30 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(sessions[12].ask(10 * STEP, at(0)), ReadGrant::Given, "there is room for less");
         // A buffer of another size replaces the first one.
-        assert_eq!(sessions[12].ask(11 * STEP, at(0)), Room::Later);
-        assert_eq!(sessions[12].ask(5 * STEP, at(0)), Room::Given);
+        assert_eq!(sessions[12].ask(11 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(sessions[12].ask(5 * STEP, at(0)), ReadGrant::Given);
         sessions[12].keep(9 * STEP);
         assert_eq!(account.used(), 95 * STEP, "to keep gives nothing");
         drop(sessions);
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(begin(&mut neighbours, 64), 1, "they take turns");
         neighbours[0].keep(0);
         assert_eq!(begin(&mut greedy, 64), 1, "it is the same one");
-        assert_eq!(neighbours[1].ask(64 * STEP, at(0)), Room::Given);
+        assert_eq!(neighbours[1].ask(64 * STEP, at(0)), ReadGrant::Given);
     }
 
     #[test]
@@ -182,11 +182,11 @@ mod tests {
         let account = account(&pool);
         let mut sessions = of_name(&account, 1, 2);
         let _full = charge(&account, 20 * STEP);
-        assert_eq!(sessions[0].ask(64 * STEP, at(0)), Room::Given, "slow, but it goes on");
-        assert_eq!(sessions[0].ask(65 * STEP, at(0)), Room::Given, "it is the same one");
-        assert_eq!(sessions[1].ask(STEP, at(0)), Room::Later);
+        assert_eq!(sessions[0].ask(64 * STEP, at(0)), ReadGrant::Given, "slow, but it goes on");
+        assert_eq!(sessions[0].ask(65 * STEP, at(0)), ReadGrant::Given, "it is the same one");
+        assert_eq!(sessions[1].ask(STEP, at(0)), ReadGrant::Later);
         sessions[0].keep(0);
-        assert_eq!(sessions[1].ask(STEP, at(0)), Room::Given);
+        assert_eq!(sessions[1].ask(STEP, at(0)), ReadGrant::Given);
     }
 
     #[test]
@@ -204,15 +204,15 @@ mod tests {
         let pool = pool(1_000, 10);
         let mut sessions = of_name(&account(&pool), 1, 2);
         let [one, other] = sessions.as_mut_slice() else { panic!() };
-        assert_eq!(other.ask(20 * STEP, at(0)), Room::Given);
-        assert_eq!(one.ask(20 * STEP, at(0)), Room::Later);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX - 1)), Room::Later);
+        assert_eq!(other.ask(20 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(one.ask(20 * STEP, at(0)), ReadGrant::Later);
+        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX - 1)), ReadGrant::Later);
         other.keep(0);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX)), Room::Given);
+        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX)), ReadGrant::Given);
         one.keep(0);
-        assert_eq!(other.ask(20 * STEP, at(0)), Room::Given);
-        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX + 1)), Room::Later);
-        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX)), Room::Later);
-        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX + 1)), Room::Never);
+        assert_eq!(other.ask(20 * STEP, at(0)), ReadGrant::Given);
+        assert_eq!(one.ask(20 * STEP, at(RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Later);
+        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX)), ReadGrant::Later);
+        assert_eq!(one.ask(20 * STEP, at(2 * RELIABLE_WAIT_MS_MAX + 1)), ReadGrant::Never);
     }
 }

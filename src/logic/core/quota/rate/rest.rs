@@ -10,11 +10,11 @@ use crate::limits::FLOOD_REST_MS_MAX;
 /// or lengthens a pause, so that no subscriber receives less. Frames that a full edge removes in favour of a shorter
 /// lane count as lost, too. Otherwise one of many floods would never pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rest {
+pub struct BatchPause {
     millis: u64,
 }
 
-impl Rest {
+impl BatchPause {
     /// Returns the pause after a batch, in milliseconds, or `None` for no pause. `lost` is true if that batch was lost.
     pub fn after(&mut self, lost: bool) -> Option<u64> {
         self.millis = if lost { (self.millis * 2).clamp(1, FLOOD_REST_MS_MAX) } else { self.millis / 2 };
@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn rests_grow_while_all_is_lost_and_end_when_there_is_room() {
-        let mut rest = Rest::default();
+        let mut rest = BatchPause::default();
         assert_eq!(rest.after(false), None, "no rest without loss");
         let rests: Vec<_> = (0..7).map(|_| rest.after(true).unwrap()).collect();
         assert_eq!(rests, [1, 2, 4, 8, 16, FLOOD_REST_MS_MAX, FLOOD_REST_MS_MAX]);

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{Holding, Piece};
+use glocal_core::access::bundle::{EncodedSection, HeldBundle};
 
 use super::{Arrival, Gossip, head_file};
 use crate::bridge::patch;
@@ -22,7 +22,7 @@ const MARK: &[u8] = b"glpatch1";
 #[derive(Debug, Default)]
 pub(super) struct Patches {
     /// The last two bundles whose heads both ends have had together, newest first.
-    bases: [Option<Arc<Holding>>; 2],
+    bases: [Option<Arc<HeldBundle>>; 2],
     /// Digests of the present bundle that were requested before.
     pub(super) requested: HashSet<[u8; 32]>,
 }
@@ -30,7 +30,7 @@ pub(super) struct Patches {
 impl Gossip {
     /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes
     /// patches.
-    pub fn note_base(&mut self, holding: &Arc<Holding>) {
+    pub fn note_base(&mut self, holding: &Arc<HeldBundle>) {
         if !self.is_level(holding) {
             return;
         }
@@ -51,8 +51,8 @@ impl Gossip {
 
     /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch tells of
     /// its contents.
-    pub(super) fn patched_section(&mut self, piece: &Piece) -> Bytes {
-        let earlier = |base: &Arc<Holding>| {
+    pub(super) fn patched_section(&mut self, piece: &EncodedSection) -> Bytes {
+        let earlier = |base: &Arc<HeldBundle>| {
             let old = base.piece_of(&piece.section.tenant)?;
             let fits = old.digest != piece.digest && old.section.edges.contains(&self.edge);
             fits.then(|| (old.digest, old.bytes.clone()))
@@ -69,7 +69,7 @@ impl Gossip {
 
     /// Returns an arrival with its whole bytes. Returns `None` for a patch that does not fit; the next tick then asks
     /// for the whole.
-    pub fn restore(&mut self, arrival: Arrival, holding: &Holding) -> Option<Arrival> {
+    pub fn restore(&mut self, arrival: Arrival, holding: &HeldBundle) -> Option<Arrival> {
         let Some(rest) = arrival.bytes.strip_prefix(MARK) else { return Some(arrival) };
         let restored = rest.split_first_chunk().and_then(|(base, patch)| patch::restore(&held(holding, base)?, patch));
         if restored.is_none() && holding.wants(&arrival.digest) {
@@ -80,7 +80,7 @@ impl Gossip {
 }
 
 /// Returns the head in force, or a section that awaits its successor.
-fn held(holding: &Holding, digest: &[u8; 32]) -> Option<Bytes> {
+fn held(holding: &HeldBundle, digest: &[u8; 32]) -> Option<Bytes> {
     if holding.signed().digest == *digest {
         return head_file(holding.signed());
     }

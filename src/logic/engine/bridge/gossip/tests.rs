@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Piece, SignedHead};
+use glocal_core::access::bundle::{EncodedSection, SignedHead};
 use glocal_core::access::identity::KeyId;
 use glocal_core::time::UnixTime;
 
@@ -9,13 +9,13 @@ use crate::fixtures::{head, label, section};
 
 const NOW: Time = Time(0);
 
-fn piece(tenant: &str, edges: &[&str], mark: u8, bytes: usize) -> Piece {
+fn piece(tenant: &str, edges: &[&str], mark: u8, bytes: usize) -> EncodedSection {
     let mut digest = [mark; 32];
     digest.iter_mut().zip(tenant.bytes()).for_each(|(to, from)| *to = from);
-    Piece { section: Arc::new(section(tenant, edges)), digest, bytes: Bytes::from(vec![mark; bytes]) }
+    EncodedSection { section: Arc::new(section(tenant, edges)), digest, bytes: Bytes::from(vec![mark; bytes]) }
 }
 
-fn signed(version: u64, mark: u8, pieces: &[Piece]) -> SignedHead {
+fn signed(version: u64, mark: u8, pieces: &[EncodedSection]) -> SignedHead {
     let mut head = head(&["g/a", "g/b"], &[("one", 0, 1), ("two", 0, 1)]);
     head.expires = UnixTime(1_000_000);
     head.version = version;
@@ -33,16 +33,16 @@ fn signed(version: u64, mark: u8, pieces: &[Piece]) -> SignedHead {
 
 /// One end with its bundle and its exchange. The test knows all heads and sections that may arrive.
 struct End {
-    holding: Holding,
+    holding: HeldBundle,
     gossip: Gossip,
     configured: &'static str,
     arrived: Vec<Arrival>,
 }
 
 impl End {
-    fn new(version: u64, listed: &[Piece], held: &[Piece]) -> Self {
+    fn new(version: u64, listed: &[EncodedSection], held: &[EncodedSection]) -> Self {
         let mark = u8::try_from(version).unwrap();
-        let holding = Holding::new(signed(version, mark, listed), held.to_vec()).unwrap();
+        let holding = HeldBundle::new(signed(version, mark, listed), held.to_vec()).unwrap();
         Self { holding, gossip: Gossip::new(label("one"), NOW), configured: "", arrived: Vec::new() }
     }
 
@@ -60,7 +60,7 @@ impl End {
         self.gossip.next(&self.holding, |tenant| Self::allows(tenant, configured))
     }
 
-    fn take(&mut self, control: Control, heads: &[SignedHead], pieces: &[Piece]) {
+    fn take(&mut self, control: Control, heads: &[SignedHead], pieces: &[EncodedSection]) {
         match control {
             Control::BundleNotice(notice) => self.gossip.on_notice(notice, &self.holding, NOW),
             Control::SectionOffer(offer) => self.gossip.on_offer(&offer, &self.holding, NOW),
@@ -87,7 +87,7 @@ impl End {
     }
 }
 
-fn run(a: &mut End, b: &mut End, heads: &[SignedHead], pieces: &[Piece]) {
+fn run(a: &mut End, b: &mut End, heads: &[SignedHead], pieces: &[EncodedSection]) {
     a.look();
     b.look();
     loop {
@@ -238,7 +238,7 @@ fn a_peer_that_changes_its_head_and_reads_nothing_fills_no_queue() {
 }
 
 /// Returns the bytes that a sender answers to a request.
-fn answered(gossip: &mut Gossip, holding: &Holding, digest: [u8; 32]) -> Bytes {
+fn answered(gossip: &mut Gossip, holding: &HeldBundle, digest: [u8; 32]) -> Bytes {
     gossip.on_get(BundleGet { digests: vec![digest] }).unwrap();
     let frames = std::iter::from_fn(|| gossip.next(holding, |_| true));
     frames.flat_map(|frame| if let Control::BundlePart(part) = frame { part.bytes } else { Vec::new() }).collect()

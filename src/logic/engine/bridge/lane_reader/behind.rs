@@ -21,7 +21,7 @@ use crate::limits::LANE_BEHIND_BYTES_MAX;
 
 /// The turn of one lane, and the frames that wait for the next one.
 #[derive(Debug, Default)]
-pub(super) struct Behind {
+pub(super) struct LaneBacklog {
     frames: VecDeque<Bytes>,
     bytes: usize,
     /// Start of the turn, and the work done in it.
@@ -30,7 +30,7 @@ pub(super) struct Behind {
     pub(super) is_listed: bool,
 }
 
-impl Behind {
+impl LaneBacklog {
     /// Returns the work done so far in the turn at `now`.
     pub(super) fn turn(&self, now: Time) -> Work {
         match self.turn {
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn frames_that_had_their_turn_leave_no_memory_behind() {
-        let mut behind = Behind::default();
+        let mut behind = LaneBacklog::default();
         for _ in 0..10_000 {
             behind.push(Bytes::new());
         }

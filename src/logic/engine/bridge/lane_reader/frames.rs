@@ -16,7 +16,7 @@ use glocal_wire::FrameError;
 use glocal_wire::control::{self as wire, Control};
 use glocal_wire::frame::{FrameLimits, Next, next_frame};
 
-use super::{BridgeFault, Incoming, Lane, Owed, RemoteBroker, RemoteSender, Turn};
+use super::{BridgeFault, Incoming, Lane, LaneTurn, RemoteBroker, RemoteSender, UnfinishedFrame};
 use crate::limits::{BROKER_HANDLE_BYTES, LANE_HANDLES_MAX, SENDER_HANDLE_BYTES, WORK_OPERATION};
 
 /// Maximum number of broker handles in one lane, for each broker of the fabric. A peer needs one.
@@ -26,8 +26,8 @@ const WORK_CONTROL_BYTE: u32 = 1;
 
 impl Lane {
     /// Processes the frames that have waited, then those in `bytes`. Frames for which the turn is too short are kept.
-    pub(super) fn on_bytes(&mut self, mut bytes: Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, .. } = *turn;
+    pub(super) fn on_bytes(&mut self, mut bytes: Bytes, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, tenant, .. } = *turn;
         let version = incoming.edge.version();
         if self.allowed_at != Some(version) {
             if !incoming.may_receive(tenant.key()) {
@@ -44,8 +44,8 @@ impl Lane {
             && let Some(owed) = self.owed.take()
         {
             match owed {
-                Owed::Frame(frame) => self.on_frame(&frame, turn)?,
-                Owed::Delivery(delivery) => self.go_on(*delivery, turn)?,
+                UnfinishedFrame::Frame(frame) => self.on_frame(&frame, turn)?,
+                UnfinishedFrame::Delivery(delivery) => self.go_on(*delivery, turn)?,
             }
         }
         while !turn.arrivals.batch.work.is_spent()
@@ -91,7 +91,7 @@ impl Lane {
         }
     }
 
-    fn on_frame(&mut self, frame: &Bytes, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
+    fn on_frame(&mut self, frame: &Bytes, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
         turn.arrivals.batch.work.add(WORK_OPERATION);
         turn.arrivals.batch.work.add_bytes(frame.len());
         // A prepared frame may have arrived in several pieces.
@@ -111,8 +111,8 @@ impl Lane {
         }
     }
 
-    fn on_control(&mut self, control: Control, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
+    fn on_control(&mut self, control: Control, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
         match control {
             Control::AnnounceBroker(body) => {
                 let node = NodeId::parse(&body.node).ok();
@@ -177,7 +177,7 @@ impl Lane {
     /// Returns the memory in bytes of incomplete frames, waiting frames and announced handles.
     pub(super) fn held_bytes(&self) -> usize {
         let handles = self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES;
-        let owed = self.owed.as_ref().map_or(0, Owed::bytes);
+        let owed = self.owed.as_ref().map_or(0, UnfinishedFrame::bytes);
         self.buffer.buffered_bytes() + self.behind.bytes() + owed + handles
     }
 

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 
 use super::relay::{Addressed, Decision};
 use super::versions::{Versions, decided_in};
-use super::{Incoming, Lane, Turn};
+use super::{Incoming, Lane, LaneTurn};
 use crate::deliver::batch::Prepared;
 use crate::deliver::reliable;
 use crate::message::cache::{Cache, Value};
@@ -51,8 +51,8 @@ pub(super) type RouteCache = Cache<CachedRoute>;
 impl Lane {
     /// Forwards the frame at the front of `bytes` if its route is cached, and returns its length in bytes. Returns
     /// `None` if the frame must be decoded; nothing has been sent then.
-    pub(super) fn take_prepared(&mut self, bytes: &[u8], turn: &mut Turn<'_>) -> Option<usize> {
-        let Turn { incoming, tenant, now, .. } = *turn;
+    pub(super) fn take_prepared(&mut self, bytes: &[u8], turn: &mut LaneTurn<'_>) -> Option<usize> {
+        let LaneTurn { incoming, tenant, now, .. } = *turn;
         let shared = &incoming.shared;
         let batch = &mut turn.arrivals.batch;
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;

@@ -18,10 +18,10 @@ use glocal_wire::frame::{FrameLimits, Next, next_frame};
 use smallvec::SmallVec;
 
 use super::versions::{Versions, decided_in};
-use super::{ActiveSender, BridgeFault, Incoming, Lane, RemoteBroker, Turn, sealed};
+use super::{ActiveSender, BridgeFault, Incoming, Lane, LaneTurn, RemoteBroker, sealed};
 use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
-use crate::deliver::local::{Piece, members};
+use crate::deliver::local::{DeliveryStep, members};
 use crate::deliver::reliable::{self, Arrived};
 use crate::limits::{HOPS_MAX, WORK_PUBLISH};
 use crate::message::sender::{Delivered, Sender};
@@ -57,14 +57,14 @@ pub(super) struct Decision<'d> {
 
 /// Frame that needs more than one turn.
 #[derive(Debug)]
-pub(super) enum Owed {
+pub(super) enum UnfinishedFrame {
     /// The search for local subscribers has not ended. The frame has had no effect yet.
     Frame(Bytes),
     /// Some local subscribers still wait for the message.
     Delivery(Box<Delivery>),
 }
 
-impl Owed {
+impl UnfinishedFrame {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Frame(frame) => frame.len(),
@@ -119,8 +119,8 @@ fn broker_named(tenant: &Tenant, name: &str) -> Option<BrokerIndex> {
 
 impl Lane {
     /// Continues a delivery.
-    pub(super) fn go_on(&mut self, delivery: Delivery, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, now, .. } = *turn;
+    pub(super) fn go_on(&mut self, delivery: Delivery, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, tenant, now, .. } = *turn;
         let Delivery { frame: bytes, sender, incarnation, local } = delivery;
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
         // The frame was parsed successfully before.
@@ -145,9 +145,9 @@ impl Lane {
         &mut self,
         bytes: &Bytes,
         frame: &DataFrame<'_>,
-        turn: &mut Turn<'_>,
+        turn: &mut LaneTurn<'_>,
     ) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, now, .. } = *turn;
+        let LaneTurn { incoming, tenant, now, .. } = *turn;
         let batch = &mut turn.arrivals.batch;
         if frame.kind != DataKind::Relay {
             return Err(BridgeFault::Unexpected("data frame of a client"));
@@ -171,7 +171,7 @@ impl Lane {
             && self.is_for(incoming.shared.own, frame)
             && self.find(tenant, raw, &mut batch.work).is_none()
         {
-            self.owed = Some(Owed::Frame(bytes.clone()));
+            self.owed = Some(UnfinishedFrame::Frame(bytes.clone()));
             return Ok(());
         }
 
@@ -262,7 +262,7 @@ impl Lane {
         frame: &DataFrame<'_>,
         message: &Message<'_>,
         source: &FrameSender,
-        turn: &mut Turn<'_>,
+        turn: &mut LaneTurn<'_>,
     ) -> Result<SmallVec<[Addressed; 2]>, BridgeFault> {
         let incoming = turn.incoming;
         let shared = &incoming.shared;
@@ -311,9 +311,9 @@ impl Lane {
         here: &Addressed,
         message: &Message<'_>,
         source: &FrameSender,
-        turn: &mut Turn<'_>,
+        turn: &mut LaneTurn<'_>,
     ) -> Result<(), BridgeFault> {
-        let Turn { incoming, now, deliverer, .. } = *turn;
+        let LaneTurn { incoming, now, deliverer, .. } = *turn;
         let Addressed { groups, step, .. } = here;
         if self.class.is_reliable() {
             let arrived = Arrived { shared: &incoming.shared, message, groups, step: *step, deliverer };
@@ -387,9 +387,9 @@ impl Lane {
         groups: &[QueueGroup],
         message: &Message<'_>,
         mut local: LocalDelivery,
-        turn: &mut Turn<'_>,
+        turn: &mut LaneTurn<'_>,
     ) {
-        let Turn { incoming, now, .. } = *turn;
+        let LaneTurn { incoming, now, .. } = *turn;
         let shared = &*incoming.shared;
         let batch = &mut turn.arrivals.batch;
         let found = if local.pieces > 0 {
@@ -400,7 +400,7 @@ impl Lane {
         };
         let Some(found) = found else { return self.owe(frame, message, local) };
         let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
-        let pieces = sessions.iter().flat_map(Piece::plain);
+        let pieces = sessions.iter().flat_map(DeliveryStep::plain);
         if !local.deliver(pieces, message, batch, |batch| reliable::goes_on(batch, shared, now)) {
             return self.owe(frame, message, local);
         }
@@ -427,6 +427,6 @@ impl Lane {
             incarnation: message.incarnation,
             local,
         };
-        self.owed = Some(Owed::Delivery(Box::new(delivery)));
+        self.owed = Some(UnfinishedFrame::Delivery(Box::new(delivery)));
     }
 }

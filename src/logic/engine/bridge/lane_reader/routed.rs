@@ -8,7 +8,7 @@ use glocal_core::limits::CONTROL_BYTES_MAX;
 use glocal_core::tenant::Tenant;
 use glocal_wire::control::{Control, Routed};
 
-use super::{BridgeFault, Incoming, Lane, Turn};
+use super::{BridgeFault, Incoming, Lane, LaneTurn};
 use crate::deliver::routed::{Ends, RoutedControl, is_urgent, pass_on};
 use crate::deliver::{loss_report, reliable, transit};
 use crate::driver::Command;
@@ -16,8 +16,8 @@ use crate::driver::Command;
 impl Lane {
     /// Processes a frame for this broker or forwards it. Frames never go back over the edge they came from, and their
     /// origin must be reachable over that edge.
-    pub(super) fn on_routed(&self, routed: Routed, turn: &mut Turn<'_>) -> Result<(), BridgeFault> {
-        let Turn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
+    pub(super) fn on_routed(&self, routed: Routed, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+        let LaneTurn { incoming, tenant, now, ref mut arrivals, .. } = *turn;
         let shared = &incoming.shared;
         let counters = tenant.counters().class(self.class);
         let routes = Arc::clone(tenant.table().routes());

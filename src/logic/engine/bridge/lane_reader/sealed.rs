@@ -10,7 +10,7 @@ use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::name::QueueGroup;
 use glocal_core::time::Time;
 
-use super::Turn;
+use super::LaneTurn;
 use crate::limits::WORK_SEAL;
 use crate::message::Message;
 use crate::message::seal::{self, Target};
@@ -26,9 +26,9 @@ pub(super) fn open(
     message: &Message<'_>,
     groups: &[QueueGroup],
     step: Step,
-    turn: &mut Turn<'_>,
+    turn: &mut LaneTurn<'_>,
 ) -> Option<Bytes> {
-    let Turn { incoming, now, .. } = *turn;
+    let LaneTurn { incoming, now, .. } = *turn;
     let batch = &mut turn.arrivals.batch;
     // Copies for other brokers may share the encrypted bytes. Those for sessions must not.
     batch.scratch.begin();

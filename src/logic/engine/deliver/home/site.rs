@@ -18,7 +18,7 @@ use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 
-use super::{HomeCopy, Taker};
+use super::{HomeCopy, ReceivingStore};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 
@@ -38,7 +38,7 @@ impl HomeCopy {
         // A site that cannot read its streams may have the same subjects as the home. It refuses them even if they have
         // subscribers.
         let group = if found.is_stored_far { HomeGroup::Serves } else { group };
-        let taker = if found.is_unopened { Taker::Undecided } else { Taker::OwnSite };
+        let taker = if found.is_unopened { ReceivingStore::Undecided } else { ReceivingStore::OwnSite };
         Some(Self { taker, ..Self::new(shared.own, group, Class::Bulk) })
     }
 
@@ -53,13 +53,13 @@ impl HomeCopy {
         let broker = HomeBroker::find(&store.terms.home, &shared.brokers(), routes)?.broker;
         let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
         let is_away = broker != shared.own && routes.hop(broker).is_none();
-        let taker = if store.site.is_some() { Taker::NamedSite } else { Taker::Home };
+        let taker = if store.site.is_some() { ReceivingStore::NamedSite } else { ReceivingStore::Home };
         Some(Self { is_away, taker, ..Self::new(broker, HomeGroup::Serves, class) })
     }
 
     /// Returns true if a stream of the site at which the message enters has its subject.
     pub(crate) fn is_for_own_site(&self) -> bool {
-        self.taker == Taker::OwnSite && self.group == HomeGroup::Serves
+        self.taker == ReceivingStore::OwnSite && self.group == HomeGroup::Serves
     }
 }
 

@@ -6,7 +6,7 @@ use glocal_core::call::is_answer;
 use glocal_core::delivery::replies::ReplyRoute;
 use glocal_core::home::HomeGroup;
 use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::QueueGroup;
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::quota::work::Work;
@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::{Progress, Publisher};
-use crate::deliver::local::Piece;
+use crate::deliver::local::DeliveryStep;
 use crate::deliver::queued::takes_from_store;
 use crate::deliver::{answer, health};
 use crate::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX};
@@ -45,7 +45,7 @@ pub(super) struct Sessions<'s> {
     members: &'s [Member],
     publisher: &'s SessionHandle,
     /// MQTT sessions that get the message from the session store.
-    takers: Takers,
+    takers: StoredReceivers,
 }
 
 impl<'s> Sessions<'s> {
@@ -59,8 +59,8 @@ impl<'s> Sessions<'s> {
     }
 
     /// Returns all subscriptions. The order is the same in every turn, so that a delivery can continue after a pause.
-    pub(super) fn pieces(self) -> impl Iterator<Item = Piece<'s>> {
-        self.plain().flat_map(Piece::plain).chain(self.members().map(Piece::member))
+    pub(super) fn pieces(self) -> impl Iterator<Item = DeliveryStep<'s>> {
+        self.plain().flat_map(DeliveryStep::plain).chain(self.members().map(DeliveryStep::member))
     }
 
     fn plain(self) -> impl Iterator<Item = &'s SessionTarget> {
@@ -208,7 +208,7 @@ pub(super) fn sessions<'s>(
     found: &'s Match,
     message: &Message<'_>,
     members: &'s [Member],
-    takers: Takers,
+    takers: StoredReceivers,
 ) -> Sessions<'s> {
     let plain = if message.groups_only { &[] } else { found.sessions.as_slice() };
     Sessions { plain, members, publisher: publisher.session, takers }

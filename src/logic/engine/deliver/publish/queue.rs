@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{Accepted, Receipt, Wanted};
+use glocal_core::delivery::reliable::outgoing::{Accepted, MessageTarget, Receipt};
 use glocal_core::limits::RELIABLE_WINDOW_BYTES_MIN;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::table::Match;
@@ -26,7 +26,7 @@ use crate::limits::{REQUESTS_BYTES_MAX, REQUESTS_KEPT_MAX, TARGET_GROUPS_MAX, WO
 use crate::message::{Message, TargetGroups};
 use crate::shared::Shared;
 use crate::shared::flows::{
-    DeferredMessage, Flow, Kept, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
+    DeferredMessage, Flow, KeptRequest, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
 };
 
 /// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in
@@ -109,7 +109,8 @@ pub(super) fn acknowledged(
     let stored = StoredMessage { requester, ..StoredMessage::of(message, &mut batch.scratch) };
 
     drop_congested(flow, message, bytes, brokers, now);
-    let wanted: SmallVec<[Wanted; 4]> = brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
+    let wanted: SmallVec<[MessageTarget; 4]> =
+        brokers.iter().map(|broker| wanted(shared, routes, message, broker)).collect();
     let counted = brokers.iter().filter(|broker| broker.counts()).count();
 
     let mut deferred = flow.deferred.lock();
@@ -143,7 +144,7 @@ pub(super) fn acknowledged(
 
 /// Gives up the copies of message `seq` for brokers that are cut off, if the flow keeps much already. No window limits
 /// such copies, so many waiting publishers would take the memory that messages for other brokers need.
-fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[Wanted]) {
+fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget]) {
     if flow.budget.used() <= spare_bytes(message.tenant) {
         return;
     }
@@ -172,9 +173,9 @@ fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mu
 }
 
 /// Returns a target in the form in which a flow stores it.
-fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &TargetBroker<'_>) -> Wanted {
+fn wanted(shared: &Shared, routes: &Routes, message: &Message<'_>, broker: &TargetBroker<'_>) -> MessageTarget {
     let index = broker.target.broker;
-    Wanted {
+    MessageTarget {
         broker: index,
         groups: broker.target.owned_groups(),
         plain: broker.plain,
@@ -213,6 +214,6 @@ fn keep_request(
     if requests.reserve(message.tenant, bytes) {
         requests.bytes += bytes;
         requests.order.push_back((now, key));
-        requests.kept.insert(key, Kept { stored, targets, bytes });
+        requests.kept.insert(key, KeptRequest { stored, targets, bytes });
     }
 }

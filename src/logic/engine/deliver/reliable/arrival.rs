@@ -12,7 +12,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
-use glocal_core::mqtt::stored::{Interest, StoreState, Takers};
+use glocal_core::mqtt::stored::{Interest, StoreState, StoredReceivers};
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -21,7 +21,7 @@ use glocal_wire::control::Memberless;
 use smallvec::SmallVec;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::local::{Piece, Served, Uncollected, members};
+use crate::deliver::local::{DeliveryStep, Served, Uncollected, members};
 use crate::deliver::queued::{marked_takers, queue_arrived, takes_from_store};
 use crate::deliver::{answer, home, routed};
 use crate::message::Message;
@@ -213,7 +213,8 @@ fn deliver(
     // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
         let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
-        let takers = marked_takers(message).max(if is_queued { Takers::Persistent } else { Takers::None });
+        let takers =
+            marked_takers(message).max(if is_queued { StoredReceivers::Persistent } else { StoredReceivers::None });
         let plain = sessions.iter().filter(|target| {
             !takes_from_store(takers, &target.session, &target.subs) || target.session.takes_live(now)
         });
@@ -225,7 +226,7 @@ fn deliver(
         local.takers = queue_arrived(shared, message, found, now)?;
         local.arrived_at = Some(now);
     }
-    if !local.deliver(sessions.iter().flat_map(Piece::plain), message, batch, goes_on) {
+    if !local.deliver(sessions.iter().flat_map(DeliveryStep::plain), message, batch, goes_on) {
         return Err(Uncollected::Paused);
     }
     answer::hand_over(shared, message, now, batch);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{AckError, Groups, Orphan, Receipt, ReceivedAck, Wanted};
+use glocal_core::delivery::reliable::outgoing::{AckError, Groups, MessageTarget, Orphan, Receipt, ReceivedAck};
 use glocal_core::home::{self, HomeGroup};
 use glocal_core::keys::TenantKey;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TURN_WORK, WORK_FOUND, WORK_TABLE_NODE};
@@ -244,7 +244,8 @@ impl Retransmitter<'_> {
                 Some(Replacement::Here) => {}
                 Some(Replacement::There(broker)) => {
                     let groups = Groups::from_iter([group.clone()]);
-                    let wanted = Wanted { broker, groups, plain: false, counts: true, incarnation: 0, way: None };
+                    let wanted =
+                        MessageTarget { broker, groups, plain: false, counts: true, incarnation: 0, way: None };
                     self.accept(flow, &stored, bytes, &mut [wanted], receipt);
                 }
                 None => {
@@ -364,7 +365,7 @@ pub(crate) fn begin_incarnation(shared: &Shared, incarnation: u64, now: Time) {
         for (broker, orphan) in outgoing.restart(budget) {
             let Orphan { message: stored, bytes, groups, plain, counts, receipt } = orphan;
             let target_incarnation = shared.reliable.incarnation(broker);
-            let wanted = Wanted { broker, groups, plain, counts, incarnation: target_incarnation, way: None };
+            let wanted = MessageTarget { broker, groups, plain, counts, incarnation: target_incarnation, way: None };
             outgoing.accept(Arc::new(stored.in_incarnation(incarnation)), bytes, &[wanted], receipt, budget, now);
             // Never the last reference: the accepted copy holds the receipt.
             let _ = outgoing.release(receipt);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::delivery::reliable::outgoing::{Due, FirstHop, Receipt, Route, Sending, Wanted};
+use glocal_core::delivery::reliable::outgoing::{Due, FirstHop, MessageTarget, Receipt, Route, Sending};
 use glocal_core::limits::TURN_WORK;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::name::Class;
@@ -113,7 +113,7 @@ impl Retransmitter<'_> {
         self.batch.work.add(WORK_KEPT);
         flow.budget.give(bytes);
         let is_congested =
-            |one: &mut Wanted| !one.counts && !flow.outgoing.lock().room([one.broker], bytes, &flow.budget);
+            |one: &mut MessageTarget| !one.counts && !flow.outgoing.lock().room([one.broker], bytes, &flow.budget);
         let congested = wanted.extract_if(.., is_congested).count();
         self.tenant.counters().class(flow.class).dropped(DropReason::Congested, congested as u64);
 
@@ -130,7 +130,7 @@ impl Retransmitter<'_> {
         flow: &Flow,
         stored: &Arc<StoredMessage>,
         bytes: usize,
-        wanted: &mut [Wanted],
+        wanted: &mut [MessageTarget],
         receipt: Receipt,
     ) {
         for one in wanted.iter_mut() {

@@ -22,7 +22,7 @@ use glocal_core::time::Time;
 
 use crate::deliver::answer;
 use crate::deliver::batch::Prepared;
-use crate::deliver::home::{HomeCopy, Taker};
+use crate::deliver::home::{HomeCopy, ReceivingStore};
 use crate::limits::PREPARED_COPIES_MAX;
 use crate::message::Message;
 use crate::message::cache::{Key, Value};
@@ -104,7 +104,7 @@ impl Resolution {
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
-            HomeGroup::Unknown if home.taker == Taker::Lost => true,
+            HomeGroup::Unknown if home.taker == ReceivingStore::Lost => true,
             // A NATS client notices that no stream answers. An MQTT client would mistake the subscribers'
             // acknowledgement for a commit.
             HomeGroup::Unknown if is_mqtt => {

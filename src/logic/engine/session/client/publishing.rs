@@ -22,10 +22,10 @@ use super::cache::{Resolution, Unresolved};
 use super::calls::Caller;
 use super::pending_notices::PendingNotices;
 use super::{Client, Effects, Identity, Outgoing, Published, Unpublished};
-use crate::deliver::home::Taker;
+use crate::deliver::home::ReceivingStore;
 use crate::deliver::local::Uncollected;
 use crate::deliver::publish::{Progress, Publisher, Reached, publish};
-use crate::deliver::queued::{Entering, Plan};
+use crate::deliver::queued::{Ingress, Plan};
 use crate::deliver::reliable;
 use crate::driver::Command;
 use crate::limits::WORK_PUBLISH;
@@ -106,7 +106,7 @@ impl Client {
         };
         let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
         let attempt = Attempt { identity, sender: &self.sender, outgoing, resolution, is_call, now };
-        let entering = Entering { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
+        let entering = Ingress { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
         let mut progress = match begun {
             Some(progress) => progress,
             None => {
@@ -212,13 +212,13 @@ impl Publishes {
     fn begin<'m>(
         &mut self,
         attempt: Attempt<'_, 'm>,
-        entering: &Entering<'_>,
+        entering: &Ingress<'_>,
         own: &Arc<Tenant>,
     ) -> Result<Progress, Unpublished<'m>> {
         let Attempt { identity, sender, outgoing, resolution, is_call, now } = attempt;
         check(identity, resolution, outgoing)?;
         let plan = entering.plan(&outgoing.message(resolution, sender, 0, 0), &resolution.found);
-        if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == Taker::Undecided) {
+        if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == ReceivingStore::Undecided) {
             identity.shared.reliable.home.note_wanted(resolution.tenant.key().own());
             return Err(opening(&mut self.waiting, outgoing.name, now));
         }

@@ -36,7 +36,7 @@ pub struct StreamCopyRequest<'r> {
 
 /// Connection to a store. If any part changes, the store has lost the requests or cannot answer them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reach {
+pub(super) struct StoreConnection {
     broker: BrokerIndex,
     incarnation: u64,
     term: u64,
@@ -82,7 +82,7 @@ impl Port {
         self.stores = stores;
     }
 
-    fn report_reach(&mut self, site: Option<&SiteName>, reach: Option<Reach>) {
+    fn report_reach(&mut self, site: Option<&SiteName>, reach: Option<StoreConnection>) {
         if let Some(reach) = reach {
             self.reports.push(Report::Paced(site.cloned(), reach.pace));
         }
@@ -101,14 +101,14 @@ impl Port {
     }
 
     /// Returns `None` if the bundle lacks the store, no route leads to it, or no broker of its cell is active.
-    fn find_store(&self, shared: &Shared, site: Option<&SiteName>) -> Option<Reach> {
+    fn find_store(&self, shared: &Shared, site: Option<&SiteName>) -> Option<StoreConnection> {
         let section = self.tenant.section();
         let home = &section.store_named(SiteName::store_name(site))?.terms.home;
         let own_incarnation = shared.incarnation();
         // This broker serves the tenant, even if the mesh does not know its term yet.
         if home.contains(&shared.node) {
             let incarnation = own_incarnation;
-            return Some(Reach {
+            return Some(StoreConnection {
                 broker: shared.own,
                 incarnation,
                 term: 0,
@@ -123,7 +123,14 @@ impl Port {
         let edge = &routes.hop(broker)?.edge;
         let pace = edge.pace();
         let bridge = (pace != Pace::Fast).then(|| edge.bridge());
-        Some(Reach { broker, incarnation: routes.incarnation(broker), term: term?, own_incarnation, pace, bridge })
+        Some(StoreConnection {
+            broker,
+            incarnation: routes.incarnation(broker),
+            term: term?,
+            own_incarnation,
+            pace,
+            bridge,
+        })
     }
 
     /// Collects the copy of a request. Returns a reason if the request is lost instead.

@@ -31,11 +31,11 @@ use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 
 use super::end::{Refusal, for_publish};
 use super::extension::Extension;
-use super::terms::Terms;
+use super::terms::ConnectOptions;
 use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
 use crate::message::queued::Copies;
 use crate::session::client::Published;
-use crate::shared::repeats::{Done, PUBLISH_BYTES, PublishKey};
+use crate::shared::repeats::{PUBLISH_BYTES, PublishKey, ServedReceivers};
 
 mod pending;
 
@@ -56,7 +56,7 @@ pub(super) struct Answers {
     /// Packet ids of QoS 2 that were accepted and not released, each with its fingerprint.
     unreleased: BTreeMap<u16, u64>,
     /// Publishes that have left `pending` without an answer, by their packet ids, each with its fingerprint.
-    unanswered: BTreeMap<u16, (u64, Done)>,
+    unanswered: BTreeMap<u16, (u64, ServedReceivers)>,
     /// True if a refusal ends the last connection, or has ended it.
     has_refused: bool,
     /// Packet ids of QoS 2 that a refusal has freed since the last `take_freed`.
@@ -73,7 +73,7 @@ pub(super) struct Sent {
     /// Fingerprint of the message, or 0 if the client cannot repeat it.
     pub(super) fingerprint: u64,
     /// Receivers that have the message from an earlier session.
-    pub(super) done: Option<Done>,
+    pub(super) done: Option<ServedReceivers>,
 }
 
 impl Answers {
@@ -117,12 +117,12 @@ impl Answers {
 
     /// Returns the receivers that earlier attempts of a publish have reached, or will reach. Returns `None` if an
     /// attempt on this connection waits for its answer.
-    fn earlier(&mut self, sent: Sent) -> Option<Done> {
+    fn earlier(&mut self, sent: Sent) -> Option<ServedReceivers> {
         let Sent { id, qos, is_duplicate, fingerprint, done } = sent;
         let is_unreleased = qos == Qos::Two && self.unreleased.insert(id, fingerprint) == Some(fingerprint);
         let noted = if self.unanswered.is_empty() { None } else { self.unanswered.remove(&id) };
         if !is_duplicate && qos != Qos::Two {
-            return Some(Done::default());
+            return Some(ServedReceivers::default());
         }
         let number = self.answered + self.pending.len() as u64 + 1;
         let is_same = |first: &&mut Pending| {
@@ -135,14 +135,14 @@ impl Answers {
             }
             first.heir = number;
             first.leaves_result = first.refusal.is_none();
-            return Some(if first.leaves_result { Done::ALL } else { first.result() });
+            return Some(if first.leaves_result { ServedReceivers::ALL } else { first.result() });
         }
         let noted = noted.filter(|(known, _)| *known == fingerprint).map(|(_, done)| done);
-        Some(if is_unreleased { Done::ALL } else { noted.or(done).unwrap_or_default() })
+        Some(if is_unreleased { ServedReceivers::ALL } else { noted.or(done).unwrap_or_default() })
     }
 
     /// Returns the receivers that earlier attempts of the current publish have reached.
-    pub(super) fn done(&self, number: Option<u64>) -> Done {
+    pub(super) fn done(&self, number: Option<u64>) -> ServedReceivers {
         number.and(self.pending.back()).map(|last| last.done).unwrap_or_default()
     }
 
@@ -215,7 +215,7 @@ impl Answers {
         for pending in &mut self.pending {
             pending.refuse(refusal.clone());
             pending.is_overdue = true;
-            pending.done = Done::default();
+            pending.done = ServedReceivers::default();
         }
     }
 
@@ -354,7 +354,7 @@ impl Answers {
     ///
     /// # Errors
     /// A refusal in MQTT 3.1.1, where only the end of the connection can tell it.
-    pub(super) fn write(&mut self, terms: &Terms, out: &mut BytesMut) -> Result<(), Refusal> {
+    pub(super) fn write(&mut self, terms: &ConnectOptions, out: &mut BytesMut) -> Result<(), Refusal> {
         while let Some(first) = self.pending.front().filter(|first| first.is_decided()) {
             let ends = terms.version == Version::V3 && first.refusal.is_some() && !first.is_orphan;
             let is_answered = !ends && !first.is_orphan;
@@ -414,7 +414,7 @@ impl Answers {
     }
 
     /// Removes all publishes without an answer, at the end of the session.
-    pub(super) fn take_unanswered(&mut self) -> Vec<(PublishKey, Done)> {
+    pub(super) fn take_unanswered(&mut self) -> Vec<(PublishKey, ServedReceivers)> {
         while self.pop(false).is_some() {}
         let unanswered = std::mem::take(&mut self.unanswered);
         unanswered.into_iter().map(|(id, (fingerprint, done))| ((id, fingerprint), done)).collect()

@@ -7,7 +7,7 @@ use glocal_core::home_broker::HomeBroker;
 use glocal_core::mqtt::stored::{Attachment, Request, StoreState, Subscription};
 use glocal_core::time::Time;
 
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
@@ -99,7 +99,8 @@ impl Attached {
 
     /// Sends a request whose answer the connection waits for. The caller counts it afterwards.
     pub(super) fn ask(&mut self, request: Request, now: Time) {
-        let asked = matches!(request, Request::Open(..)).then_some(Asked::Open(self.attachment.attempt.into()));
+        let asked =
+            matches!(request, Request::Open(..)).then_some(PendingRequest::Open(self.attachment.attempt.into()));
         if asked.is_some() || self.gives_up_at().is_none() {
             self.note_answer(now);
         }

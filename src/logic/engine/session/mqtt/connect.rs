@@ -15,13 +15,13 @@ use super::MqttSession;
 use super::end::{MqttEnd, code_of};
 use super::message::{Untranslated, Will};
 use super::state::{Greeting, Phase, Registration, State, Takeover};
-use super::terms::Terms;
+use super::terms::ConnectOptions;
 use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::{Client, Effects, Identity};
-use crate::shared::devices::{Claim, SessionKey};
+use crate::shared::devices::{SessionKey, TakeoverRequest};
 
 /// Interval at which a new connection looks whether the older one has given up its session, in milliseconds.
-const MQTT_TAKEOVER_LOOK_MS: u64 = 5;
+const MQTT_TAKEOVER_POLL_MS: u64 = 5;
 
 impl MqttSession {
     /// Processes the `CONNECT` at the front of `buffer`. Returns its length, or 0 if it must be passed again.
@@ -48,7 +48,8 @@ impl MqttSession {
     fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
         let tenant = self.identity.tenant();
         let at_store = tenant.as_ref().filter(|tenant| tenant.session_store() != StoreState::Off);
-        self.terms = Terms::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
+        self.terms =
+            ConnectOptions::of(connect, at_store.and_then(|tenant| Some(tenant.section().mqtt()?.session_seconds)));
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
         check(connect)?;
         if connect.is_proxied() {
@@ -68,7 +69,7 @@ impl MqttSession {
         let assigned = connect.client_id.is_empty().then(|| format!("auto-{:016x}", self.random));
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
         let Some((mut state, is_present)) = self.register_client_id(client_id, connect.is_clean, tenant, now) else {
-            effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_LOOK_MS)));
+            effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_POLL_MS)));
             return Ok(false);
         };
         state.terms = self.terms;
@@ -144,7 +145,7 @@ impl MqttSession {
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
         client.handle().tell_of_cuts();
         client.handle().set_client_id(client_id);
-        let claim = if is_clean { Claim::Clean } else { Claim::Resume };
+        let claim = if is_clean { TakeoverRequest::Clean } else { TakeoverRequest::Resume };
         let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.parked_index) else {
             let state = State::new(self.identity.clone(), client, client_id, Registration { shared, key }, self.terms);
             return Some((Box::new(state), false));

@@ -5,7 +5,7 @@ use glocal_core::time::Time;
 
 /// Progress of a session's will.
 #[derive(Debug, Default)]
-pub(super) struct Farewell {
+pub(super) struct WillProgress {
     /// True if the broker cannot keep the session, so that nothing waits for the edges.
     pub(super) is_hurried: bool,
     pub(super) under_way: Option<UnderWay>,
@@ -19,7 +19,7 @@ pub(super) struct UnderWay {
     pub(super) awaits_brokers: bool,
 }
 
-impl Farewell {
+impl WillProgress {
     /// Records that all reachable brokers have acknowledged the will.
     pub(super) const fn confirm(&mut self) {
         if let Some(will) = &mut self.under_way {

@@ -14,9 +14,9 @@ use super::state::{Phase, State};
 use super::verdict::{Verdict, unretained};
 use crate::deliver::transit;
 use crate::limits::WORK_OPERATION;
-use crate::message::asked::{Asked, WILL_NUMBER};
+use crate::message::asked::{PendingRequest, WILL_NUMBER};
 use crate::session::client::Effects;
-use crate::shared::devices::Claim;
+use crate::shared::devices::TakeoverRequest;
 
 impl State {
     /// Handles the notes and the time, and appends the answers that are due.
@@ -59,29 +59,29 @@ impl State {
                     self.answers.miss_stream(number, Refusal { code: Code::Unspecified, text });
                 }
                 Note::Refused { sid, is_limit } => self.on_refused(sid, is_limit, effects),
-                Note::Answer { key, payload } => match Asked::parse(&key) {
-                    Some(Asked::Commit(number)) => self.on_commit(number, &payload),
-                    Some(Asked::Retain(number)) => self.on_retained(number, &payload, now),
-                    Some(Asked::Page(number)) => self.on_page(number, &payload, now),
-                    Some(asked @ (Asked::Queued(_) | Asked::Ordered(_))) => {
+                Note::Answer { key, payload } => match PendingRequest::parse(&key) {
+                    Some(PendingRequest::Commit(number)) => self.on_commit(number, &payload),
+                    Some(PendingRequest::Retain(number)) => self.on_retained(number, &payload, now),
+                    Some(PendingRequest::Page(number)) => self.on_page(number, &payload, now),
+                    Some(asked @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
                         let outcome =
                             Verdict::refusal_of_sessions(&payload).map_or_else(|| Ok(Enqueued::default()), Err);
                         self.on_queued(asked, outcome);
                     }
-                    Some(Asked::Open(attempt)) => {
+                    Some(PendingRequest::Open(attempt)) => {
                         if let Some(refusal) = Verdict::refusal_of_sessions(&payload) {
                             self.on_open_refused(attempt, &refusal, now, effects);
                         }
                     }
-                    Some(Asked::Ticket(_)) | None => {}
+                    Some(PendingRequest::Ticket(_)) | None => {}
                 },
                 Note::Queued { key, queued } => {
-                    if let Some(asked) = Asked::parse(&key) {
+                    if let Some(asked) = PendingRequest::parse(&key) {
                         self.on_queued(asked, Ok(queued));
                     }
                 }
                 Note::Discarded { key, bytes } => {
-                    if let Some(Asked::Page(number)) = Asked::parse(&key) {
+                    if let Some(PendingRequest::Page(number)) = PendingRequest::parse(&key) {
                         self.reading.on_discarded(number, bytes, now);
                     }
                 }
@@ -99,8 +99,8 @@ impl State {
             return;
         }
         match self.registration.as_ref().and_then(|registration| registration.shared.devices.claim(&registration.key)) {
-            Some(Claim::Clean) => self.discard(MqttEnd::TakenOver),
-            Some(Claim::Resume) => self.end = Some(MqttEnd::TakenOver),
+            Some(TakeoverRequest::Clean) => self.discard(MqttEnd::TakenOver),
+            Some(TakeoverRequest::Resume) => self.end = Some(MqttEnd::TakenOver),
             None => {}
         }
     }
@@ -113,9 +113,9 @@ impl State {
         }
     }
 
-    fn on_queued(&mut self, asked: Asked, outcome: Result<Enqueued, Refusal>) {
-        let (Asked::Queued(number) | Asked::Ordered(number)) = asked else { return };
-        if asked == Asked::Ordered(number) {
+    fn on_queued(&mut self, asked: PendingRequest, outcome: Result<Enqueued, Refusal>) {
+        let (PendingRequest::Queued(number) | PendingRequest::Ordered(number)) = asked else { return };
+        if asked == PendingRequest::Ordered(number) {
             self.store.via_store.note_answer();
         }
         match outcome {

@@ -18,7 +18,7 @@ use glocal_wire::mqtt::headers::{Facts, properties_into};
 use glocal_wire::mqtt::names::topic_into;
 use glocal_wire::mqtt::{Code, PropertyWriter, Qos, Step, Version, encode, id};
 
-use super::terms::Terms;
+use super::terms::ConnectOptions;
 use crate::limits::MEMBERS_PER_WORK;
 use crate::message::record::{Record, Retain};
 
@@ -73,7 +73,7 @@ pub(super) enum EntryKind {
 
 /// State that the session store keeps for a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
+enum StoredDelivery {
     /// It has none.
     Nothing,
     /// It has the entry with this sequence.
@@ -95,12 +95,12 @@ pub(super) enum Reply {
 
 /// Record with its own memory.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct OwnedRecord {
     bytes: Box<[u8]>,
     pub(super) arrival: Arrival,
 }
 
-impl Held {
+impl OwnedRecord {
     fn new(record: &Record<'_>, arrival: Arrival) -> Self {
         let mut bytes = Vec::with_capacity(record.bytes());
         record.encode_into(&mut bytes);
@@ -128,14 +128,14 @@ struct Unanswered {
     /// Packet that the client must send next.
     awaits: Step,
     /// The message, while a persistent session may have to send it again, or another member of its share may get it.
-    held: Option<Held>,
-    kept: Kept,
+    held: Option<OwnedRecord>,
+    kept: StoredDelivery,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Messages that have left the lanes, and wait for a packet id or for a connection.
-    backlog: VecDeque<Held>,
+    backlog: VecDeque<OwnedRecord>,
     backlog_bytes: usize,
     /// Deliveries in the order of their packet ids.
     unanswered: VecDeque<Unanswered>,
@@ -163,7 +163,7 @@ impl Outbox {
 
     /// Returns true if a new delivery of QoS 1 or 2 may be sent.
     #[inline]
-    pub(super) fn is_open(&self, terms: &Terms) -> bool {
+    pub(super) fn is_open(&self, terms: &ConnectOptions) -> bool {
         let Some(oldest) = self.unanswered.front() else { return true };
         self.unsent == 0
             && !self.is_draining
@@ -185,7 +185,7 @@ impl Outbox {
         &mut self,
         record: &Record<'_>,
         arrival: Arrival,
-        terms: &Terms,
+        terms: &ConnectOptions,
         now: Time,
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
@@ -196,10 +196,10 @@ impl Outbox {
         let packet = Packet { record, arrival, id, is_duplicate: false };
         packet.write(terms, now, &mut self.topic, out)?;
         if record.qos != Qos::Zero {
-            let held = (terms.is_persistent() || record.share.is_some()).then(|| Held::new(record, arrival));
-            self.unanswered_bytes += held.as_ref().map_or(0, Held::held_bytes);
+            let held = (terms.is_persistent() || record.share.is_some()).then(|| OwnedRecord::new(record, arrival));
+            self.unanswered_bytes += held.as_ref().map_or(0, OwnedRecord::held_bytes);
             let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
-            self.unanswered.push_back(Unanswered { id, awaits, held, kept: Kept::Nothing });
+            self.unanswered.push_back(Unanswered { id, awaits, held, kept: StoredDelivery::Nothing });
             self.last_id = id;
         }
         Ok(())
@@ -209,7 +209,7 @@ impl Outbox {
         &mut self,
         record: &Record<'_>,
         (arrival, entry): (Arrival, Entry),
-        terms: &Terms,
+        terms: &ConnectOptions,
         now: Time,
         out: &mut BytesMut,
     ) -> Result<(), DropReason> {
@@ -221,7 +221,7 @@ impl Outbox {
         let packet = Packet { record, arrival, id, is_duplicate: entry.is_repeat };
         packet.write(terms, now, &mut self.topic, out).inspect_err(|_| self.give_up(entry, record.qos))?;
         let awaits = if record.qos == Qos::One { Step::Ack } else { Step::Received };
-        self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: Kept::Entry(entry.seq) });
+        self.unanswered.push_back(Unanswered { id, awaits, held: None, kept: StoredDelivery::Entry(entry.seq) });
         Ok(())
     }
 
@@ -240,19 +240,20 @@ impl Outbox {
             return Reply::Now(Code::PacketIdNotFound);
         };
         delivery.awaits = Step::Complete;
-        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
-        if let Kept::Entry(seq) = delivery.kept {
-            delivery.kept = Kept::Receipt;
+        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, OwnedRecord::held_bytes);
+        if let StoredDelivery::Entry(seq) = delivery.kept {
+            delivery.kept = StoredDelivery::Receipt;
             self.acknowledgements.push(Acknowledgement::Received(seq));
         }
-        if delivery.kept == Kept::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
+        if delivery.kept == StoredDelivery::Receipt { Reply::AfterCommit } else { Reply::Now(Code::Success) }
     }
 
     /// Appends the `PUBREL` of a delivery that the session store will not repeat.
-    pub(super) fn release(&mut self, id: u16, terms: &Terms, out: &mut BytesMut) {
-        match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, Kept::Receipt)) {
+    pub(super) fn release(&mut self, id: u16, terms: &ConnectOptions, out: &mut BytesMut) {
+        match self.unanswered.iter_mut().find(|delivery| (delivery.id, delivery.kept) == (id, StoredDelivery::Receipt))
+        {
             Some(delivery) => {
-                delivery.kept = Kept::PacketId;
+                delivery.kept = StoredDelivery::PacketId;
                 encode::step(out, terms.version, Step::Release, id, Code::Success, &[]);
             }
             None => self.resume_release(id),
@@ -261,7 +262,12 @@ impl Outbox {
 
     /// Plans the `PUBREL` for a delivery of an earlier connection.
     pub(super) fn resume_release(&mut self, id: u16) {
-        self.unanswered.push_back(Unanswered { id, awaits: Step::Complete, held: None, kept: Kept::PacketId });
+        self.unanswered.push_back(Unanswered {
+            id,
+            awaits: Step::Complete,
+            held: None,
+            kept: StoredDelivery::PacketId,
+        });
         self.unsent += 1;
     }
 
@@ -282,11 +288,11 @@ impl Outbox {
     /// Forgets all that the session store will send again. Its other entries become plain messages.
     pub(super) fn forget_entries(&mut self) {
         self.acknowledgements = Vec::new();
-        self.unanswered.retain(|delivery| delivery.kept == Kept::Nothing);
+        self.unanswered.retain(|delivery| delivery.kept == StoredDelivery::Nothing);
         self.unsent = self.unsent.min(self.unanswered.len());
         self.is_draining &= !self.unanswered.is_empty();
         self.backlog.retain_mut(|held| held.arrival.entry.take().is_none_or(|entry| !entry.has_packet_id));
-        self.backlog_bytes = self.backlog.iter().map(Held::held_bytes).sum();
+        self.backlog_bytes = self.backlog.iter().map(OwnedRecord::held_bytes).sum();
     }
 
     /// Returns the time at which the first waiting message has come, if it is an entry of the session store.
@@ -312,11 +318,13 @@ impl Outbox {
     fn remove(&mut self, position: usize) {
         self.unsent -= usize::from(position + self.unsent >= self.unanswered.len());
         let Some(Unanswered { id, held, kept, .. }) = self.unanswered.remove(position) else { return };
-        self.unanswered_bytes -= held.as_ref().map_or(0, Held::held_bytes);
+        self.unanswered_bytes -= held.as_ref().map_or(0, OwnedRecord::held_bytes);
         match kept {
-            Kept::Nothing => {}
-            Kept::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
-            Kept::Receipt | Kept::PacketId => self.acknowledgements.push(Acknowledgement::Complete(id)),
+            StoredDelivery::Nothing => {}
+            StoredDelivery::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
+            StoredDelivery::Receipt | StoredDelivery::PacketId => {
+                self.acknowledgements.push(Acknowledgement::Complete(id))
+            }
         }
         if self.unanswered.is_empty() {
             self.unanswered.shrink_to(KEEP_ENTRIES);
@@ -329,7 +337,7 @@ impl Outbox {
         self.unsent = self.unanswered.len();
     }
 
-    pub(super) fn may_resend(&self, terms: &Terms) -> bool {
+    pub(super) fn may_resend(&self, terms: &ConnectOptions) -> bool {
         self.unsent > 0 && self.unanswered.len() - self.unsent < terms.unanswered_max
     }
 
@@ -337,7 +345,7 @@ impl Outbox {
     /// delivery up if `may_read` refuses its name, and returns the reason if the client cannot take it.
     pub(super) fn resend(
         &mut self,
-        terms: &Terms,
+        terms: &ConnectOptions,
         now: Time,
         out: &mut BytesMut,
         may_read: impl FnOnce(&[u8]) -> bool,
@@ -368,7 +376,7 @@ impl Outbox {
             return self.remove(position);
         };
         delivery.awaits = Step::Complete;
-        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, Held::held_bytes);
+        self.unanswered_bytes -= delivery.held.take().as_ref().map_or(0, OwnedRecord::held_bytes);
     }
 
     /// Returns the number of waiting messages, and their size in bytes.
@@ -387,13 +395,13 @@ impl Outbox {
 
     /// Puts a message at a position among those that wait.
     pub(super) fn hold_at(&mut self, position: usize, record: &Record<'_>, arrival: Arrival) {
-        let held = Held::new(record, arrival);
+        let held = OwnedRecord::new(record, arrival);
         self.backlog_bytes += held.held_bytes();
         self.backlog.insert(position, held);
     }
 
     /// Removes the first waiting message.
-    pub(super) fn take_held(&mut self) -> Option<Held> {
+    pub(super) fn take_held(&mut self) -> Option<OwnedRecord> {
         let held = self.backlog.pop_front()?;
         self.backlog_bytes -= held.held_bytes();
         if self.backlog.is_empty() {
@@ -403,7 +411,7 @@ impl Outbox {
     }
 
     /// Removes the first waiting message, if it has expired and the session store does not keep it.
-    pub(super) fn take_expired(&mut self, now: Time) -> Option<Held> {
+    pub(super) fn take_expired(&mut self, now: Time) -> Option<OwnedRecord> {
         self.backlog.front().filter(|held| held.arrival.entry.is_none() && held.has_expired(now))?;
         self.take_held()
     }
@@ -415,7 +423,7 @@ impl Outbox {
     }
 
     /// Returns the message at a position, unless its delivery with QoS 2 has begun.
-    pub(super) fn movable(&self, position: usize) -> Option<&Held> {
+    pub(super) fn movable(&self, position: usize) -> Option<&OwnedRecord> {
         match self.unanswered.get(position) {
             Some(delivery) => delivery.held.as_ref().filter(|_| delivery.awaits == Step::Ack),
             None => self.backlog.get(position - self.unanswered.len()),
@@ -445,7 +453,13 @@ struct Packet<'p> {
 
 impl Packet<'_> {
     #[inline]
-    fn write(&self, terms: &Terms, now: Time, topic: &mut Vec<u8>, out: &mut BytesMut) -> Result<(), DropReason> {
+    fn write(
+        &self,
+        terms: &ConnectOptions,
+        now: Time,
+        topic: &mut Vec<u8>,
+        out: &mut BytesMut,
+    ) -> Result<(), DropReason> {
         let Self { record, id, is_duplicate, .. } = *self;
         let facts = if record.headers.is_empty() { Facts::default() } else { Facts::read(record.headers) };
         let expiry = facts.expiry.map(|seconds| self.seconds_left(seconds, now)).transpose()?;

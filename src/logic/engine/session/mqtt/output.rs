@@ -25,15 +25,15 @@ use super::state::{Phase, State};
 use super::store::{arrival_of, published_at, record_of};
 use crate::deliver::transit;
 use crate::limits::{WORK_DECISION, WORK_KEPT, WORK_OPERATION, WORK_SESSION_COPY};
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};
 
 /// Interval between looks at lanes that the client does not empty, in milliseconds.
-const LOOK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Output of one turn.
-struct Turn<'t> {
+struct TurnOutput<'t> {
     effects: &'t mut Effects,
     /// Length of the replies at which the turn ends.
     end: usize,
@@ -43,7 +43,7 @@ struct Turn<'t> {
     delivered: Volume,
 }
 
-impl Turn<'_> {
+impl TurnOutput<'_> {
     fn has_room(&self) -> bool {
         self.effects.replies.len() < self.end && !self.effects.batch.work.is_spent()
     }
@@ -112,7 +112,7 @@ impl State {
         let room_bytes_of_tenant = self.client.tenant().memory().room();
         self.outbox.set_room(room_bytes_of_tenant);
         self.reading.set_room(room_bytes_of_tenant);
-        let mut turn = Turn {
+        let mut turn = TurnOutput {
             end: effects.replies.len() + room_bytes,
             effects,
             now,
@@ -137,14 +137,14 @@ impl State {
         self.look(is_left, now)
     }
 
-    fn look_at_sites(&mut self, turn: &mut Turn<'_>) {
+    fn look_at_sites(&mut self, turn: &mut TurnOutput<'_>) {
         let Some(states) = self.site_states.as_mut().filter(|states| states.looks_at() <= turn.now) else { return };
         let present = site_states::reachability(&self.identity.shared, self.client.tenant());
         turn.effects.batch.work.add_many(present.len(), WORK_OPERATION);
         states.update(present, turn.now);
     }
 
-    fn send_site_states(&mut self, turn: &mut Turn<'_>) {
+    fn send_site_states(&mut self, turn: &mut TurnOutput<'_>) {
         while self.has_site_states()
             && turn.has_room()
             && self.outbox.is_open(&self.terms)
@@ -156,7 +156,7 @@ impl State {
     }
 
     /// Sends one copy for all subscriptions that match, if the client may read it.
-    fn send_site_state(&mut self, notification: &Notification, turn: &mut Turn<'_>) {
+    fn send_site_state(&mut self, notification: &Notification, turn: &mut TurnOutput<'_>) {
         let name = notification.name.as_bytes();
         let Ok(parsed) = RawName::parse(name) else { return };
         let mut tags = Vec::new();
@@ -199,7 +199,7 @@ impl State {
 
     /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have
     /// changed since.
-    fn send_held(&mut self, turn: &mut Turn<'_>) {
+    fn send_held(&mut self, turn: &mut TurnOutput<'_>) {
         while turn.has_room() && self.outbox.may_resend(&self.terms) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let may_read = |name: &[u8]| may_read(&self.identity, name);
@@ -226,7 +226,7 @@ impl State {
 
     /// Puts the messages in the lanes before the entries of the session store, if they have come earlier. This keeps
     /// the order of a publisher's messages on both ways, and a long queue in the store does not stop the lanes.
-    fn hold_older(&mut self, turn: &mut Turn<'_>) {
+    fn hold_older(&mut self, turn: &mut TurnOutput<'_>) {
         let Some(since) = self.outbox.entries_since() else { return };
         let is_older = |lanes: &SessionLanes, class: &Class| lanes.since(*class).is_some_and(|at| at <= since);
         let mut position = 0;
@@ -242,7 +242,7 @@ impl State {
     }
 
     /// Sends the messages in the lanes, oldest first. Returns true if some are left.
-    fn send_lanes(&mut self, turn: &mut Turn<'_>) -> bool {
+    fn send_lanes(&mut self, turn: &mut TurnOutput<'_>) -> bool {
         loop {
             let takes_reliable = self.outbox.is_open(&self.terms) && !self.outbox.has_backlog();
             // A note may be an earlier message of the same publisher, from the session store.
@@ -288,7 +288,7 @@ impl State {
     }
 
     #[inline]
-    fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
+    fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
         let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.is_second_copy(record, arrival));
         if is_second_copy || self.withholds_forgery(record.name) || !self.note_value(record, arrival) {
             return arrival.entry.into_iter().for_each(|entry| self.outbox.give_up(entry, record.qos));
@@ -312,7 +312,7 @@ impl State {
 
     /// Sends the values that the session store has offered, and whose live copies have not come. `is_left` is true if
     /// the lanes have messages, which may be such copies.
-    fn send_offered(&mut self, is_left: bool, turn: &mut Turn<'_>) {
+    fn send_offered(&mut self, is_left: bool, turn: &mut TurnOutput<'_>) {
         let Some(mut recent) = self.recent.take() else { return };
         while !is_left
             && turn.has_room()
@@ -336,7 +336,7 @@ impl State {
     }
 
     #[inline]
-    fn send(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut Turn<'_>) {
+    fn send(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
         turn.effects.batch.work.add(WORK_SESSION_COPY);
         turn.effects.batch.work.add_bytes(record.bytes());
         match self.outbox.send(record, arrival, &self.terms, turn.now, &mut turn.effects.replies) {
@@ -349,7 +349,7 @@ impl State {
     }
 
     /// Sends the retained messages of one page. Returns true if the next page may follow.
-    fn send_page(&mut self, turn: &mut Turn<'_>) -> bool {
+    fn send_page(&mut self, turn: &mut TurnOutput<'_>) -> bool {
         let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
@@ -398,8 +398,13 @@ impl State {
         {
             effects.batch.work.add(WORK_KEPT);
             let device = self.client.device(&self.identity);
-            match device.ask_home(PAGE_REQUEST, &Asked::Page(number).reply_subject(), &request, now, &mut effects.batch)
-            {
+            match device.ask_home(
+                PAGE_REQUEST,
+                &PendingRequest::Page(number).reply_subject(),
+                &request,
+                now,
+                &mut effects.batch,
+            ) {
                 Ok(true) => {}
                 Ok(false) => {
                     let is_first_read = self.reading.give_up(number);
@@ -418,7 +423,7 @@ impl State {
                 lanes.shed(now, &mut drops);
                 // A stuck session loses messages until the next look. Its queue groups must prefer their other members
                 // before.
-                self.handle().set_parked(lanes.is_stuck(now.plus_millis(2 * LOOK_MS)));
+                self.handle().set_parked(lanes.is_stuck(now.plus_millis(2 * POLL_INTERVAL_MS)));
                 lanes.is_stuck(now)
             });
             self.count_drops(&mut drops);
@@ -427,7 +432,7 @@ impl State {
             }
         }
         if is_left {
-            self.looks_at.get_or_insert(now.plus_millis(LOOK_MS));
+            self.looks_at.get_or_insert(now.plus_millis(POLL_INTERVAL_MS));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use glocal_core::deny::{Access, Deny};
 use glocal_core::hash::fnv1a;
 use glocal_core::limits::{HEADERS_BYTES_MAX, RAW_BYTES_MAX};
 use glocal_core::mqtt::message::{self as queued, Provenance, Writer};
-use glocal_core::mqtt::stored::{self, StoreState, Takers};
+use glocal_core::mqtt::stored::{self, StoreState, StoredReceivers};
 use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
 use glocal_core::sender;
 use glocal_core::time::Time;
@@ -20,7 +20,7 @@ use super::message::{Extras, Message, Untranslated, Will, translate};
 use super::state::State;
 use crate::deliver::queued::MqttFacts;
 use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_DECISION, WORK_KEPT};
-use crate::message::asked::Asked;
+use crate::message::asked::PendingRequest;
 use crate::message::{Body, Full};
 use crate::session::client::{Effects, Outgoing, Published, Unpublished};
 
@@ -219,7 +219,7 @@ impl State {
             if published.is_unwanted && number.is_some() {
                 self.note_unreceived(message, now);
             }
-            if published.copies.queued.is_some_and(|queued| queued.here == Takers::All) {
+            if published.copies.queued.is_some_and(|queued| queued.here == StoredReceivers::All) {
                 self.store.via_store.add(is_stored_retained, now);
             }
         }
@@ -334,7 +334,7 @@ impl State {
             };
             provenance.encode_into(&mut request);
         }
-        let reply = Asked::Retain(number.unwrap_or(0)).reply_subject();
+        let reply = PendingRequest::Retain(number.unwrap_or(0)).reply_subject();
         let device = self.client.device(&self.identity);
         if self.retains(now) && device.ask_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
             self.answers.await_retaining(number);

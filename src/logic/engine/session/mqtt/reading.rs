@@ -20,7 +20,7 @@ use glocal_core::name::{RawFilter, RawName};
 use glocal_core::time::Time;
 
 use super::extension::Extension;
-use super::recent::Recent;
+use super::recent::RecentRetained;
 use crate::limits::MQTT_COMMIT_MS_MAX;
 use crate::message::record::Tag;
 
@@ -323,7 +323,7 @@ impl Reading {
 
     /// Returns true if a name has got a new retained message since the subscription of the first page began, or if that
     /// subscription has its message already.
-    pub(super) fn is_superseded(&self, name: &str, recent: &Recent) -> bool {
+    pub(super) fn is_superseded(&self, name: &str, recent: &RecentRetained) -> bool {
         let Some(Answered { job, .. }) = self.pages.front() else { return false };
         let may_be_known = job.reads > 0 && !recent.lacks(name.as_bytes(), Time(0));
         job.has_sent(name) || may_be_known || recent.has_changed(name.as_bytes(), job.began)

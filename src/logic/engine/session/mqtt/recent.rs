@@ -26,13 +26,13 @@ const MQTT_AGE_ERROR_MS: u64 = 100;
 
 /// Retained messages that have changed since a session's newest subscriptions began.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct RecentRetained {
     /// Time of the newest subscription.
     subscribed_at: Time,
     /// Time until which the store may offer values. `None` afterwards.
     ends_at: Option<Time>,
     /// Topics by the hashes of their names.
-    topics: BTreeMap<u64, Seen>,
+    topics: BTreeMap<u64, LastValue>,
     /// Offered values in the order of their arrival, each with the time at which it is due.
     offered: VecDeque<(Time, Delivery)>,
     offered_bytes: usize,
@@ -40,13 +40,13 @@ pub(super) struct Recent {
 
 /// Last new value of a topic that the client has got or published.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct LastValue {
     at: Time,
     /// Time of its publication if it has come from the store's table, and `None` for a live copy.
     published_at: Option<Time>,
 }
 
-impl Recent {
+impl RecentRetained {
     /// Notes a subscription that gets retained values.
     pub(super) const fn subscribe(&mut self, now: Time) {
         self.subscribed_at = now;
@@ -56,16 +56,16 @@ impl Recent {
 
     /// Notes a live message with the retain flag.
     pub(super) fn note_live(&mut self, name: &[u8], at: Time) {
-        self.note(name, Seen { at, published_at: None });
+        self.note(name, LastValue { at, published_at: None });
     }
 
     /// Notes that the client has got a value from the store's table. It may be older than a live copy before it, so
     /// offers that were published since `published_at` count again.
     pub(super) fn note_stored(&mut self, name: &[u8], published_at: Time, at: Time) {
-        self.note(name, Seen { at, published_at: Some(published_at) });
+        self.note(name, LastValue { at, published_at: Some(published_at) });
     }
 
-    fn note(&mut self, name: &[u8], seen: Seen) {
+    fn note(&mut self, name: &[u8], seen: LastValue) {
         if !self.is_full() {
             self.topics.insert(key(name), seen);
         }
@@ -89,7 +89,7 @@ impl Recent {
     /// time.
     pub(super) fn lacks(&self, name: &[u8], published_at: Time) -> bool {
         let latest = published_at.plus_millis(MQTT_AGE_ERROR_MS);
-        let is_older = |seen: &Seen| seen.published_at.is_some_and(|at| at <= latest);
+        let is_older = |seen: &LastValue| seen.published_at.is_some_and(|at| at <= latest);
         !self.is_full() && self.topics.get(&key(name)).is_none_or(is_older)
     }
 
@@ -131,7 +131,7 @@ impl Recent {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        size_of::<Self>() + self.offered_bytes + self.topics.len() * 2 * size_of::<(u64, Seen)>()
+        size_of::<Self>() + self.offered_bytes + self.topics.len() * 2 * size_of::<(u64, LastValue)>()
     }
 }
 

@@ -17,7 +17,7 @@ use crate::shared::Shared;
 /// Beginning of the names of the states. Its last part keeps them apart from those of Mosquitto's bridges.
 const PREFIX: &str = "%24SYS.broker.connection.glocal-site-";
 /// Interval at which a subscribed session reads the routes, in milliseconds.
-const LOOK_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 /// Memory of one entry with the longest name of a site, in bytes.
 const ENTRY_BYTES: usize = 128;
 
@@ -81,7 +81,7 @@ impl SiteStates {
             new_subscriptions: BTreeMap::new(),
             known,
             changes: Reachability::new(),
-            looks_at: now.plus_millis(LOOK_MS),
+            looks_at: now.plus_millis(POLL_INTERVAL_MS),
         }
     }
 
@@ -119,7 +119,7 @@ impl SiteStates {
                 self.changes.insert(site, false);
             }
         }
-        self.looks_at = now.plus_millis(LOOK_MS);
+        self.looks_at = now.plus_millis(POLL_INTERVAL_MS);
     }
 
     pub(super) fn has_output(&self) -> bool {

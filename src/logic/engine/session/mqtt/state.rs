@@ -15,14 +15,14 @@ use glocal_wire::mqtt::PropertyWriter;
 use super::answers::Answers;
 use super::attachment::Stored;
 use super::end::MqttEnd;
-use super::farewell::Farewell;
+use super::farewell::WillProgress;
 use super::message::Will;
 use super::outbox::Outbox;
 use super::overlap::Overlap;
 use super::reading::{Job, Reading};
-use super::recent::Recent;
+use super::recent::RecentRetained;
 use super::site_states::SiteStates;
-use super::terms::Terms;
+use super::terms::ConnectOptions;
 use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::session::client::{Client, Identity};
@@ -38,7 +38,7 @@ pub(super) struct State {
     pub(super) key: Arc<str>,
     /// `None` when the session has ended.
     pub(super) registration: Option<Registration>,
-    pub(super) terms: Terms,
+    pub(super) terms: ConnectOptions,
     pub(super) phase: Phase,
     /// Reason to end the connection at the next opportunity.
     pub(super) end: Option<MqttEnd>,
@@ -47,7 +47,7 @@ pub(super) struct State {
     /// Broker of the session that has taken this one over, and waits for its end.
     pub(super) successor: Option<BrokerIndex>,
     pub(super) will: Option<Box<Will>>,
-    pub(super) farewell: Farewell,
+    pub(super) farewell: WillProgress,
     pub(super) store: Stored,
     pub(super) overlap: Option<Box<Overlap>>,
 
@@ -69,7 +69,7 @@ pub(super) struct State {
     /// Number of parts to which filters may still be narrowed in this turn.
     pub(super) narrowing_room: usize,
     /// Present once the session has had a shared subscription.
-    pub(super) leaving: Option<Box<Leaving>>,
+    pub(super) leaving: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
     pub(super) paid_filters: usize,
     /// Answer that waits until its commands have taken effect.
@@ -78,7 +78,7 @@ pub(super) struct State {
     pub(super) outbox: Outbox,
     pub(super) reading: Reading,
     /// Present while a subscription that gets retained values is new.
-    pub(super) recent: Option<Box<Recent>>,
+    pub(super) recent: Option<Box<RecentRetained>>,
     /// Present while a subscription may match the state of a site.
     pub(super) site_states: Option<Box<SiteStates>>,
     /// Time of the next look at lanes that the client does not empty.
@@ -134,7 +134,7 @@ pub(super) struct Returning {
 
 /// Progress of a member that hands its messages on.
 #[derive(Debug, Default)]
-pub(super) struct Leaving {
+pub(super) struct Handover {
     /// Position of the next message in the outbox.
     pub(super) position: usize,
     /// True if the session ends.
@@ -184,7 +184,7 @@ impl State {
         client: Client,
         client_id: &str,
         registration: Registration,
-        terms: Terms,
+        terms: ConnectOptions,
     ) -> Self {
         Self {
             charge: Charge::new(Arc::clone(client.tenant().memory())),
@@ -199,7 +199,7 @@ impl State {
             is_discarded: false,
             successor: None,
             will: None,
-            farewell: Farewell::default(),
+            farewell: WillProgress::default(),
             store: Stored::default(),
             overlap: None,
             name: Vec::new(),

@@ -14,7 +14,7 @@ use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::{MQTT_PARKED_SECONDS_MAX, MQTT_STORE_RETRY_MS};
 use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::{Message, Writer};
-use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, Takers};
+use glocal_core::mqtt::stored::{Attachment, Delivery, Event, Open, Opened, Request, StoreState, StoredReceivers};
 use glocal_core::sender;
 use glocal_core::time::{Time, UnixTime};
 use glocal_wire::mqtt::{Code, Qos, Step, encode, names};
@@ -75,7 +75,7 @@ impl State {
             ..Stored::default()
         };
         if !self.store.is_persistent {
-            self.handle().set_taker(Takers::None);
+            self.handle().set_taker(StoredReceivers::None);
         }
         self.store.active = self.active_elsewhere();
         if self.store.active.is_some_and(HomeBroker::is_standby) {
@@ -152,7 +152,7 @@ impl State {
         // A session that was stored so far counts as persistent until the store has answered.
         let is_persistent = self.terms.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
-        self.handle().set_taker(if is_persistent { Takers::Persistent } else { Takers::All });
+        self.handle().set_taker(if is_persistent { StoredReceivers::Persistent } else { StoredReceivers::All });
     }
 
     /// Gives the store a session from memory. If the client connected before the plan enabled stored sessions, its old
@@ -283,7 +283,7 @@ impl State {
         self.store.is_persistent = is_persistent;
         self.store.unrestored = subscriptions;
         if is_persistent {
-            self.handle().set_taker(Takers::Persistent);
+            self.handle().set_taker(StoredReceivers::Persistent);
             self.outbox.leave_ids_to_store(self.store.connection);
         }
         for id in releasing {
@@ -308,7 +308,7 @@ impl State {
 
     /// Goes on as a session in memory.
     fn give_store_up(&mut self, effects: &mut Effects) {
-        self.handle().set_taker(Takers::None);
+        self.handle().set_taker(StoredReceivers::None);
         self.store.attached = None;
         self.outbox.forget_entries();
         if self.deferred.as_ref().is_some_and(|answer| answer.is_registered) {
@@ -397,7 +397,7 @@ impl State {
 
         let mut seconds = MQTT_PARKED_SECONDS_MAX;
         if !self.store.is_persistent {
-            self.handle().set_taker(Takers::None);
+            self.handle().set_taker(StoredReceivers::None);
         } else if self.leaving.is_none() {
             // Only shared subscriptions need the session in memory for long.
             let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0 || self.overlap.is_some();

@@ -8,7 +8,7 @@ use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
 const MQTT_UNANSWERED_MAX: u16 = 1024;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct ConnectOptions {
     pub(super) version: Version,
     pub(super) is_v31: bool,
     pub(super) is_bridge: bool,
@@ -27,7 +27,7 @@ pub(super) struct Terms {
     wants_problems: bool,
 }
 
-impl Terms {
+impl ConnectOptions {
     /// Returns the default options.
     pub(super) const fn unknown(version: Version) -> Self {
         Self {

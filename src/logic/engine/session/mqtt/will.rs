@@ -13,7 +13,7 @@
 //! A session store never refuses a will, so the session ends without waiting for room on the disk.
 
 use glocal_core::limits::RELIABLE_TICK_MS;
-use glocal_core::mqtt::stored::{Publish, Request, StoreState, Takers};
+use glocal_core::mqtt::stored::{Publish, Request, StoreState, StoredReceivers};
 use glocal_core::name::Class;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::names::is_reserved;
@@ -24,7 +24,7 @@ use super::message::Will;
 use super::publish::Attempt;
 use super::state::State;
 use crate::limits::{
-    MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_LOOK_MS, MQTT_WILL_WAIT_MS_MAX, WORK_EDGE_COPY,
+    MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_POLL_MS, MQTT_WILL_WAIT_MS_MAX, WORK_EDGE_COPY,
 };
 use crate::session::client::{Effects, Published};
 
@@ -35,7 +35,7 @@ impl State {
         let qos = self.will.as_ref()?.message().qos;
         effects.batch.work.begin();
         if self.would_overtake(qos, since, now, effects) {
-            return Some(now.plus_millis(MQTT_WILL_LOOK_MS));
+            return Some(now.plus_millis(MQTT_WILL_POLL_MS));
         }
         let will = self.will.take()?;
         let attempt = self.attempt(&will.message(), None, now, effects);
@@ -70,7 +70,7 @@ impl State {
                 return Some(until);
             }
             if self.is_on_edges(class, published_at, effects) {
-                return Some(until.min(now.plus_millis(MQTT_WILL_LOOK_MS)));
+                return Some(until.min(now.plus_millis(MQTT_WILL_POLL_MS)));
             }
         }
         self.farewell.under_way = None;
@@ -129,8 +129,8 @@ impl State {
         }
         let publish = Publish {
             message: self.stored_will(will, now).message,
-            here: Takers::All,
-            elsewhere: Takers::All,
+            here: StoredReceivers::All,
+            elsewhere: StoredReceivers::All,
             key: Some(self.key()),
             packet_id: None,
             is_arrival: false,

@@ -18,7 +18,7 @@ use crate::message::{Full, Message};
 
 /// Connection to a store. If any part changes, the store has lost the pulls or cannot answer them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Reach {
+struct StoreConnection {
     broker: BrokerIndex,
     incarnation: u64,
     term: u64,
@@ -29,7 +29,7 @@ struct Reach {
 #[derive(Debug)]
 pub(super) struct StoreContact {
     /// `None` while no route leads to the store, or no broker of its cell is active.
-    reach: Option<Reach>,
+    reach: Option<StoreConnection>,
     /// Number that changes with `reach`.
     era: u64,
     /// Credit that has found no room in the mesh yet.
@@ -77,7 +77,7 @@ impl Puller {
         }
     }
 
-    fn find_store(&self, site: Option<&SiteName>) -> Option<Reach> {
+    fn find_store(&self, site: Option<&SiteName>) -> Option<StoreConnection> {
         let table = self.tenant.table();
         let routes = table.routes();
         let section = self.tenant.section();
@@ -86,7 +86,7 @@ impl Puller {
         let term = term?;
         let is_reached = broker == self.shared.own || routes.hop(broker).is_some();
         let own_incarnation = self.shared.incarnation();
-        is_reached.then(|| Reach { broker, incarnation: routes.incarnation(broker), term, own_incarnation })
+        is_reached.then(|| StoreConnection { broker, incarnation: routes.incarnation(broker), term, own_incarnation })
     }
 
     /// Returns the site on a broker. Returns `None` for the home, and for a broker that is no store.

@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use glocal_core::delivery::reliable::outgoing::{Receipt, Wanted};
+use glocal_core::delivery::reliable::outgoing::{MessageTarget, Receipt};
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::queue::session::SessionHandle;
 
@@ -27,7 +27,7 @@ const QUEUES_MAX: usize = 64;
 pub(crate) struct DeferredMessage {
     pub(crate) stored: StoredMessage,
     pub(crate) bytes: usize,
-    pub(crate) wanted: Vec<Wanted>,
+    pub(crate) wanted: Vec<MessageTarget>,
     /// Receipt that is retained for the message.
     pub(crate) receipt: Receipt,
 }

@@ -74,7 +74,7 @@ struct Bucket {
 
 /// Message that an owner has paid for in advance.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct PrepaidMessage {
     at: Time,
     bytes: u64,
 }
@@ -86,7 +86,7 @@ pub(in crate::keeper) struct Budget {
     /// Smallest burst for the bytes of gets. Clients read a large message in several parts, and must get them all.
     get_bytes_min: u64,
     buckets: BTreeMap<Meter, Bucket>,
-    turns: BTreeMap<(Work, Owner), Turn>,
+    turns: BTreeMap<(Work, Owner), PrepaidMessage>,
     /// Retained messages that new subscriptions have got. They have the tenant's rates to themselves.
     values: VirtualClocks,
 }
@@ -141,7 +141,7 @@ impl Budget {
         }
         if known.is_none() {
             self.charge(work, None, Amount::message(bytes), now);
-            self.turns.insert((work, owner), Turn { at, bytes });
+            self.turns.insert((work, owner), PrepaidMessage { at, bytes });
         }
         Err(at)
     }

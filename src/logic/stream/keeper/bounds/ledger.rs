@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use glocal_core::hash::fnv1a;
 
-use crate::keeper::Rights;
+use crate::keeper::Permissions;
 use crate::keeper::state::audit::Findings;
 
 mod clocks;
@@ -89,7 +89,7 @@ impl AccountId {
     }
 
     /// Returns the account of an operation's sender. All clients of another tenant have one account.
-    pub(in crate::keeper) fn of_sender(rights: &dyn Rights) -> Self {
+    pub(in crate::keeper) fn of_sender(rights: &dyn Permissions) -> Self {
         Self::of(rights.author().name())
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use glocal_core::hash::fnv1a;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::{PROBLEM_LASTING_MS, PROBLEM_RECENT_MS};
-use glocal_core::outcome::{ClientNames, RefusedClients, Room};
+use glocal_core::outcome::{ClientNames, RefusedClients, StoreResource};
 use glocal_core::time::Time;
 
 use super::ledger::{AccountId, Resource};
@@ -25,7 +25,7 @@ const QUOTA_FULL_BYTES: u64 = 4_096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalReport {
     /// The thing that was lacking.
-    pub room: Room,
+    pub room: StoreResource,
     /// True if the clients were within their shares, and no limit of their own has refused them.
     pub is_within_share: bool,
     /// True if the same work would probably be refused now.
@@ -48,7 +48,7 @@ pub(in crate::keeper) struct Refusals {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Cause {
-    room: Room,
+    room: StoreResource,
     is_within_share: bool,
     /// The stream that the work was for.
     stream: Option<StreamId>,
@@ -86,19 +86,21 @@ impl Keeper {
     pub(in crate::keeper) fn note_no_room(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
         let Some(room) = room_of(error) else { return };
         // As in the ledger, no share is larger than half of a limit.
-        let is_within_share = room == Room::Disk || (room == Room::Quota && bytes <= self.quota.bytes / 2);
+        let is_within_share =
+            room == StoreResource::Disk || (room == StoreResource::Quota && bytes <= self.quota.bytes / 2);
         self.refusals.note(Cause { room, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
     }
 
     /// Counts and notes that the ledger has refused an account.
-    pub(in crate::keeper) fn refuse_account(&mut self, account: AccountId, room: Room, is_within_share: bool) {
+    pub(in crate::keeper) fn refuse_account(&mut self, account: AccountId, room: StoreResource, is_within_share: bool) {
         self.ledger.refuse(account);
         self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
     }
 
     /// Notes that a site has refused a greedy name, see [`super::backlog`].
     pub(in crate::keeper) fn refuse_greedy(&mut self, stream: StreamId) {
-        self.refusals.note(Cause { room: Room::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
+        self.refusals
+            .note(Cause { room: StoreResource::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
     }
 
     /// Returns true if an account, with `bytes` more, has no more than its share of a limit.
@@ -116,9 +118,9 @@ impl Keeper {
     pub(in crate::keeper) fn note_error(&mut self, error: &ApiError) {
         let Some(room) = room_of(error).filter(|_| self.refusals.noted.is_none()) else { return };
         let (room, is_within_share) = match room {
-            Room::Disk if self.is_full => (room, true),
+            StoreResource::Disk if self.is_full => (room, true),
             // The request has asked for more than the tenant may have, such as a stream above the quota.
-            Room::Disk | Room::Quota => (Room::Request, false),
+            StoreResource::Disk | StoreResource::Quota => (StoreResource::Request, false),
             _ => (room, false),
         };
         self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
@@ -148,8 +150,10 @@ impl Keeper {
         let report = |(cause, record): (&Cause, &mut Record)| {
             let idle_ms = now.micros_since(record.at) / 1000;
             let is_lasting = match cause.room {
-                Room::Quota => record.bytes > free_bytes && !cause.stream.is_some_and(|id| rolling.contains(&id)),
-                Room::Disk => *is_full,
+                StoreResource::Quota => {
+                    record.bytes > free_bytes && !cause.stream.is_some_and(|id| rolling.contains(&id))
+                }
+                StoreResource::Disk => *is_full,
                 _ => idle_ms < PROBLEM_LASTING_MS,
             };
             let stream = cause.stream.and_then(|id| catalog.stream(id).ok());
@@ -170,7 +174,7 @@ impl Keeper {
     pub(in crate::keeper) fn is_out_of_room(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
         let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);
-        let has_reserve = self.refusals.records.keys().any(|cause| cause.room == Room::Backlog);
+        let has_reserve = self.refusals.records.keys().any(|cause| cause.room == StoreResource::Backlog);
         self.free_bytes() < usual_bytes
             && !has_reserve
             && !self.catalog.streams.values().any(|stream| takes_more(stream))
@@ -181,6 +185,6 @@ impl Keeper {
     }
 }
 
-fn room_of(error: &ApiError) -> Option<Room> {
-    Room::of_error(ErrorKind::of(error.code, error.err_code)?)
+fn room_of(error: &ApiError) -> Option<StoreResource> {
+    StoreResource::of_error(ErrorKind::of(error.code, error.err_code)?)
 }

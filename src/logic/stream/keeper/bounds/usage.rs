@@ -3,7 +3,7 @@
 use glocal_core::jetstream::{API_LEVEL, ApiError};
 use glocal_core::mqtt::stored::Request;
 use glocal_core::mqtt::{RETAIN_REQUEST, RETAINED_STREAM};
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -65,7 +65,7 @@ pub struct Totals {
 
 /// Numbers of publishes and acknowledgements that were dropped without an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct DropCounts {
     /// Refused publishes without a reply subject, messages of abandoned batches, and refused messages of the store
     /// itself, such as advisories.
     pub refused: u64,
@@ -75,7 +75,7 @@ pub struct Lost {
     pub not_owed: u64,
 }
 
-impl Lost {
+impl DropCounts {
     pub(crate) const fn total(self) -> u64 {
         self.refused + self.unavailable
     }
@@ -178,7 +178,7 @@ impl Keeper {
             return Ok(());
         }
         let is_within_share = self.is_within_share(publisher, Resource::Publishes, bytes, 2 * eighth);
-        self.refuse_account(publisher, Room::StreamMemory, is_within_share);
+        self.refuse_account(publisher, StoreResource::StreamMemory, is_within_share);
         Err(error)
     }
 

@@ -11,7 +11,7 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::{Event, reason_text};
 use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
-use crate::keeper::{ConsumerId, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{ConsumerId, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::limits::DEAD_LETTER_RESERVE_BYTES;
 use crate::rows::{Entry, Open, Phase};
 
@@ -124,7 +124,7 @@ impl Consumers<'_> {
         Ok(Progress::More)
     }
 
-    fn redrive_letter(&mut self, stream: StreamId, seq: u64, rights: &dyn Rights) -> Result<Progress, StepError> {
+    fn redrive_letter(&mut self, stream: StreamId, seq: u64, rights: &dyn Permissions) -> Result<Progress, StepError> {
         let letter = self.message(stream, seq, READ_AHEAD)?;
         let admission = match self.admit_redriven(stream, seq, letter, rights) {
             Ok(Some(admission)) => admission,

@@ -24,8 +24,8 @@ use crate::keeper::requests::advisory::Event;
 use crate::keeper::requests::answers::Page;
 use crate::keeper::steps::job::Scope;
 use crate::keeper::{
-    Address, Agenda, Answer, Budget, Cache, Catalog, ConsumerId, Finished, Job, Keeper, Output, Owner, Progress, Quota,
-    Rights, Sites, StepError, StreamId,
+    Address, Agenda, Answer, Budget, Cache, Catalog, ConsumerId, Finished, Job, Keeper, Output, Owner, Permissions,
+    Progress, Quota, Sites, StepError, StreamId,
 };
 use crate::rows::{Entry, Open, StateRow, Stored};
 
@@ -87,14 +87,14 @@ impl Consumers<'_> {
         fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value;
 
         // The gate.
-        fn find_consumer(&self, stream: &str, name: &str, rights: &dyn Rights) -> Result<ConsumerId, ApiError>;
+        fn find_consumer(&self, stream: &str, name: &str, rights: &dyn Permissions) -> Result<ConsumerId, ApiError>;
         fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Locked, StepError>;
         fn release_to_worker(&mut self, id: ConsumerId, message: Locked, bytes: u64, is_repeat: bool)
             -> Result<Option<Stored>, ApiError>;
         fn release_to_listener(&mut self, delivery: &Answer, pull: &Pull, bytes: u64) -> Option<Answer>;
         fn admit_letter(&mut self, id: ConsumerId, message: Locked, facts: &[(&str, &str)], stays: bool)
             -> Result<Admission, ApiError>;
-        fn admit_redriven(&mut self, from: StreamId, seq: u64, letter: Locked, rights: &dyn Rights)
+        fn admit_redriven(&mut self, from: StreamId, seq: u64, letter: Locked, rights: &dyn Permissions)
             -> Result<Option<Admission>, Stop>;
 
         // Reading a stream.

@@ -19,7 +19,7 @@ use glocal_core::time::Time;
 use super::host::{Consumers, Parts};
 use super::pull::{Pull, Pulls, window_bytes};
 use crate::config::ConsumerConfig;
-use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Rights};
+use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Permissions};
 use crate::limits::{LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_PULLS_MAX};
 
 /// Identity of a listener. The listeners of one consumer are next to each other in this order.
@@ -48,7 +48,7 @@ impl ListenerKey {
 }
 
 struct Listener {
-    rights: Arc<dyn Rights>,
+    rights: Arc<dyn Permissions>,
     window_bytes: Option<u64>,
     /// Time at which the listener is forgotten, unless its broker repeats the notice.
     ends_at: Time,

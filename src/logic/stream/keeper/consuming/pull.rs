@@ -18,7 +18,7 @@ use crate::keeper::bounds::budget::{Amount, Budget, Work};
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::requests::api::check_api_level;
-use crate::keeper::{Address, Answer, ConsumerId, Operation, Output, Owner, Rights, StepError};
+use crate::keeper::{Address, Answer, ConsumerId, Operation, Output, Owner, Permissions, StepError};
 use crate::limits::{HEARTBEAT_MS_MIN, PULL_PRIORITY_WAIT_MS, TENANT_PULLS_MAX};
 use crate::rows::PositionRow;
 
@@ -57,7 +57,7 @@ pub(in crate::keeper) struct Pulls {
 pub(in crate::keeper) struct Pull {
     pub(in crate::keeper) to: Address,
     /// Rights of the requester. They are checked for each message, because rules and filters can change meanwhile.
-    pub(in crate::keeper) rights: Arc<dyn Rights>,
+    pub(in crate::keeper) rights: Arc<dyn Permissions>,
     /// Number of messages that are still wanted.
     pub(in crate::keeper) messages: u64,
     /// Size in bytes that is still wanted.
@@ -183,7 +183,7 @@ impl Consumers<'_> {
     }
 
     /// Checks that an agent may read all messages of a consumer.
-    pub(in crate::keeper) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Rights) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Permissions) -> Result<(), ApiError> {
         let Parts { catalog, cache, .. } = self.parts();
         let stream = catalog.stream(id.stream)?;
         let consumer = catalog.consumer(id)?;
@@ -343,7 +343,7 @@ impl Pulls {
 
 impl Pull {
     /// Returns the pull of a listener.
-    pub(in crate::keeper) fn endless(to: Address, rights: Arc<dyn Rights>, window_bytes: Option<u64>) -> Self {
+    pub(in crate::keeper) fn endless(to: Address, rights: Arc<dyn Permissions>, window_bytes: Option<u64>) -> Self {
         Self {
             to,
             rights,

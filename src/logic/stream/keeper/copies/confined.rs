@@ -16,8 +16,8 @@ use crate::config::{StreamConfig, literal};
 use crate::keeper::publishing::headers::without;
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::state::catalog::Stream;
-use crate::keeper::{Owner, Rights, Sites, SourceId};
-use crate::protocol::{Message, Mode, Request, Want};
+use crate::keeper::{Owner, Permissions, Sites, SourceId};
+use crate::protocol::{Message, Mode, Request, RequestPurpose};
 
 /// Reason why a store serves the request of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,22 +30,31 @@ pub(in crate::keeper) enum Warrant {
 
 impl Copies<'_> {
     /// Checks that a confined site acts only for its own clients, or for a definition of the home.
-    pub(super) fn warrant(&self, origin: &str, request: &Request, sender: &dyn Rights) -> Result<Warrant, ApiError> {
+    pub(super) fn warrant(
+        &self,
+        origin: &str,
+        request: &Request,
+        sender: &dyn Permissions,
+    ) -> Result<Warrant, ApiError> {
         let Some(region) = self.sites().confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
         let stream = self.catalog().stream_id(origin).and_then(|id| self.catalog().stream(id));
         let marked = stream.ok().map(|stream| &stream.row.config).filter(|config| config.is_at_sites());
         let marked = marked.filter(|_| self.site().is_none() && request.stream == origin);
         match request.want {
-            Want::End => Ok(Warrant::Creator),
-            Want::Messages if request.mode == Mode::Bucket && marked.is_some_and(StreamConfig::is_bucket) => {
+            RequestPurpose::End => Ok(Warrant::Creator),
+            RequestPurpose::Messages if request.mode == Mode::Bucket && marked.is_some_and(StreamConfig::is_bucket) => {
                 Ok(Warrant::Definition)
             }
             // The site asks for the author of the definition, and learns only yes or no.
-            Want::Claim if marked.is_some() => Ok(Warrant::Creator),
-            Want::Messages | Want::Purge { .. } | Want::Claim if region.has_client(&request.creator) => {
+            RequestPurpose::Claim if marked.is_some() => Ok(Warrant::Creator),
+            RequestPurpose::Messages | RequestPurpose::Purge { .. } | RequestPurpose::Claim
+                if region.has_client(&request.creator) =>
+            {
                 Ok(Warrant::Creator)
             }
-            Want::Messages | Want::Purge { .. } | Want::Claim => Err(only_own_clients(&request.store)),
+            RequestPurpose::Messages | RequestPurpose::Purge { .. } | RequestPurpose::Claim => {
+                Err(only_own_clients(&request.store))
+            }
         }
     }
 
@@ -71,7 +80,7 @@ impl Sites {
     pub(in crate::keeper) fn confined_asker(
         &self,
         store: &str,
-        sender: &dyn Rights,
+        sender: &dyn Permissions,
     ) -> Result<Option<Region<'_>>, ApiError> {
         let site = self.confinement.as_ref().and_then(|_| sender.site());
         let Some((site, region)) = site.and_then(|site| self.confined(site.as_str()).map(|region| (site, region)))
@@ -86,7 +95,7 @@ impl Sites {
         &self,
         config: &StreamConfig,
         store: &str,
-        creator: &dyn Rights,
+        creator: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let own = self.own_name();
         let Some(region) = self.own_region().filter(|_| store != own && !config.is_at_sites()) else {

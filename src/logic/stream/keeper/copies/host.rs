@@ -28,7 +28,7 @@ use crate::keeper::reading::spans::Spans;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::state::catalog::{Catalog, Stream};
 use crate::keeper::{
-    Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Progress, Quota, RemovalKind, Rights, Sites,
+    Agenda, Answer, Cache, ConsumerId, Job, Keeper, Operation, Owner, Permissions, Progress, Quota, RemovalKind, Sites,
     SourceId, StepError, StreamId,
 };
 use crate::key::Key;
@@ -185,16 +185,16 @@ impl Copies<'_> {
 
         // Quarantines.
         fn await_quarantine_turn(&mut self, id: SourceId, message: &Stored) -> Result<QuarantineTurn, Stop>;
-        fn admit_released(&mut self, stream: StreamId, subject: Arc<str>, message: Locked, rights: &dyn Rights)
+        fn admit_released(&mut self, stream: StreamId, subject: Arc<str>, message: Locked, rights: &dyn Permissions)
             -> Result<Admission, Stop>;
-        fn release_to_request(&mut self, message: Locked, rights: &dyn Rights) -> Result<Stored, ApiError>;
+        fn release_to_request(&mut self, message: Locked, rights: &dyn Permissions) -> Result<Stored, ApiError>;
         fn put_new_stream(&mut self, row: StreamRow, filters: Vec<RawFilter>) -> Result<StreamId, ApiError>;
         fn rolls(&self, stream: &Stream) -> bool;
         fn settle(&mut self, stream: StreamId) -> Result<Progress, StepError>;
         fn check_room_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
             -> Result<(), StepError>;
         fn prepare_removal(&mut self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError>;
-        fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Rights);
+        fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Permissions);
         fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError>;
         fn page_bytes(&self) -> usize;
 
@@ -202,7 +202,7 @@ impl Copies<'_> {
         fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>>;
     }
 
-    pub(super) fn release_to_copy(message: Locked, creator: &dyn Rights) -> Option<Stored> {
+    pub(super) fn release_to_copy(message: Locked, creator: &dyn Permissions) -> Option<Stored> {
         Keeper::release_to_copy(message, creator)
     }
 

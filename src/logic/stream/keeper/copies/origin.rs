@@ -33,7 +33,7 @@ use crate::keeper::steps::job::Scope;
 use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::limits::FIRST_SEQUENCE_MAX;
-use crate::protocol::{CopyBatch, Definition, Mode, Position, Request, Start, Want, consumer_name};
+use crate::protocol::{CopyBatch, Definition, Mode, Position, Request, RequestPurpose, Start, consumer_name};
 use crate::rows::{ConsumerRow, CopyRow, Deletions, Pending};
 
 mod confirm;
@@ -50,7 +50,7 @@ use rights::Creator;
 pub(in crate::keeper) use run::Run;
 
 /// Request that has passed the checks of rights.
-struct Asked<'a> {
+struct AuthorisedRequest<'a> {
     request: &'a Request,
     stream: StreamId,
     /// Name of the consumer.
@@ -75,12 +75,12 @@ impl Copies<'_> {
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
         let warrant = self.warrant(origin, &request, &*operation.rights)?;
-        if request.want == Want::Claim {
+        if request.want == RequestPurpose::Claim {
             return self.judge_claim(&request, operation);
         }
         let name = consumer_name(&request.store, &request.stream, request.copy);
         let existing = self.catalog().consumer_id(origin, &name).ok();
-        if request.want == Want::End {
+        if request.want == RequestPurpose::End {
             if let Some(id) = existing.filter(|id| self.catalog().is_of_copy(*id)) {
                 self.catalog_mut().consumer_mut(id)?.run = None;
                 self.delete_consumer(id)?;
@@ -96,8 +96,16 @@ impl Copies<'_> {
         };
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
         let creator = Arc::new(Creator::of(&request, &operation.rights)?);
-        let asked = Asked { request: &request, stream, name: &name, filters: &filters, to, creator: &creator, warrant };
-        if let Want::Purge { keep } = request.want {
+        let asked = AuthorisedRequest {
+            request: &request,
+            stream,
+            name: &name,
+            filters: &filters,
+            to,
+            creator: &creator,
+            warrant,
+        };
+        if let RequestPurpose::Purge { keep } = request.want {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
         self.creator_rights(stream, &name, &filters, &creator)?;
@@ -124,7 +132,7 @@ impl Copies<'_> {
     fn purge_for_mirror(
         &mut self,
         consumer: Option<ConsumerId>,
-        asked: &Asked<'_>,
+        asked: &AuthorisedRequest<'_>,
         keep: u64,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
@@ -151,7 +159,7 @@ impl Copies<'_> {
     }
 
     /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.
-    fn continue_run(&mut self, id: ConsumerId, asked: &Asked<'_>) -> Result<bool, ApiError> {
+    fn continue_run(&mut self, id: ConsumerId, asked: &AuthorisedRequest<'_>) -> Result<bool, ApiError> {
         let now = self.now();
         let consumer = self.catalog_mut().consumer_mut(id)?;
         let run = consumer.run.as_mut().filter(|run| run.number == asked.request.number && run.to == *asked.to);
@@ -167,7 +175,7 @@ impl Copies<'_> {
         &mut self,
         fitting: Option<ConsumerId>,
         existing: Option<ConsumerId>,
-        asked: &Asked<'_>,
+        asked: &AuthorisedRequest<'_>,
     ) -> Result<Progress, StepError> {
         let request = asked.request;
         let mut from = self.continuation(asked.stream, fitting, request)?;
@@ -211,7 +219,7 @@ impl Copies<'_> {
     }
 
     /// Tells a mirror that it must begin again.
-    fn tell_restart(&mut self, asked: &Asked<'_>, from: Continuation) -> Result<(), ApiError> {
+    fn tell_restart(&mut self, asked: &AuthorisedRequest<'_>, from: Continuation) -> Result<(), ApiError> {
         let position = asked.request.position.as_ref();
         let mut origin_state = self.origin_state(asked.stream, asked.request.number)?;
         if let Some(origin_state) = origin_state.as_mut().filter(|_| asked.request.mode == Mode::Mirror) {
@@ -232,7 +240,11 @@ impl Copies<'_> {
     }
 
     /// Returns the sequence after which a copy begins that has nothing of this stream.
-    fn start_of(&mut self, asked: &Asked<'_>, fitting: Option<ConsumerId>) -> Result<Progress<u64>, StepError> {
+    fn start_of(
+        &mut self,
+        asked: &AuthorisedRequest<'_>,
+        fitting: Option<ConsumerId>,
+    ) -> Result<Progress<u64>, StepError> {
         let Request { start, position, .. } = asked.request;
         let stream = self.catalog().stream(asked.stream)?;
         let last = stream.state.last;
@@ -254,7 +266,7 @@ impl Copies<'_> {
     /// Makes the consumer of a copy that has the messages up to the sequence `after`. It takes the place of `old`.
     fn add_copy(
         &mut self,
-        asked: &Asked<'_>,
+        asked: &AuthorisedRequest<'_>,
         old: Option<ConsumerId>,
         after: u64,
     ) -> Result<Progress<ConsumerId>, StepError> {
@@ -294,7 +306,12 @@ impl Copies<'_> {
     }
 
     /// Adds the cause and the remedy to the refusal of a work queue whose jobs have another consumer.
-    fn explain_consumer_conflict(&self, asked: &Asked<'_>, own: Option<ConsumerId>, error: StepError) -> StepError {
+    fn explain_consumer_conflict(
+        &self,
+        asked: &AuthorisedRequest<'_>,
+        own: Option<ConsumerId>,
+        error: StepError,
+    ) -> StepError {
         let StepError::Refused(refusal) = &error else { return error };
         let is_taken = refusal.is(ErrorKind::QueueNotUnique) || refusal.is(ErrorKind::QueueFilterNotUnique);
         let mut others = self.catalog().consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
@@ -307,7 +324,14 @@ impl Copies<'_> {
         ApiError { description, ..*refusal }.into()
     }
 
-    fn insert_copy(&mut self, id: ConsumerId, asked: &Asked<'_>, config: ConsumerConfig, looked: u64, new: Pending) {
+    fn insert_copy(
+        &mut self,
+        id: ConsumerId,
+        asked: &AuthorisedRequest<'_>,
+        config: ConsumerConfig,
+        looked: u64,
+        new: Pending,
+    ) {
         let Request { store, stream, created_ns, mode, .. } = asked.request;
         let count_id = self.fresh_id(id, 0);
         let copy = CopyRow {
@@ -334,7 +358,7 @@ impl Copies<'_> {
     }
 
     /// Deletes the consumer `old`, and those of earlier streams with the name and store of the asking one.
-    fn delete_predecessors(&mut self, asked: &Asked<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
+    fn delete_predecessors(&mut self, asked: &AuthorisedRequest<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
         let Parts { catalog, cache, .. } = self.parts();
         let Request { store, stream, created_ns, .. } = asked.request;
         let is_only = asked.warrant == Warrant::Definition;
@@ -381,7 +405,7 @@ impl Catalog {
     }
 }
 
-impl Asked<'_> {
+impl AuthorisedRequest<'_> {
     /// Returns true if a consumer was made for the copy as it is now.
     fn fits(&self, consumer: &Consumer) -> bool {
         let is_same = |copy: &CopyRow| copy.created_ns == self.request.created_ns && copy.mode == self.request.mode;

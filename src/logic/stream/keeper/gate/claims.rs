@@ -15,8 +15,8 @@ use glocal_core::time::Time;
 use super::{may_request, name_of};
 use crate::config::{StreamConfig, Transform};
 use crate::keeper::requests::advisory::reason_text;
-use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, Target, done};
-use crate::protocol::{Request, Want, refusal};
+use crate::keeper::{Answer, Keeper, Operation, Permissions, Progress, StepError, Target, done};
+use crate::protocol::{Request, RequestPurpose, refusal};
 
 /// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for
 /// 5 s.
@@ -54,7 +54,7 @@ impl Keeper {
         &mut self,
         name: &str,
         subjects: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         self.cache.visit(8 * subjects.len());
         for subject in subjects {
@@ -78,10 +78,15 @@ impl Keeper {
         }
     }
 
-    fn ask_home(&mut self, name: &str, subjects: &[RawFilter], rights: &dyn Rights) -> Result<Progress, StepError> {
+    fn ask_home(
+        &mut self,
+        name: &str,
+        subjects: &[RawFilter],
+        rights: &dyn Permissions,
+    ) -> Result<Progress, StepError> {
         let number = self.copies().next_request_number();
         let request = Request {
-            want: Want::Claim,
+            want: RequestPurpose::Claim,
             store: self.store_name().to_owned(),
             stream: name.to_owned(),
             number,
@@ -163,7 +168,7 @@ impl Keeper {
 
 /// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the
 /// others.
-pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn Rights) -> Result<(), ApiError> {
+pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn Permissions) -> Result<(), ApiError> {
     let Some(origin) = config.mirror.as_ref().filter(|_| config.mirror_direct) else { return Ok(()) };
     let all = origin.bucket_subjects();
     let is_whole =

@@ -16,7 +16,7 @@ use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::without_sender;
 use crate::keeper::reading::search::check_subject;
-use crate::keeper::{ConsumerId, Keeper, Owner, Rights, SourceId, StreamId};
+use crate::keeper::{ConsumerId, Keeper, Owner, Permissions, SourceId, StreamId};
 use crate::key::Kind;
 use crate::rows::{Entry, Stored};
 
@@ -28,13 +28,14 @@ impl Keeper {
     pub(in crate::keeper) fn adopt_letters(
         &mut self,
         id: ConsumerId,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
         is_changed: bool,
     ) -> Result<(), ApiError> {
         let row = &self.catalog.consumer(id)?.row;
         let former = row.letters_by.as_deref().filter(|_| !is_changed).and_then(|name| self.gate.agent(name).ok());
         let subject = row.config.dead_letter();
-        let may_write = |agent: &Arc<dyn Rights>| subject.is_some_and(|subject| check_write(&**agent, subject).is_ok());
+        let may_write =
+            |agent: &Arc<dyn Permissions>| subject.is_some_and(|subject| check_write(&**agent, subject).is_ok());
         let agent = subject.map(|_| Box::from(name_of(rights)));
         if row.letters_by == agent {
             return Ok(());
@@ -100,7 +101,7 @@ impl Keeper {
         from: StreamId,
         seq: u64,
         Locked(letter): Locked,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Option<Admission>, Stop> {
         let row = &self.catalog.stream(from)?.row;
         // Another server has let any client write these headers.
@@ -137,7 +138,7 @@ impl Keeper {
     }
 
     /// Returns true if a stream takes a letter back although no publish to `subject` would bring it there as it is.
-    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, rights: &dyn Rights) -> bool {
+    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, rights: &dyn Permissions) -> bool {
         let Ok(stream) = self.catalog.stream(id) else { return false };
         let config = &stream.row.config;
         let has_sources = config.is_copy() && config.mirror.is_none();

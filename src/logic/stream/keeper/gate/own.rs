@@ -12,7 +12,7 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use super::{may_request, writes};
 use crate::config::{ConsumerConfig, limit};
 use crate::keeper::bounds::ledger::AccountId;
-use crate::keeper::{ConsumerId, Keeper, Rights, StepError};
+use crate::keeper::{ConsumerId, Keeper, Permissions, StepError};
 
 /// Longest time for which a watcher's unused consumer stays, and its longest lease, in nanoseconds. Libraries ask for
 /// five minutes.
@@ -26,7 +26,7 @@ impl Keeper {
         &self,
         stream: &str,
         name: &str,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<ConsumerId, ApiError> {
         let id = self.catalog.consumer_id(stream, name)?;
         let is_hidden = self.is_watcher(stream, name, rights) && !self.has_made(id, rights);
@@ -40,7 +40,7 @@ impl Keeper {
         stream: &str,
         config: &ConsumerConfig,
         old: Option<ConsumerId>,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let is_own = !config.is_durable() && old.is_none_or(|old| self.has_made(old, rights));
         if is_own || !self.is_watcher(stream, &config.name, rights) {
@@ -56,7 +56,7 @@ impl Keeper {
         &self,
         stream: &str,
         config: &mut ConsumerConfig,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         if !self.is_watcher(stream, &config.name, rights) {
             return Ok(());
@@ -79,7 +79,7 @@ impl Keeper {
         &mut self,
         stream: &str,
         name: &str,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), StepError> {
         if !self.is_watcher(stream, name, rights) {
             return Ok(());
@@ -118,21 +118,21 @@ impl Keeper {
     }
 
     /// A client whose other rules let it move this consumer is no mere watcher.
-    fn is_watcher(&self, stream: &str, consumer: &str, rights: &dyn Rights) -> bool {
+    fn is_watcher(&self, stream: &str, consumer: &str, rights: &dyn Permissions) -> bool {
         let found = || self.catalog.stream_id(stream).and_then(|id| self.catalog.stream(id));
         found().is_ok_and(|stream| stream.row.config.is_bucket())
             && rights.keeps_to_own()
             && !writes(rights, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
     }
 
-    fn has_made(&self, id: ConsumerId, rights: &dyn Rights) -> bool {
+    fn has_made(&self, id: ConsumerId, rights: &dyn Permissions) -> bool {
         self.catalog.consumer(id).is_ok_and(|consumer| consumer.creator == Some(AccountId::of_sender(rights)))
     }
 }
 
 /// Returns a test for the streams whose names a client may list. Libraries look for the stream of a subject in this
 /// list.
-pub(in crate::keeper) fn listed_for(rights: &dyn Rights) -> impl Fn(&str) -> bool {
+pub(in crate::keeper) fn listed_for(rights: &dyn Permissions) -> impl Fn(&str) -> bool {
     let sees_all = !rights.keeps_to_own() || writes(rights, "$JS.API.STREAM.LIST");
     move |stream| sees_all || may_request(rights, "INFO", stream)
 }

@@ -15,7 +15,7 @@ use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::headers::{check_lines, with_sender};
 use crate::keeper::reading::search::check_subject;
-use crate::keeper::{Keeper, Operation, Rights, StreamId};
+use crate::keeper::{Keeper, Operation, Permissions, StreamId};
 use crate::rows::Stored;
 
 /// Publish whose sender may cause the effects of all its headers.
@@ -51,7 +51,7 @@ impl<'o> Publish<'o> {
         self.directives
     }
 
-    pub(in crate::keeper) fn rights(&self) -> &'o dyn Rights {
+    pub(in crate::keeper) fn rights(&self) -> &'o dyn Permissions {
         &*self.operation.rights
     }
 
@@ -259,7 +259,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         message: Stored,
-        sender: &dyn Rights,
+        sender: &dyn Permissions,
     ) -> Result<Admission, ApiError> {
         if !sender.comes_from_store() {
             return Err(ApiError::not_permitted());
@@ -276,7 +276,7 @@ impl Keeper {
         stream: StreamId,
         message: Stored,
         target: Option<&str>,
-        administrator: &dyn Rights,
+        administrator: &dyn Permissions,
     ) -> Result<Admission, ApiError> {
         if !literal(&message.subject).is_some_and(|name| may_be_stored(name) || name.as_str().starts_with(EVENT_PREFIX))
         {
@@ -294,7 +294,10 @@ impl Keeper {
     }
 
     /// Checks a retained value of an export.
-    pub(in crate::keeper) fn check_imported_value(value: &Stored, administrator: &dyn Rights) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn check_imported_value(
+        value: &Stored,
+        administrator: &dyn Permissions,
+    ) -> Result<(), ApiError> {
         if !value.subject.starts_with(RETAINED_PREFIX) {
             return Err(ApiError::new(ErrorKind::BadRequest, "its subject is not that of a retained value"));
         }
@@ -323,12 +326,12 @@ impl Keeper {
     }
 }
 
-fn check_purge(rights: &dyn Rights, stream: &str) -> Result<(), ApiError> {
+fn check_purge(rights: &dyn Permissions, stream: &str) -> Result<(), ApiError> {
     check_own(rights)?;
     check_write(rights, &format!("$JS.API.STREAM.PURGE.{stream}"))
 }
 
-fn check_own(rights: &dyn Rights) -> Result<(), ApiError> {
+fn check_own(rights: &dyn Permissions) -> Result<(), ApiError> {
     if rights.is_own() { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 

@@ -8,7 +8,7 @@ use super::{Admission, Locked, Payment, Stop, check_move, headers};
 use crate::keeper::bounds::budget::Work;
 use crate::keeper::publishing::directives::Header;
 use crate::keeper::reading::search::check_subject;
-use crate::keeper::{Keeper, Owner, Rights, SourceId, StreamId};
+use crate::keeper::{Keeper, Owner, Permissions, SourceId, StreamId};
 use crate::rows::Stored;
 
 /// Proof that the tenant's rate allows a source to set one message aside. That needs no permission, because no reader
@@ -38,7 +38,7 @@ impl Keeper {
         stream: StreamId,
         subject: Arc<str>,
         Locked(message): Locked,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Admission, Stop> {
         check_subject(rights, &message.subject)
             .and_then(|()| check_move(rights, &subject, &message.headers))

@@ -17,7 +17,7 @@ use crate::keeper::publishing::republish::Republication;
 use crate::keeper::reading::search::check_subject;
 use crate::keeper::requests::answers::rewrite;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
-use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Rights, StepError, StreamId, Target};
+use crate::keeper::{Answer, ConsumerId, Keeper, Owner, Permissions, StepError, StreamId, Target};
 use crate::key::Kind;
 use crate::rows::Stored;
 
@@ -76,7 +76,7 @@ impl Keeper {
     pub(in crate::keeper) fn release_to_request(
         &mut self,
         Locked(message): Locked,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Stored, ApiError> {
         check_subject(rights, &message.subject)?;
         self.job().has_read = true;
@@ -122,7 +122,7 @@ impl Keeper {
 
     /// Opens a message for a source or mirror. The copy's own store pays for it, and its window stops the origin
     /// meanwhile.
-    pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Rights) -> Option<Stored> {
+    pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Permissions) -> Option<Stored> {
         check_subject(creator, &message.subject).is_ok().then_some(message)
     }
 

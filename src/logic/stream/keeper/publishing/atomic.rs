@@ -70,7 +70,7 @@ struct AtomicBatch {
 
 /// Meaning of `Nats-Batch-Commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum CommitMode {
     WithMessage,
     WithoutMessage,
 }
@@ -328,18 +328,18 @@ impl Keeper {
         seq: usize,
         directives: &Directives<'_>,
         operation: &Operation,
-    ) -> Result<Option<Ending>, ApiError> {
+    ) -> Result<Option<CommitMode>, ApiError> {
         let ending = match directives.raw(Header::BatchCommit) {
             None => None,
-            Some(b"1") => Some(Ending::WithMessage),
-            Some(b"eob") => Some(Ending::WithoutMessage),
+            Some(b"1") => Some(CommitMode::WithMessage),
+            Some(b"eob") => Some(CommitMode::WithoutMessage),
             Some(_) => return Err(ErrorKind::InvalidBatchCommit.into()),
         };
         let message = operation.without_api_level()?;
         if seq != batch.messages.len() + 1 {
             return Err(ErrorKind::BatchIncomplete.into());
         }
-        if ending == Some(Ending::WithoutMessage) {
+        if ending == Some(CommitMode::WithoutMessage) {
             // Readers find the end of a batch by this header.
             let last = batch.messages.last_mut().ok_or(ErrorKind::BatchIncomplete)?;
             let headers = rewrite(&last.headers, &[(BATCH_COMMIT_HEADER, "1")], &[]);

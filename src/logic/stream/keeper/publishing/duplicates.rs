@@ -26,7 +26,7 @@ use super::ids::{ID_BYTES, Id};
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::gate::Publish;
 use crate::keeper::state::catalog::Hash;
-use crate::keeper::{Author, Keeper, Rights, StepError, StreamId};
+use crate::keeper::{Author, Keeper, Permissions, StepError, StreamId};
 
 /// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the
 /// subject before a transform, if the stream has one. `claimed` is `subject` or `name`, whichever the sender may write.
@@ -74,7 +74,7 @@ impl Keeper {
         &self,
         stream: StreamId,
         id: Scoped,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Option<u64>, StepError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
         let latest = self.latest_use(stream, id, rights)?;
@@ -82,7 +82,7 @@ impl Keeper {
     }
 
     /// Returns the latest use of an id that counts for a sender. It can be older than the duplicate window.
-    fn latest_use(&self, stream: StreamId, id: Scoped, rights: &dyn Rights) -> Result<Option<Id>, StepError> {
+    fn latest_use(&self, stream: StreamId, id: Scoped, rights: &dyn Permissions) -> Result<Option<Id>, StepError> {
         let find = |hash| self.ids.find(stream, hash).copied();
         let uses = match id {
             Scoped::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
@@ -103,7 +103,7 @@ impl Keeper {
     }
 
     /// Returns true if a message is stored under a subject that an agent may neither read nor write.
-    fn is_hidden(&self, stream: StreamId, seq: u64, rights: &dyn Rights) -> Result<bool, StepError> {
+    fn is_hidden(&self, stream: StreamId, seq: u64, rights: &dyn Permissions) -> Result<bool, StepError> {
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
         let is_open = |subject: RawFilter| rights.writes_all(&subject) || rights.readable(&subject) == Extent::All;
         Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::sender;
 
-use crate::keeper::Rights;
+use crate::keeper::Permissions;
 
 const VERSION: &[u8] = b"NATS/1.0";
 
@@ -71,7 +71,7 @@ pub(in crate::keeper) fn without_sender(block: Bytes) -> Bytes {
 }
 
 /// Returns the headers of a publish with its verified sender.
-pub(in crate::keeper) fn with_sender(block: &[u8], rights: &dyn Rights) -> Result<Bytes, ApiError> {
+pub(in crate::keeper) fn with_sender(block: &[u8], rights: &dyn Permissions) -> Result<Bytes, ApiError> {
     let name = rights.sender().ok_or_else(ApiError::not_permitted)?;
     sender::with(block, &name).map(Bytes::from).ok_or_else(ApiError::message_too_large)
 }

@@ -5,7 +5,7 @@ use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
 
 use crate::config::{Mappings, StreamConfig};
-use crate::keeper::{Author, Rights};
+use crate::keeper::{Author, Permissions};
 use crate::rows::StreamRow;
 
 /// Returns the agent with whose rights the mappings of a configuration will apply. `old` is the stream before an
@@ -17,7 +17,7 @@ pub(in crate::keeper) fn mapping_agent(
     config: &StreamConfig,
     filters: &[RawFilter],
     old: Option<&StreamRow>,
-    rights: &dyn Rights,
+    rights: &dyn Permissions,
 ) -> Result<Option<Box<str>>, ApiError> {
     let mappings = config.mappings()?;
     if mappings.iter().next().is_none() {
@@ -37,7 +37,7 @@ pub(in crate::keeper) fn mapping_agent(
 }
 
 /// Checks that an agent could move the messages itself.
-fn check_agent(mappings: &Mappings, filters: &[RawFilter], rights: &dyn Rights) -> Result<(), ApiError> {
+fn check_agent(mappings: &Mappings, filters: &[RawFilter], rights: &dyn Permissions) -> Result<(), ApiError> {
     let refusal = |lack: String| {
         let reason = format!("permission denied: 'subject_transform' or 'republish' needs the right to {lack}");
         Err(ApiError::new(ErrorKind::NotPermitted, reason))

@@ -17,7 +17,7 @@ use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::copies::path::check_expected_site;
 use crate::keeper::gate::{Admission, Publish, name_of};
-use crate::keeper::{Answer, Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Answer, Keeper, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::rows::Entry;
 
@@ -207,7 +207,7 @@ impl Keeper {
         prepared: &Prepared,
         results: &Results,
         ahead: Ahead,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), StepError> {
         let stream = prepared.admission.stream();
         let message = prepared.admission.message();
@@ -228,7 +228,7 @@ impl Keeper {
     pub(in crate::keeper) fn append_prepared(
         &mut self,
         prepared: &Prepared,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Receipt, StepError> {
         let Prepared { admission, rollup, due_ns, .. } = prepared;
         let stream = admission.stream();
@@ -349,7 +349,7 @@ impl Keeper {
         stream: StreamId,
         filter: &str,
         last: u64,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<ApiError, ApiError> {
         let is_reader = self.reads_all(stream, &parse_filter(filter)?, rights)?;
         Ok(if is_reader { ApiError::wrong_last_sequence(last) } else { ApiError::wrong_hidden_sequence() })

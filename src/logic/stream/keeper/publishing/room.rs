@@ -11,7 +11,7 @@ use crate::keeper::copies::path::without_stamps;
 use crate::keeper::gate::may_request;
 use crate::keeper::state::audit::Findings;
 use crate::keeper::state::catalog::{Catalog, Stream};
-use crate::keeper::{Keeper, Rights, StepError, StreamId};
+use crate::keeper::{Keeper, Permissions, StepError, StreamId};
 use crate::rows::Stored;
 
 /// Exceptions from the limits for one message.
@@ -269,7 +269,7 @@ impl Keeper {
 
     /// Returns the refusal of a publish above the quota. It names the largest stream to an agent that may ask about it.
     /// That is often a forgotten one of dead letters.
-    pub(in crate::keeper) fn quota_refusal(&mut self, rights: &dyn Rights, refused: StreamId) -> ApiError {
+    pub(in crate::keeper) fn quota_refusal(&mut self, rights: &dyn Permissions, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;
         let largest = catalog

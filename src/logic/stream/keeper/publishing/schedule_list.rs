@@ -10,7 +10,7 @@ use crate::clock::text_of;
 use crate::config::read_json;
 use crate::keeper::reading::search::{Search, optional_filter};
 use crate::keeper::requests::answers::merged;
-use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Keeper, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::limits::{SCHEDULE_PAGE_MAX, SCHEDULE_PAGE_SCANNED_MAX};
 use crate::rows::Entry;
@@ -87,7 +87,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         seq: u64,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Option<Value>, StepError> {
         let Some(entry) = self.entry(stream, seq)?.cloned() else { return Ok(None) };
         if !self.is_schedule(stream, &entry)? {

@@ -15,7 +15,7 @@ use super::latest::{Latest, are_literal};
 use super::search::optional_filter;
 use super::walk::Walk;
 use crate::keeper::publishing::messages::READ_AHEAD;
-use crate::keeper::{Address, Answer, Keeper, Operation, Owner, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Address, Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX};
 use crate::rows::Stored;
@@ -105,7 +105,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         which: &GetRequest,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress<BatchGet>, StepError> {
         let is_ambiguous = !which.last_by_subj.is_empty()
             || (!which.next_by_subj.is_empty() && !which.multi_last.is_empty())
@@ -149,7 +149,7 @@ impl Keeper {
     }
 
     /// Reads the matching messages in sequence. Then counts the later ones.
-    fn collect_next(&mut self, batch: &mut BatchGet, rights: &dyn Rights) -> Result<Progress<Outcome>, StepError> {
+    fn collect_next(&mut self, batch: &mut BatchGet, rights: &dyn Permissions) -> Result<Progress<Outcome>, StepError> {
         let stream = batch.stream;
         let last = self.state(stream)?.last.min(batch.up_to.unwrap_or(u64::MAX));
         let filters = Arc::clone(&batch.filters);
@@ -179,7 +179,7 @@ impl Keeper {
         &mut self,
         batch: &mut BatchGet,
         which: &GetRequest,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress<Outcome>, StepError> {
         let Some(sequences) = done!(self.find_latest(batch)?) else {
             return Ok(Progress::Done(Outcome::Status(TOO_MANY_RESULTS)));
@@ -233,7 +233,7 @@ impl Keeper {
         batch: &mut BatchGet,
         sequences: &[u64],
         known: &mut BTreeMap<u64, Stored>,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let stream = batch.stream;
         self.cache.visit(2 * sequences.len());

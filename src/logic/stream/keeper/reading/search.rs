@@ -10,7 +10,7 @@ use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
 
 use super::walk::{Matched, Walk};
-use crate::keeper::{Cache, Keeper, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Cache, Keeper, Permissions, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, INDEX_BLOCK};
 
 /// Number of comparisons in one step of a search.
@@ -156,12 +156,12 @@ pub(in crate::keeper) fn optional_filter(text: &str) -> Result<Vec<RawFilter>, A
 }
 
 /// Checks that an agent may read all messages that the filters match.
-pub(in crate::keeper) fn check_filters(rights: &dyn Rights, filters: &[RawFilter]) -> Result<(), ApiError> {
+pub(in crate::keeper) fn check_filters(rights: &dyn Permissions, filters: &[RawFilter]) -> Result<(), ApiError> {
     if filters.iter().all(|filter| rights.may_read(filter)) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
 /// Checks that an agent may read the messages of a subject.
-pub(in crate::keeper) fn check_subject(rights: &dyn Rights, subject: &str) -> Result<(), ApiError> {
+pub(in crate::keeper) fn check_subject(rights: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
     let filter = RawFilter::parse(subject.as_bytes()).map_err(|_| ApiError::not_permitted())?;
     check_filters(rights, &[filter])
 }

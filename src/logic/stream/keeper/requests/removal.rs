@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::keeper::{Answer, Keeper, Rights, Target};
+use crate::keeper::{Answer, Keeper, Permissions, Target};
 
 /// Deletion or purge of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum RemovalKind {
 }
 
 impl Keeper {
-    pub(in crate::keeper) fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Rights) {
+    pub(in crate::keeper) fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Permissions) {
         let by = rights.sender().unwrap_or_else(|| "a client without a name".to_owned());
         let removal = Box::new(Removal { stream: stream.to_owned(), by, kind });
         self.output.answers.push(Answer::new(Target::Log(removal), Bytes::new()));

@@ -21,7 +21,7 @@ use crate::keeper::publishing::mapping::mapping_agent;
 use crate::keeper::reading::search::{Search, check_filters, check_subject, optional_filter};
 use crate::keeper::retained::check_configurable;
 use crate::keeper::state::catalog::{Stream, config_bytes};
-use crate::keeper::{Keeper, Operation, Owner, Progress, RemovalKind, Rights, StepError, StreamId, done};
+use crate::keeper::{Keeper, Operation, Owner, Permissions, Progress, RemovalKind, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, SUBJECT_LIST_BYTES_MAX};
 use crate::rows::{Entry, StateRow, StreamRow};
@@ -81,7 +81,7 @@ impl Keeper {
         draft: &Draft,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
         done!(self.check_claim(&config.name, config.subjects_in(filters), rights)?);
         if config.sealed {
@@ -96,7 +96,7 @@ impl Keeper {
         &mut self,
         row: StreamRow,
         filters: Vec<RawFilter>,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<StreamId, ApiError> {
         let stream_id = self.put_new_stream(row, filters)?;
         self.copies().plan_sources(stream_id, Some(rights))?;
@@ -110,7 +110,7 @@ impl Keeper {
         draft: &Draft,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         if self.catalog.stream_count() + draft.added_streams >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
@@ -229,7 +229,7 @@ impl Keeper {
         stream_id: StreamId,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
         let old = self.catalog.stream(stream_id)?;
         let was = &old.row.config;
@@ -268,7 +268,7 @@ impl Keeper {
         stream_id: StreamId,
         new: StreamRow,
         filters: Vec<RawFilter>,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let mut stream = self.catalog.remove_stream(stream_id)?;
         let was = std::mem::replace(&mut stream.row.config, new.config);
@@ -288,7 +288,7 @@ impl Keeper {
     }
 
     /// Lets an update without changes take over the mappings of an agent that has lost its rights.
-    fn adopt_mappings(&mut self, id: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+    fn adopt_mappings(&mut self, id: StreamId, rights: &dyn Permissions) -> Result<(), ApiError> {
         let stream = self.catalog.stream_mut(id)?;
         let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), rights)?;
         if mapped_by != stream.row.mapped_by {
@@ -473,7 +473,7 @@ impl Keeper {
         &mut self,
         names_only: bool,
         query: &Query,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
         let fits = |stream: &Stream| {

@@ -1,10 +1,10 @@
 //! Connects the store of MQTT sessions to the ledger: it asks for memory, and derives the accounts from the sessions.
 
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 
 use super::clients::PACKET_ID_BYTES;
 use super::entry::Item;
-use super::filters::{Demand, Own, WANT_BYTES, filter_bytes};
+use super::filters::{Demand, OwnDemand, WANT_BYTES, filter_bytes};
 use super::subscriptions::bytes_of;
 use super::unused::UnusedFilter;
 use super::{Number, Sessions};
@@ -66,7 +66,7 @@ impl Sessions {
             self.end_unused(keeper, first);
         }
         let is_within_share = keeper.is_within_share(account, Resource::Memory, bytes, keeper.memory_bytes_max);
-        keeper.refuse_account(account, Room::SessionMemory, is_within_share);
+        keeper.refuse_account(account, StoreResource::SessionMemory, is_within_share);
         false
     }
 
@@ -93,7 +93,7 @@ impl Sessions {
     /// Stops following the retained messages of a filter, here or at a site.
     pub(super) fn end_unused(&mut self, keeper: &mut Keeper, UnusedFilter { peer, filter, .. }: UnusedFilter) {
         let Some(site) = peer else {
-            return self.change_filter(keeper, &filter, |holders| holders.own = Own::default());
+            return self.change_filter(keeper, &filter, |holders| holders.own = OwnDemand::default());
         };
         self.set_want(keeper, &filter, Demand { peer: site, ..Demand::default() });
         self.append_item(keeper, site, Item::Unfollowed(filter));

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::entry::Want;
+use super::entry::DemandLevel;
 use super::filters::{Holders, digest_of};
 use super::queues::{Amount, Queue, Slot};
 use super::subscriptions::want_of;
@@ -114,7 +114,10 @@ impl Sessions {
             findings.require(format_args!("{filter} has a holder"), !holders.is_empty());
             unused.replace(None, holders.own.unused(filter));
             for demand in &holders.peers {
-                findings.require(format_args!("a demand for {filter} wants something"), demand.want != Want::Nothing);
+                findings.require(
+                    format_args!("a demand for {filter} wants something"),
+                    demand.want != DemandLevel::Nothing,
+                );
                 unused.replace(None, demand.unused(filter));
                 let (wanted, digest) = of_peers.entry(demand.peer).or_default();
                 wanted.insert(filter.clone());

@@ -31,14 +31,14 @@ const SMALL_WILL_BYTES: u64 = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PacketId {
     /// The client has published with this id, and has not released it.
-    Unreleased(u16, Taken),
+    Unreleased(u16, PacketIdUse),
     /// The client has received a delivery with this id, and has not completed it.
     Releasing(u16),
 }
 
 /// Facts of the publish that has taken a packet id. Both are 0 in a row of 0.7.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Taken {
+pub(super) struct PacketIdUse {
     /// Hash of the message's contents.
     pub(super) fingerprint: u64,
     /// Time of the request. The keeper gets a request again after a failed commit, and knows it by this.
@@ -108,8 +108,8 @@ impl Client {
     }
 
     /// Returns the publish for which the client has not released a packet id.
-    pub(super) fn unreleased(&self, id: u16) -> Option<Taken> {
-        match self.packet_ids.range(PacketId::Unreleased(id, Taken::default())..).next()? {
+    pub(super) fn unreleased(&self, id: u16) -> Option<PacketIdUse> {
+        match self.packet_ids.range(PacketId::Unreleased(id, PacketIdUse::default())..).next()? {
             PacketId::Unreleased(found, taken) if *found == id => Some(*taken),
             _ => None,
         }
@@ -364,7 +364,7 @@ impl Sessions {
     }
 
     /// Sets the publish that has a packet id, or with `None` frees the id.
-    pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, taken: Option<Taken>) {
+    pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, taken: Option<PacketIdUse>) {
         if let Some(old) = self.clients.get(&number).and_then(|client| client.unreleased(id)) {
             self.set_packet_id(keeper, number, PacketId::Unreleased(id, old), false);
         }

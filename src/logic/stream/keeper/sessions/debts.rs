@@ -60,15 +60,15 @@ pub(super) struct Debt {
 }
 
 /// Time at which a debt is due, and its number.
-type Place = (Time, u64);
+type DueKey = (Time, u64);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Debts {
-    open: BTreeMap<Place, Debt>,
-    places: BTreeMap<Slot, Place>,
+    open: BTreeMap<DueKey, Debt>,
+    places: BTreeMap<Slot, DueKey>,
     last_number: u64,
     /// Paid debts, each with the number of its commit.
-    unconfirmed: VecDeque<(u64, Place, Debt)>,
+    unconfirmed: VecDeque<(u64, DueKey, Debt)>,
     /// Wills that have outlived a failed commit. The store decides the requests of that commit again.
     inherited: BTreeSet<(Arc<str>, u32)>,
 }
@@ -180,18 +180,18 @@ impl Debts {
         self.inherited.contains(will_of)
     }
 
-    fn insert(&mut self, place: Place, debt: Debt) {
+    fn insert(&mut self, place: DueKey, debt: Debt) {
         self.places.insert(debt.slot, place);
         self.open.insert(place, debt);
     }
 
-    fn remove(&mut self, slot: Slot) -> Option<(Place, Debt)> {
+    fn remove(&mut self, slot: Slot) -> Option<(DueKey, Debt)> {
         let place = self.places.remove(&slot)?;
         Some((place, self.open.remove(&place)?))
     }
 
     /// Removes an open debt, and credits its agent.
-    pub(super) fn cancel(&mut self, keeper: &mut Keeper, slot: Slot) -> Option<(Place, Debt)> {
+    pub(super) fn cancel(&mut self, keeper: &mut Keeper, slot: Slot) -> Option<(DueKey, Debt)> {
         let (place, debt) = self.remove(slot)?;
         keeper.ledger.credit(debt.agent, Resource::OwedWills, debt.bytes());
         Some((place, debt))

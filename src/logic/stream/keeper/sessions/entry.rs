@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::Takers;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, RawFilter};
 
 use crate::codec::{Read, Write as _};
@@ -16,9 +16,9 @@ use crate::keeper::bounds::ledger::AccountId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
     Nobody,
-    /// See [`Takers::Persistent`].
+    /// See [`StoredReceivers::Persistent`].
     Persistent,
-    /// See [`Takers::All`].
+    /// See [`StoredReceivers::All`].
     All,
     /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it
     /// changes the table.
@@ -31,7 +31,7 @@ pub(super) enum Audience {
 
 /// Demand of a store for the messages of a filter. Each variant includes the messages of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Want {
+pub(super) enum DemandLevel {
     #[default]
     Nothing,
     /// Only the last retained message of each topic. The filter has no subscriber now.
@@ -57,11 +57,11 @@ pub(super) enum Loss {
 impl Audience {
     pub(super) const ALL: [Self; 5] = [Self::Nobody, Self::Persistent, Self::All, Self::Value, Self::Silent];
 
-    pub(super) const fn of(takers: Takers) -> Self {
+    pub(super) const fn of(takers: StoredReceivers) -> Self {
         match takers {
-            Takers::None => Self::Nobody,
-            Takers::Persistent => Self::Persistent,
-            Takers::All => Self::All,
+            StoredReceivers::None => Self::Nobody,
+            StoredReceivers::Persistent => Self::Persistent,
+            StoredReceivers::All => Self::All,
         }
     }
 
@@ -70,7 +70,7 @@ impl Audience {
     }
 }
 
-impl Want {
+impl DemandLevel {
     pub(super) const ALL: [Self; 5] = [Self::Nothing, Self::Values, Self::Lossy, Self::Reliable, Self::Persistent];
 }
 
@@ -147,7 +147,7 @@ pub(super) enum Item {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WantChange {
     pub(super) filter: RawFilter,
-    pub(super) want: Want,
+    pub(super) want: DemandLevel,
     /// True if the store needs the filter's retained messages.
     pub(super) needs_values: bool,
     /// Name that pays for the filter. It is `None` if several names hold it, or if the store is of release 0.7.0. The
@@ -218,7 +218,7 @@ impl ForPeer {
             1 => Item::Message(variant(read, &Audience::ALL)?, variant(read, &Loss::ALL)?, body.slice_ref(read.0)),
             2 => Item::Want(WantChange {
                 filter: filter(read)?,
-                want: variant(read, &Want::ALL)?,
+                want: variant(read, &DemandLevel::ALL)?,
                 needs_values: read.number()? != 0,
                 payer: read.number().map(AccountId),
             }),

@@ -9,7 +9,7 @@ use glocal_core::mqtt::message::Message;
 use glocal_core::time::Time;
 
 use super::deliver::Offer;
-use super::entry::{Audience, Want};
+use super::entry::{Audience, DemandLevel};
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
@@ -74,7 +74,7 @@ impl Sessions {
             copied_bytes += encoded.len() as u64;
             keeper.cache.visit(8 + ids.len());
             if self.peers.contains_key(&number) {
-                let want = ids.last().and_then(|want| Want::ALL.get(usize::try_from(*want).ok()?));
+                let want = ids.last().and_then(|want| DemandLevel::ALL.get(usize::try_from(*want).ok()?));
                 self.offer_to_peer(keeper, number, want.copied().unwrap_or_default(), &fan_out, &message);
                 continue;
             }
@@ -132,7 +132,7 @@ impl Sessions {
         }
         // The home has every retained message.
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
-            receivers.extend(self.peers.keys().map(|home| (*home, Want::Values as u64)));
+            receivers.extend(self.peers.keys().map(|home| (*home, DemandLevel::Values as u64)));
         }
         keeper.cache.visit(4 * lookups + subscriptions_seen + receivers.len());
         receivers.retain(|(number, _)| *number >= fan_out.next);

@@ -9,7 +9,7 @@ use glocal_core::name::RawFilter;
 use siphasher::sip::SipHasher13;
 
 use super::Number;
-use super::entry::{Want, WantChange};
+use super::entry::{DemandLevel, WantChange};
 use super::unused::{Unused, UnusedFilter};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::limits::MQTT_STORED_FILTER_BYTES;
@@ -27,11 +27,11 @@ const DOLLAR: &str = "%24";
 
 /// Demand of this store's own clients, as its peers were told.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Own {
-    pub(super) want: Want,
+pub(super) struct OwnDemand {
+    pub(super) want: DemandLevel,
     /// At a site: true once it has got the home's retained messages for the filter.
     pub(super) is_synced: bool,
-    /// With [`Want::Values`]: time at which the last subscriber has left.
+    /// With [`DemandLevel::Values`]: time at which the last subscriber has left.
     pub(super) unused_ns: u64,
     /// Account of one of the subscribers, or of the last one.
     pub(super) payer: AccountId,
@@ -41,7 +41,7 @@ pub(super) struct Own {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Demand {
     pub(super) peer: Number,
-    pub(super) want: Want,
+    pub(super) want: DemandLevel,
     pub(super) payer: AccountId,
 }
 
@@ -58,36 +58,37 @@ struct Names {
 pub(super) struct Holders {
     /// Subscriptions of clients, each as its account, its session and its id.
     subscriptions: BTreeSet<(AccountId, Number, u64)>,
-    /// Number of these subscriptions for each [`Want`].
-    counts: [u32; Want::ALL.len()],
+    /// Number of these subscriptions for each [`DemandLevel`].
+    counts: [u32; DemandLevel::ALL.len()],
     pub(super) peers: Vec<Demand>,
-    pub(super) own: Own,
+    pub(super) own: OwnDemand,
 }
 
 /// Facts about the holders of a filter that peers and the broker learn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
-    pub(super) own: Own,
+    pub(super) own: OwnDemand,
     pub(super) interest: Interest,
     /// The peer with the highest demand for messages, and the next highest demand.
-    highest: (Want, Number),
-    second: Want,
+    highest: (DemandLevel, Number),
+    second: DemandLevel,
     names: Names,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Filters {
     pub(super) all: BTreeMap<RawFilter, Holders>,
-    /// Filters with [`Want::Values`].
+    /// Filters with [`DemandLevel::Values`].
     pub(super) unused: Unused,
 }
 
-impl Own {
+impl OwnDemand {
     /// Returns the entry in the index of unused filters, if the filter has no subscribers here.
     pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
         let seconds = if has_leading_wildcard(filter) { MQTT_WILDCARD_LINGER_SECONDS } else { MQTT_LINGER_SECONDS };
         let ends_ns = self.unused_ns.saturating_add(seconds * 1_000_000_000);
-        (self.want == Want::Values).then(|| (self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
+        (self.want == DemandLevel::Values)
+            .then(|| (self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
     }
 }
 
@@ -95,12 +96,12 @@ impl Demand {
     /// Returns the entry in the index of unused filters, if the filter has no subscribers at the peer.
     pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
         let unused = || UnusedFilter { peer: Some(self.peer), ends_ns: 0, filter: filter.clone() };
-        (self.want == Want::Values).then(|| (self.payer, unused()))
+        (self.want == DemandLevel::Values).then(|| (self.payer, unused()))
     }
 
     /// Returns its payer, and its memory in bytes.
     pub(super) fn charge(self) -> (AccountId, u64) {
-        (self.payer, if self.want == Want::Nothing { 0 } else { WANT_BYTES })
+        (self.payer, if self.want == DemandLevel::Nothing { 0 } else { WANT_BYTES })
     }
 }
 
@@ -122,7 +123,7 @@ impl Names {
 }
 
 impl Holders {
-    pub(super) fn add(&mut self, subscription: (AccountId, Number, u64), want: Want) {
+    pub(super) fn add(&mut self, subscription: (AccountId, Number, u64), want: DemandLevel) {
         if self.subscriptions.insert(subscription)
             && let Some(count) = self.counts.get_mut(want as usize)
         {
@@ -130,7 +131,7 @@ impl Holders {
         }
     }
 
-    pub(super) fn remove(&mut self, subscription: (AccountId, Number, u64), want: Want) {
+    pub(super) fn remove(&mut self, subscription: (AccountId, Number, u64), want: DemandLevel) {
         if self.subscriptions.remove(&subscription)
             && let Some(count) = self.counts.get_mut(want as usize)
         {
@@ -150,7 +151,7 @@ impl Holders {
 
     /// Returns the account that pays for the filter itself. It is one of its holders, who would pay as much alone.
     pub(super) fn payer(&self) -> AccountId {
-        let unused = || (self.own.want != Want::Nothing).then_some(self.own.payer);
+        let unused = || (self.own.want != DemandLevel::Nothing).then_some(self.own.payer);
         let of_peers = || self.peers.iter().map(|demand| demand.payer).min();
         self.subscriber().or_else(unused).or_else(of_peers).unwrap_or(AccountId::NOBODY)
     }
@@ -161,46 +162,49 @@ impl Holders {
 
     pub(super) fn set_demand(&mut self, new: Demand) {
         self.peers.retain(|demand| demand.peer != new.peer);
-        if new.want != Want::Nothing {
+        if new.want != DemandLevel::Nothing {
             self.peers.push(new);
         }
     }
 
     /// Returns the highest demand of the subscriptions.
-    pub(super) fn local_want(&self) -> Want {
-        let held = Want::ALL.into_iter().zip(self.counts).filter(|(_, count)| *count > 0);
+    pub(super) fn local_want(&self) -> DemandLevel {
+        let held = DemandLevel::ALL.into_iter().zip(self.counts).filter(|(_, count)| *count > 0);
         held.map(|(want, _)| want).max().unwrap_or_default()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.subscriptions.is_empty() && self.peers.is_empty() && self.own.want == Want::Nothing
+        self.subscriptions.is_empty() && self.peers.is_empty() && self.own.want == DemandLevel::Nothing
     }
 
     pub(super) fn summary(&self) -> Summary {
         let mut summary = Summary { own: self.own, ..Summary::default() };
-        let first = (self.own.want != Want::Nothing).then_some(self.own.payer);
+        let first = (self.own.want != DemandLevel::Nothing).then_some(self.own.payer);
         for name in first.into_iter().chain(self.subscriptions.last().map(|(account, ..)| *account)) {
             summary.names.add(name, None);
         }
         // Sites send all their retained messages, so a demand for values alone goes no further than the home.
-        for &Demand { peer: number, want, payer } in self.peers.iter().filter(|demand| demand.want > Want::Values) {
+        for &Demand { peer: number, want, payer } in
+            self.peers.iter().filter(|demand| demand.want > DemandLevel::Values)
+        {
             summary.names.add(payer, Some(number));
             summary.second = summary.second.max(want.min(summary.highest.0));
             summary.highest = summary.highest.max((want, number));
         }
         let of_peers = match summary.highest.0 {
-            Want::Nothing | Want::Values => Interest::NONE,
-            Want::Lossy | Want::Reliable => Interest::PEER,
-            Want::Persistent => Interest::PEER.with(Interest::PERSISTENT_AT_PEER),
+            DemandLevel::Nothing | DemandLevel::Values => Interest::NONE,
+            DemandLevel::Lossy | DemandLevel::Reliable => Interest::PEER,
+            DemandLevel::Persistent => Interest::PEER.with(Interest::PERSISTENT_AT_PEER),
         };
-        summary.interest = if self.local_want() == Want::Persistent { of_peers.with(Interest::HERE) } else { of_peers };
+        summary.interest =
+            if self.local_want() == DemandLevel::Persistent { of_peers.with(Interest::HERE) } else { of_peers };
         summary
     }
 }
 
 impl Summary {
     /// Returns the demand that a peer must know: that of this store's clients and of its other peers.
-    pub(super) fn toward(&self, peer: Number) -> Want {
+    pub(super) fn toward(&self, peer: Number) -> DemandLevel {
         let (highest, holder) = self.highest;
         self.own.want.max(if holder == peer { self.second } else { highest })
     }
@@ -270,8 +274,12 @@ pub(super) fn filter_bytes(filter: &RawFilter) -> u64 {
 }
 
 /// Returns the part of one demand in a digest. Both stores compute it, so it has no key.
-pub(super) fn digest_of(filter: &RawFilter, want: Want) -> u64 {
-    if want == Want::Nothing { 0 } else { SipHasher13::new_with_keys(want as u64, 0).hash(filter.as_str().as_bytes()) }
+pub(super) fn digest_of(filter: &RawFilter, want: DemandLevel) -> u64 {
+    if want == DemandLevel::Nothing {
+        0
+    } else {
+        SipHasher13::new_with_keys(want as u64, 0).hash(filter.as_str().as_bytes())
+    }
 }
 
 /// Returns true if MQTT hides a name from a filter that matches it.
@@ -303,7 +311,7 @@ mod tests {
                 if filter.matches(RawName::parse(name.as_bytes()).unwrap()) && !is_hidden(&filter, &name) {
                     expected.insert((1, id));
                 }
-                filters.all.entry(filter).or_default().add((AccountId::NOBODY, 1, id), Want::Lossy);
+                filters.all.entry(filter).or_default().add((AccountId::NOBODY, 1, id), DemandLevel::Lossy);
             }
             let mut found: Vec<(Number, u64)> = Vec::new();
             filters.find(&name, |holders| found.extend(holders.subscriptions()));
@@ -314,12 +322,12 @@ mod tests {
 
     #[test]
     fn a_peer_is_never_told_its_own_demand() {
-        let demands = [(1, Want::Lossy), (2, Want::Persistent), (3, Want::Values)];
+        let demands = [(1, DemandLevel::Lossy), (2, DemandLevel::Persistent), (3, DemandLevel::Values)];
         let peers = demands.map(|(peer, want)| Demand { peer, want, payer: AccountId(peer.into()) }).into();
         let holders = Holders { peers, ..Holders::default() };
         let payers = [1, 2, 3].map(|peer| holders.summary().payer_toward(peer));
         assert_eq!(payers, [Some(AccountId(2)), Some(AccountId(1)), None]);
         let toward = [1, 2, 3].map(|peer| holders.summary().toward(peer));
-        assert_eq!(toward, [Want::Persistent, Want::Lossy, Want::Persistent]);
+        assert_eq!(toward, [DemandLevel::Persistent, DemandLevel::Lossy, DemandLevel::Persistent]);
     }
 }

@@ -18,7 +18,7 @@ use super::peers::PEER_KEY;
 use super::publish::retain_for_broker;
 use super::{Sessions, table};
 use crate::keeper::bounds::ledger::Resource;
-use crate::keeper::{Answer, Keeper, Operation, Owner, Progress, Rights, StepError, Target};
+use crate::keeper::{Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, Target};
 use crate::key::{Key, Kind};
 use crate::rows::Stored;
 use crate::store::Row;
@@ -175,7 +175,7 @@ impl Keeper {
     pub(in crate::keeper) fn import_value(
         &mut self,
         message: &crate::protocol::Message,
-        administrator: &dyn Rights,
+        administrator: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let crate::protocol::Message { subject, ns, headers, payload, .. } = message.clone();
         let value = Stored { subject, ns, headers, payload };

@@ -17,7 +17,7 @@ use crate::limits::MQTT_STEP_ITEMS_MAX;
 
 /// Kinds of work. They take turns, so that none starves.
 #[derive(Clone, Copy, Debug, Default)]
-enum Turn {
+enum WorkKind {
     #[default]
     Send,
     Receive,
@@ -27,7 +27,7 @@ enum Turn {
 
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
-    turn: Turn,
+    turn: WorkKind,
     /// Sessions that have sent and received last.
     last_sender: Number,
     last_receiver: Number,
@@ -45,7 +45,7 @@ pub(super) struct Maintenance {
     pub(super) slowing_peer: Option<Number>,
 }
 
-impl Turn {
+impl WorkKind {
     const fn next(self) -> Self {
         match self {
             Self::Send => Self::Receive,
@@ -86,10 +86,10 @@ impl Sessions {
         }
         for _ in 0..4 {
             let has_worked = match self.maintenance.turn {
-                Turn::Send => self.send_next(keeper)?,
-                Turn::Receive => self.receive_next(keeper)?,
-                Turn::Timer => self.tend_next(keeper),
-                Turn::Clean => self.clean(keeper)?,
+                WorkKind::Send => self.send_next(keeper)?,
+                WorkKind::Receive => self.receive_next(keeper)?,
+                WorkKind::Timer => self.tend_next(keeper),
+                WorkKind::Clean => self.clean(keeper)?,
             };
             self.maintenance.turn = self.maintenance.turn.next();
             if has_worked {

@@ -47,7 +47,7 @@ mod wire;
 
 pub(in crate::keeper::sessions) use last_values::LastValue;
 use last_values::{LastValues, ValuesAtSite};
-use offer::Held;
+use offer::DelayedAcks;
 use receive::Receiving;
 use restore::Recovery;
 use send::Sending;
@@ -94,7 +94,7 @@ pub(super) struct Peer {
     pub(super) recovery: Recovery,
     pub(super) last_values: LastValues,
     values: ValuesAtSite,
-    held: Held,
+    held: DelayedAcks,
 }
 
 impl Peer {

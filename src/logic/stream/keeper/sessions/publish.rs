@@ -11,10 +11,10 @@ use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
 use serde_json::json;
 
 use super::authors::name_in;
-use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, Taken, no_memory};
+use super::clients::{FREE_PACKET_IDS, PACKET_ID_BYTES, PacketIdUse, no_memory};
 use super::entry::Audience;
 use super::fan_out::FanOut;
-use super::stale::{Way, tagged};
+use super::stale::{ArrivalPath, tagged};
 use super::table::{self, Outcome, Value, Write};
 use super::{Number, Sessions};
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
@@ -115,7 +115,7 @@ impl Sessions {
         let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
-            let taken = Taken { fingerprint: open.fingerprint, sent_at: publish.sent_at };
+            let taken = PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
             self.set_unreleased(keeper, source, open.id, Some(taken));
         }
         self.pass_on(keeper, fan_out, &outcome);
@@ -127,7 +127,7 @@ impl Sessions {
     fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
         let Some(known) = client.unreleased(open.id) else { return false };
-        let is_same_request = known == Taken { fingerprint: open.fingerprint, sent_at: publish.sent_at };
+        let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
         is_same_request || (open.is_duplicate && [0, open.fingerprint].contains(&known.fingerprint))
     }
 
@@ -143,7 +143,11 @@ impl Sessions {
         };
         // The value of another table has no connection, and keeps its writer.
         let agent = (message.writer != Some(Writer::default())).then(|| name_in(message.author, keeper.tenant_name()));
-        let way = if self.peers.contains_key(&fan_out.source) { Way::Peer(fan_out.source) } else { Way::Here };
+        let way = if self.peers.contains_key(&fan_out.source) {
+            ArrivalPath::Peer(fan_out.source)
+        } else {
+            ArrivalPath::Here
+        };
         let message = tagged(message, way);
         table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
     }
@@ -203,7 +207,7 @@ pub(super) fn retain_for_broker(
     if let Some(sessions) = &mut sessions {
         sessions.supersede_will(keeper, &written, agent, ns);
     }
-    let written = tagged(written, origin.map_or(Way::Here, Way::Broker));
+    let written = tagged(written, origin.map_or(ArrivalPath::Here, ArrivalPath::Broker));
     let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent) })?);
     match (outcome, sessions) {
         (Outcome::Refused(error), _) => return Err(error.into()),

@@ -40,7 +40,7 @@ pub(super) struct Slot {
 
 /// Entry that was read.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct ReadEntry {
     pub(super) slot: Slot,
     /// Value of the row. It is empty if the row is damaged.
     pub(super) value: Bytes,
@@ -119,9 +119,9 @@ impl Queue {
     }
 
     /// Returns the first entry from a sequence on.
-    pub(super) fn read(&self, cache: &Cache, number: Number, from: u64) -> Result<Option<Found>, MissingRows> {
+    pub(super) fn read(&self, cache: &Cache, number: Number, from: u64) -> Result<Option<ReadEntry>, MissingRows> {
         let found = read(cache, number, from, self.next)?;
-        Ok(found.map(|(seq, value)| Found { slot: self.slot(seq, &value), value }))
+        Ok(found.map(|(seq, value)| ReadEntry { slot: self.slot(seq, &value), value }))
     }
 
     pub(super) fn slot(&self, seq: u64, value: &Bytes) -> Slot {
@@ -200,7 +200,7 @@ impl Queues {
     }
 
     /// Returns the entry that the receiver gets next, and moves the cursor to it.
-    pub(super) fn peek(&mut self, keeper: &mut Keeper, number: Number) -> Result<Option<Found>, MissingRows> {
+    pub(super) fn peek(&mut self, keeper: &mut Keeper, number: Number) -> Result<Option<ReadEntry>, MissingRows> {
         let Some(queue) = self.all.get_mut(&number) else { return Ok(None) };
         let found = queue.read(&keeper.cache, number, queue.cursor)?;
         queue.cursor = found.as_ref().map_or(queue.next, |found| found.slot.seq);

@@ -18,10 +18,10 @@ use glocal_core::mqtt::stored::{Notice, Subscription, Will};
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 
-use super::clients::{Client, PacketId, StoredWill, Taken};
-use super::entry::{Audience, Want, filter, variant};
+use super::clients::{Client, PacketId, PacketIdUse, StoredWill};
+use super::entry::{Audience, DemandLevel, filter, variant};
 use super::fan_out::FanOut;
-use super::filters::{Demand, Own};
+use super::filters::{Demand, OwnDemand};
 use super::peers::{LastValue, Peer};
 use super::queues::QUEUE_TABLE;
 use super::scan::OwedValues;
@@ -70,9 +70,9 @@ impl Keeper {
         self.put_session_row(SUBSCRIPTION_TABLE, (number.into(), id), write);
     }
 
-    pub(super) fn store_own(&mut self, filter: &RawFilter, own: Own) {
+    pub(super) fn store_own(&mut self, filter: &RawFilter, own: OwnDemand) {
         let hash = self.catalog.hash(filter.as_str());
-        let write = (own.want != Want::Nothing).then_some(|out: &mut Vec<u8>| {
+        let write = (own.want != DemandLevel::Nothing).then_some(|out: &mut Vec<u8>| {
             out.bytes(filter.as_str().as_bytes())
                 .number(own.want as u64)
                 .number(own.is_synced.into())
@@ -96,7 +96,7 @@ impl Keeper {
 
     pub(super) fn store_want(&mut self, filter: &RawFilter, Demand { peer: number, want, payer }: Demand) {
         let id = self.catalog.hash(filter.as_str()).low;
-        let write = (want != Want::Nothing).then_some(|out: &mut Vec<u8>| {
+        let write = (want != DemandLevel::Nothing).then_some(|out: &mut Vec<u8>| {
             _ = out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0);
         });
         self.put_session_row(WANT_TABLE, (number.into(), id), write);
@@ -146,7 +146,7 @@ impl PacketId {
     pub(super) fn store(self, keeper: &mut Keeper, number: Number, is_used: bool) {
         let (b, taken) = match self {
             Self::Unreleased(id, taken) => (u64::from(id), taken),
-            Self::Releasing(id) => (RELEASING | u64::from(id), Taken::default()),
+            Self::Releasing(id) => (RELEASING | u64::from(id), PacketIdUse::default()),
         };
         let write = |out: &mut Vec<u8>| {
             out.push(0);
@@ -161,7 +161,7 @@ impl PacketId {
     fn decode(key: Key, read: &mut Read<'_>) -> Option<Self> {
         let id = u16::try_from(key.b & !RELEASING).ok()?;
         let fingerprint = read.number().and_then(|_| read.number()).unwrap_or(0);
-        let taken = Taken { fingerprint, sent_at: Time(read.number().unwrap_or(0)) };
+        let taken = PacketIdUse { fingerprint, sent_at: Time(read.number().unwrap_or(0)) };
         Some(if key.b & RELEASING == 0 { Self::Unreleased(id, taken) } else { Self::Releasing(id) })
     }
 }
@@ -233,7 +233,7 @@ impl Sessions {
             }
             WANT_TABLE => {
                 let filter = filter(read)?;
-                let want = variant(read, &Want::ALL)?;
+                let want = variant(read, &DemandLevel::ALL)?;
                 let payer = read.number().map_or(self.account_of(number), AccountId);
                 self.load_want(&filter, Demand { peer: number, want, payer });
             }
@@ -261,12 +261,12 @@ impl Sessions {
 
     fn load_own(&mut self, read: &mut Read<'_>) -> Option<()> {
         let filter = filter(read)?;
-        let want = variant(read, &Want::ALL)?;
+        let want = variant(read, &DemandLevel::ALL)?;
         let is_synced = read.number()? != 0;
         let unused_ns = read.number()?;
         let last_payer = read.number().map_or(AccountId::NOBODY, AccountId);
         let holders = self.holders(&filter);
-        let own = Own { want, is_synced, unused_ns, payer: holders.subscriber().unwrap_or(last_payer) };
+        let own = OwnDemand { want, is_synced, unused_ns, payer: holders.subscriber().unwrap_or(last_payer) };
         holders.own = own;
         self.filters.unused.replace(None, own.unused(&filter));
         Some(())
@@ -303,13 +303,13 @@ impl Sessions {
         let mut interests = Vec::new();
         for (filter, holders) in &mut self.filters.all {
             let local = holders.local_want();
-            if keeper.sites.all.is_empty() && holders.own.want == Want::Nothing {
+            if keeper.sites.all.is_empty() && holders.own.want == DemandLevel::Nothing {
                 // Without sites, this demand has no row.
                 holders.own.want = local;
                 holders.own.payer = holders.subscriber().unwrap_or(AccountId::NOBODY);
             }
             // Clean sessions have ended with the broker.
-            if holders.own.want != local && (holders.own.want, local) != (Want::Values, Want::Nothing) {
+            if holders.own.want != local && (holders.own.want, local) != (DemandLevel::Values, DemandLevel::Nothing) {
                 self.maintenance.unreviewed.push(filter.clone());
             }
             interests.push((filter.clone(), holders.summary().interest));

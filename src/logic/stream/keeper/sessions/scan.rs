@@ -27,7 +27,7 @@ use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MA
 const MQTT_NOTED_SCANS_MAX: usize = 16;
 
 /// Payer of a scan, and its position among that payer's scans.
-type Place = (AccountId, u64);
+type ScanKey = (AccountId, u64);
 
 #[derive(Debug)]
 struct Scan {
@@ -43,13 +43,13 @@ struct Scan {
 /// Scans of one session. They run one after the other, and their payers take turns.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    in_order: BTreeMap<Place, Scan>,
+    in_order: BTreeMap<ScanKey, Scan>,
     /// Places by id.
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, ScanKey>,
     /// Place of the scan that runs, or that has run last.
-    current: Place,
+    current: ScanKey,
     last_position: u64,
-    pace: Pace,
+    pace: ScanPacing,
 }
 
 /// Retained messages that a session has yet to get.
@@ -64,7 +64,7 @@ pub(super) struct OwedValues {
 /// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is
 /// sent, so they never crowd out a message.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ScanPacing {
     entries: usize,
     bytes: usize,
     /// Sequence that the queue's cursor must reach first.
@@ -115,7 +115,7 @@ impl Scans {
     }
 }
 
-impl Pace {
+impl ScanPacing {
     pub(super) const fn is_open(&self, cursor: u64) -> bool {
         cursor >= self.mark
     }

@@ -5,7 +5,7 @@
 //! present value. They change nothing.
 //!
 //! The home dates each connection by its own clock, from the age that comes with a message. That lacks the latency of
-//! the link, so the home judges only messages that have come another [`Way`] than the value. On one way, they arrive in
+//! the link, so the home judges only messages that have come another [`ArrivalPath`] than the value. On one way, they arrive in
 //! their order.
 //!
 //! Two connections of a client can outlive a cut. So a message is not stale if it was published just now, unless it is
@@ -30,12 +30,12 @@ use crate::rows::Stored;
 /// in a cut.
 const MQTT_PROMPT_MS_MAX: u64 = 1_000;
 
-/// Number of the low bits that the table keeps of a connection's number. The high ones name its [`Way`].
+/// Number of the low bits that the table keeps of a connection's number. The high ones name its [`ArrivalPath`].
 const CONNECTION_BITS: u32 = 16;
 
 /// Way on which a message has reached this store.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Way {
+pub(super) enum ArrivalPath {
     Here,
     /// The queue of the peer session with this number.
     Peer(Number),
@@ -44,11 +44,11 @@ pub(super) enum Way {
 }
 
 /// Returns a message with its way in the number of its connection, as the table stores it.
-pub(super) fn tagged(message: Message<'_>, way: Way) -> Message<'_> {
+pub(super) fn tagged(message: Message<'_>, way: ArrivalPath) -> Message<'_> {
     let tag = match way {
-        Way::Here => 0,
-        Way::Peer(number) => number << 2 | 1,
-        Way::Broker(broker) => broker.0 << 2 | 2,
+        ArrivalPath::Here => 0,
+        ArrivalPath::Peer(number) => number << 2 | 1,
+        ArrivalPath::Broker(broker) => broker.0 << 2 | 2,
     };
     let Some(writer) = message.writer.filter(|writer| *writer != Writer::default()) else { return message };
     let connection = tag << CONNECTION_BITS | writer.connection & ((1 << CONNECTION_BITS) - 1);

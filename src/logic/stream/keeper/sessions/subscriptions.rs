@@ -4,8 +4,8 @@
 use glocal_core::mqtt::stored::{Attachment, Event, NewSubscription, Notice, Subscription};
 use glocal_core::name::RawFilter;
 
-use super::entry::{Item, Want, WantChange};
-use super::filters::{Holders, Own, Summary, filter_bytes};
+use super::entry::{DemandLevel, Item, WantChange};
+use super::filters::{Holders, OwnDemand, Summary, filter_bytes};
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Keeper, Progress};
@@ -177,32 +177,32 @@ impl Sessions {
         let told = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
         let changed = self.peers.keys().copied().filter(|peer| told(&before, *peer) != told(&after, *peer));
         for peer in changed.collect::<Vec<_>>() {
-            let needs_values = keeper.site().is_some() && before.own.want == Want::Nothing;
+            let needs_values = keeper.site().is_some() && before.own.want == DemandLevel::Nothing;
             let change = after.change_for(peer, filter, needs_values);
             // The end of a demand names its last payer, who is then its author in the queue.
-            let payer = if change.want == Want::Nothing { before.payer_toward(peer) } else { change.payer };
+            let payer = if change.want == DemandLevel::Nothing { before.payer_toward(peer) } else { change.payer };
             self.append_item(keeper, peer, Item::Want(WantChange { payer, ..change }));
         }
     }
 }
 
 /// Returns the demand of this store's own clients after a change.
-fn next_own(keeper: &Keeper, holders: &Holders) -> Own {
+fn next_own(keeper: &Keeper, holders: &Holders) -> OwnDemand {
     let own = holders.own;
     match holders.local_want() {
-        Want::Nothing if keeper.site().is_none() || own.want == Want::Nothing => Own::default(),
-        Want::Nothing if own.want == Want::Values => own,
+        DemandLevel::Nothing if keeper.site().is_none() || own.want == DemandLevel::Nothing => OwnDemand::default(),
+        DemandLevel::Nothing if own.want == DemandLevel::Values => own,
         // A sleeping device finds its values in a cut only if the site has gone on following them.
-        Want::Nothing => Own { want: Want::Values, unused_ns: keeper.clock.ns, ..own },
-        want => Own { want, unused_ns: 0, payer: holders.subscriber().unwrap_or(own.payer), ..own },
+        DemandLevel::Nothing => OwnDemand { want: DemandLevel::Values, unused_ns: keeper.clock.ns, ..own },
+        want => OwnDemand { want, unused_ns: 0, payer: holders.subscriber().unwrap_or(own.payer), ..own },
     }
 }
 
-pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) -> Want {
+pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) -> DemandLevel {
     match (subscription.qos(), is_persistent) {
-        (0, _) => Want::Lossy,
-        (_, false) => Want::Reliable,
-        (_, true) => Want::Persistent,
+        (0, _) => DemandLevel::Lossy,
+        (_, false) => DemandLevel::Reliable,
+        (_, true) => DemandLevel::Persistent,
     }
 }
 

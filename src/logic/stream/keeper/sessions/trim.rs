@@ -14,7 +14,7 @@ use glocal_core::name::Class;
 
 use super::authors::Authors;
 use super::entry::{ForClient, ForPeer, Item};
-use super::queues::{Amount, Found, Queue};
+use super::queues::{Amount, Queue, ReadEntry};
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Resource, fair_level};
 use crate::keeper::writers::percent_of;
@@ -243,7 +243,7 @@ impl Sessions {
     }
 
     /// Deletes an entry because of a limit.
-    fn drop_entry(&mut self, keeper: &mut Keeper, number: Number, found: &Found) {
+    fn drop_entry(&mut self, keeper: &mut Keeper, number: Number, found: &ReadEntry) {
         let Some(peer) = self.peers.get_mut(&number) else {
             let entry = ForClient::decode(&found.value);
             self.remove_undelivered(keeper, number, found.slot, entry.as_ref());

@@ -15,7 +15,7 @@ use glocal_core::jetstream::ErrorKind;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::class_of;
 use glocal_core::mqtt::message::{Mark, Message, Writer, marked};
-use glocal_core::mqtt::stored::{Publish, StoreState, Takers};
+use glocal_core::mqtt::stored::{Publish, StoreState, StoredReceivers};
 use glocal_core::time::Time;
 
 use super::authors::name_in;
@@ -53,7 +53,7 @@ impl Sessions {
         let will_of = (Arc::clone(key), connection);
         if !is_published && !self.debts.has_inherited(&will_of) {
             let [here, elsewhere] = match [publish.here, publish.elsewhere] {
-                [Takers::None, _] if will.writer.is_some() => [Audience::Value, Audience::Silent],
+                [StoredReceivers::None, _] if will.writer.is_some() => [Audience::Value, Audience::Silent],
                 takers => takers.map(Audience::of),
             };
             let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns_at(publish.sent_at), here, elsewhere, 0);
@@ -87,7 +87,7 @@ impl Sessions {
 
         // Streams, other protocols and other brokers get a live copy.
         let live = Answer::new(Target::Republished(will.name.into()), Bytes::copy_from_slice(will.payload));
-        let headers = marked(will.headers, Mark { takers: Takers::All, session: 0, id: 0 }).into();
+        let headers = marked(will.headers, Mark { takers: StoredReceivers::All, session: 0, id: 0 }).into();
         keeper.output.answers.push(Answer { headers, ..live });
     }
 

@@ -1,7 +1,7 @@
 //! A site's backlog has owners, and a site makes room in time.
 
 use glocal_core::mqtt::ANSWER_PREFIX;
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, PLANT, Stores, origin};
@@ -75,7 +75,7 @@ fn a_flood_in_a_cut_leaves_the_neighbours_what_they_have_written_in_a_day() {
         let [refusal] = &stores.homes[PLANT].keeper.survey_refusals(now)[..] else { panic!() };
         assert_eq!(
             (refusal.room, refusal.is_within_share, &refusal.clients.names[..]),
-            (Room::Backlog, false, &["greedy".to_owned()][..])
+            (StoreResource::Backlog, false, &["greedy".to_owned()][..])
         );
 
         assert_eq!(
@@ -206,7 +206,7 @@ fn a_site_trims_before_a_small_disk_is_full() {
 /// Rights of a site whose broker knows that the home stores the subjects below `moved`.
 struct Informed;
 
-impl Rights for Informed {
+impl Permissions for Informed {
     fn is_own(&self) -> bool {
         true
     }

@@ -8,7 +8,7 @@ use glocal_core::name::{NodeId, TenantId};
 use super::devices::Devices;
 use super::stores::{Agent, HOME, MILL, PLANT, Stores, origin, site};
 use super::*;
-use crate::protocol::{Request, Want};
+use crate::protocol::{Request, RequestPurpose};
 
 /// Lets each region write `r.<region>.>` and read `o.<region>.>`, and everybody write the `more` names.
 pub(super) fn confine(stores: &mut Stores, is_confined: bool, more: &[&str]) {
@@ -98,7 +98,7 @@ fn a_definition_lets_a_site_keep_one_mirror_of_its_bucket() {
         // The mill's name, further mirrors, and a purge in the name of the definition's author.
         send(
             &mut stores,
-            Request { store: "mill".to_owned(), created_ns: u64::MAX, want: Want::Messages, ..copy.clone() },
+            Request { store: "mill".to_owned(), created_ns: u64::MAX, want: RequestPurpose::Messages, ..copy.clone() },
         );
         let mill = stores.ask(HOME, "CONSUMER.LIST.KV_c", &json!({})).to_string();
         assert_eq!(mill.contains(&crate::protocol::consumer_name("mill", "KV_c", 0)), !is_confined);

@@ -20,7 +20,7 @@ impl Store {
     }
 }
 
-impl Rights for Store {
+impl Permissions for Store {
     fn is_own(&self) -> bool {
         true
     }
@@ -29,8 +29,8 @@ impl Rights for Store {
         true
     }
 
-    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
-        (creator == "hq/alice").then(|| Arc::new(self.clone()) as Arc<dyn Rights>)
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Permissions>> {
+        (creator == "hq/alice").then(|| Arc::new(self.clone()) as Arc<dyn Permissions>)
     }
 
     fn may_read(&self, filter: &RawFilter) -> bool {
@@ -46,7 +46,7 @@ impl Rights for Store {
 #[derive(Clone)]
 pub(super) struct Copier {
     pub(super) request: Request,
-    pub(super) rights: Arc<dyn Rights>,
+    pub(super) rights: Arc<dyn Permissions>,
     /// Sequence and payload of each message, in the order of arrival.
     pub(super) messages: Vec<(u64, String)>,
     pub(super) lag: u64,

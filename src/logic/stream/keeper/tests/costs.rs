@@ -13,7 +13,7 @@ fn log_messages() -> u64 {
 
 /// Publishes without replies, with one commit for 512 messages.
 pub(super) fn fill(home: &mut Home, subjects: impl Iterator<Item = String>) {
-    let rights: Arc<dyn Rights> = Arc::new(All);
+    let rights: Arc<dyn Permissions> = Arc::new(All);
     for (number, subject) in subjects.enumerate() {
         let rights = Arc::clone(&rights);
         let empty = Bytes::new;

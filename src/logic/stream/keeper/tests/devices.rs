@@ -8,7 +8,7 @@ use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{
     Acknowledgement, Attachment, Delivery, End, Ended, Enqueued, Event, NewSubscription, Notice, Open, OpenId, Publish,
-    Request, Subscription, Takers, Will, packet_id,
+    Request, StoredReceivers, Subscription, Will, packet_id,
 };
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::name::Class;
@@ -24,7 +24,7 @@ pub(super) struct Checks {
     pub(super) revoked: Mutex<BTreeSet<&'static str>>,
 }
 
-impl Rights for Checks {
+impl Permissions for Checks {
     fn is_own(&self) -> bool {
         true
     }
@@ -183,7 +183,7 @@ impl Devices {
         for home in &mut stores.homes {
             home.mqtt = Some(terms);
             home.keeper.set_mqtt(home.mqtt);
-            home.keeper.set_rights(Arc::clone(&checks) as Arc<dyn Rights>);
+            home.keeper.set_rights(Arc::clone(&checks) as Arc<dyn Permissions>);
             home.run(None);
         }
         let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), ended: None, answer: None };
@@ -259,7 +259,7 @@ impl Devices {
     pub(super) fn send(&mut self, number: usize, Packet { name, payload, qos, is_retained, id }: Packet<'_>) -> Value {
         let device = &self.all[number];
         let message = Message { qos, ..device.message(name, payload, is_retained) }.encode().into();
-        let takers = if is_retained { Takers::All } else { Takers::Persistent };
+        let takers = if is_retained { StoredReceivers::All } else { StoredReceivers::Persistent };
         let publish = Publish {
             message,
             here: takers,

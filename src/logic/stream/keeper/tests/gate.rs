@@ -38,7 +38,7 @@ impl Rules {
         *self.writes.lock().unwrap() = filters(&format!("mine.> $JS.API.STREAM.*.mine {writes}"));
     }
 
-    fn of(self: &Arc<Self>, name: &'static str) -> Arc<dyn Rights> {
+    fn of(self: &Arc<Self>, name: &'static str) -> Arc<dyn Permissions> {
         Arc::new(Ruled { name, rules: Arc::clone(self) })
     }
 
@@ -63,7 +63,7 @@ impl Ruled {
     }
 }
 
-impl Rights for Ruled {
+impl Permissions for Ruled {
     fn is_own(&self) -> bool {
         true
     }
@@ -92,7 +92,7 @@ impl Rights for Ruled {
         self.name == "anna"
     }
 
-    fn of_agent(&self, name: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, name: &str) -> Option<Arc<dyn Permissions>> {
         Some(self.rules.of(if name == "eve" { "eve" } else { "anna" }))
     }
 

@@ -13,7 +13,7 @@ pub(super) struct Restricted {
     pub(super) is_own: bool,
 }
 
-impl Rights for Restricted {
+impl Permissions for Restricted {
     fn is_own(&self) -> bool {
         self.is_own
     }
@@ -74,7 +74,7 @@ fn a_refusal_for_the_quota_names_the_dead_letters_only_to_the_tenant() {
     let mut home = queue(json!({ "metadata": { "glocal.dead_letter": "dead" } }));
     home.publish("dead", "letter");
     home.keeper.quota.bytes = 50;
-    let mut description = |rights: Arc<dyn Rights>| {
+    let mut description = |rights: Arc<dyn Permissions>| {
         home.rights = rights;
         home.publish_with("q", "", "job")["error"]["description"].clone()
     };

@@ -15,7 +15,7 @@ fn covers(rules: &[&str], filter: &str) -> bool {
     rules.iter().any(|rule| parse(rule).covers(&parse(filter)))
 }
 
-impl Rights for Ruled {
+impl Permissions for Ruled {
     fn is_own(&self) -> bool {
         true
     }
@@ -33,7 +33,7 @@ impl Rights for Ruled {
     }
 }
 
-fn writer(name: &'static str, writes: &'static [&'static str]) -> Arc<dyn Rights> {
+fn writer(name: &'static str, writes: &'static [&'static str]) -> Arc<dyn Permissions> {
     Arc::new(Ruled { name, writes, reads: &[] })
 }
 
@@ -99,7 +99,7 @@ fn a_condition_on_a_joined_subject_tells_nothing_to_a_writer_of_one_name() {
 #[test]
 fn an_id_on_a_joined_subject_suppresses_only_what_its_sender_could_write() {
     let mut home = mapped(&["in.*", "more"], "in.*", "joined");
-    let mut is_duplicate = |rights: Arc<dyn Rights>, name: &str, id: &str| {
+    let mut is_duplicate = |rights: Arc<dyn Permissions>, name: &str, id: &str| {
         home.rights = rights;
         home.publish_with(name, &format!("Nats-Msg-Id: {id}"), "")["duplicate"] == true
     };

@@ -5,7 +5,7 @@ use super::*;
 /// Rights of a store that republishes.
 struct Store;
 
-impl Rights for Store {
+impl Permissions for Store {
     fn is_own(&self) -> bool {
         true
     }

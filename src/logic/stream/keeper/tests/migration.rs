@@ -5,7 +5,7 @@ use crate::protocol::{Message, MigrationBatch};
 
 struct Administrator;
 
-impl Rights for Administrator {
+impl Permissions for Administrator {
     fn is_own(&self) -> bool {
         true
     }

@@ -9,7 +9,7 @@ use glocal_core::name::SiteName;
 use super::copier::{Copier, Store};
 use super::*;
 use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, RESUMPTIONS_MAX};
-use crate::protocol::{Assembly, Mode, Reply, Restart, Start, Want};
+use crate::protocol::{Assembly, Mode, Reply, RequestPurpose, Restart, Start};
 
 /// Returns a site with the stream `S` on `s.>`. It checks its rows after each step.
 fn site(mut config: Value) -> Home {
@@ -456,7 +456,7 @@ fn clients_can_see_and_delete_the_consumer_of_a_copy_but_not_use_it() {
     second.request.created_ns = 1;
     second.catch_up(&mut home);
     assert!(second.refusal.is_none() && consumers(&mut home)[0]["name"] != name);
-    second.request.want = Want::End;
+    second.request.want = RequestPurpose::End;
     assert!(second.confirm(&mut home).is_empty() && consumers(&mut home).is_empty());
 }
 

@@ -10,11 +10,11 @@ struct Marked {
     read: &'static [&'static str],
 }
 
-fn watcher(name: &'static str) -> Arc<dyn Rights> {
+fn watcher(name: &'static str) -> Arc<dyn Permissions> {
     Arc::new(Marked { name, read: &["$KV.b.>"] })
 }
 
-impl Rights for Marked {
+impl Permissions for Marked {
     fn is_own(&self) -> bool {
         true
     }

@@ -11,19 +11,19 @@ struct Only {
     filters: Vec<RawFilter>,
 }
 
-fn only(author: Author<'static>, filters: &[&str]) -> Arc<dyn Rights> {
+fn only(author: Author<'static>, filters: &[&str]) -> Arc<dyn Permissions> {
     Arc::new(Only { author, filters: filters.iter().map(|text| RawFilter::parse(text.as_bytes()).unwrap()).collect() })
 }
 
-fn agent(name: &'static str, filters: &[&str]) -> Arc<dyn Rights> {
+fn agent(name: &'static str, filters: &[&str]) -> Arc<dyn Permissions> {
     only(Author::Agent(name), filters)
 }
 
-fn guest(tenant: &'static str) -> Arc<dyn Rights> {
+fn guest(tenant: &'static str) -> Arc<dyn Permissions> {
     only(Author::Guest(tenant), &["s.in.>"])
 }
 
-impl Rights for Only {
+impl Permissions for Only {
     fn is_own(&self) -> bool {
         matches!(self.author, Author::Agent(_))
     }
@@ -62,7 +62,7 @@ fn home() -> Home {
 }
 
 /// Publishes with an id. Returns the confirmed sequence, and true for a duplicate.
-fn publish_id(home: &mut Home, rights: &Arc<dyn Rights>, subject: &str, id: &str) -> (u64, bool) {
+fn publish_id(home: &mut Home, rights: &Arc<dyn Permissions>, subject: &str, id: &str) -> (u64, bool) {
     home.rights = Arc::clone(rights);
     let answer = home.publish_with(subject, &format!("Nats-Msg-Id: {id}"), "");
     (answer["seq"].as_u64().unwrap(), answer["duplicate"] == true)
@@ -83,7 +83,7 @@ fn each_tenant_has_its_own_ids() {
 #[test]
 fn an_id_of_a_narrow_agent_suppresses_only_what_it_could_write() {
     let mut home = home();
-    let wide: Arc<dyn Rights> = Arc::new(All);
+    let wide: Arc<dyn Permissions> = Arc::new(All);
     let [one, other] = ["one", "other"].map(|name| agent(name, &["s.in.>"]));
     assert_eq!(publish_id(&mut home, &one, "s.in.x", "a"), (1, false));
     assert_eq!(publish_id(&mut home, &one, "s.in.y", "a"), (1, true));
@@ -111,7 +111,7 @@ fn ids_of_earlier_releases_count_for_every_sender() {
     *home.rows.iter_mut().find(|(key, _)| key.kind == Kind::Ids).unwrap().1 = row.into();
     home.restart();
 
-    let owner: Arc<dyn Rights> = Arc::new(All);
+    let owner: Arc<dyn Permissions> = Arc::new(All);
     assert_eq!(publish_id(&mut home, &owner, "s.in.x", "new"), (2, false));
     home.restart();
     for sender in [&owner, &guest("beta"), &agent("one", &["s.in.y"])] {

@@ -1,12 +1,12 @@
 //! The record of refusals for the operator: whose fault each one is, and how long it lasts.
 
 use glocal_core::limits::PROBLEM_RECENT_MS;
-use glocal_core::outcome::Room;
+use glocal_core::outcome::StoreResource;
 
 use super::*;
 
 /// Returns room, share, lasting and clients of each recent refusal.
-fn refusals(home: &mut Home) -> Vec<(Room, bool, bool, String)> {
+fn refusals(home: &mut Home) -> Vec<(StoreResource, bool, bool, String)> {
     let reports = home.keeper.survey_refusals(home.now().time);
     reports.into_iter().map(|of| (of.room, of.is_within_share, of.is_lasting, of.clients.to_string())).collect()
 }
@@ -29,8 +29,9 @@ fn a_quota_that_another_stream_has_filled_is_a_failure_until_there_is_room() {
     home.create("files", json!({ "subjects": ["files"] }));
     while !is_refused(&mut home, "plant/filler", "files", 500) {}
     assert!(is_refused(&mut home, "plant/press", "readings", 500));
-    let each =
-        |is_lasting| ["plant/press", "plant/filler"].map(|name| (Room::Quota, true, is_lasting, name.to_owned()));
+    let each = |is_lasting| {
+        ["plant/press", "plant/filler"].map(|name| (StoreResource::Quota, true, is_lasting, name.to_owned()))
+    };
     assert_eq!(refusals(&mut home), each(true), "each stream has its own clients");
     home.pass(PROBLEM_RECENT_MS - 1);
     assert!(refusals(&mut home)[0].2, "time alone ends no cause");
@@ -64,7 +65,11 @@ fn a_limit_of_the_owner_or_a_huge_message_is_the_clients_own_affair() {
     assert!(home.ask("STREAM.CREATE.large", &above_quota)["error"].is_object());
     let found: Vec<_> =
         refusals(&mut home).into_iter().map(|(room, is_within, _, names)| (room, is_within, names)).collect();
-    let expected = [(Room::Quota, "plant/camera"), (Room::Stream, "plant/packer"), (Room::Request, "hq/alice")];
+    let expected = [
+        (StoreResource::Quota, "plant/camera"),
+        (StoreResource::Stream, "plant/packer"),
+        (StoreResource::Request, "hq/alice"),
+    ];
     assert_eq!(found, expected.map(|(room, name)| (room, false, name.to_owned())));
 }
 

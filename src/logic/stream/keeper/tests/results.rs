@@ -95,7 +95,7 @@ fn a_refused_result_finishes_no_job() {
 /// Agent that lacks one of three rights.
 struct Lacks(&'static str);
 
-impl Rights for Lacks {
+impl Permissions for Lacks {
     fn is_own(&self) -> bool {
         self.0 != "own"
     }

@@ -10,7 +10,7 @@ use crate::keeper::writers::WRITER_HEADER;
 /// Agent that may use all names but those below `secret`, as its broker's rules see them.
 struct NoSecrets;
 
-impl Rights for NoSecrets {
+impl Permissions for NoSecrets {
     fn is_own(&self) -> bool {
         true
     }

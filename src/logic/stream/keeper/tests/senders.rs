@@ -11,7 +11,7 @@ const FORGED: &str = "glocal-sender: evil\r\nGlocal-Sender: evil";
 
 struct Alice;
 
-impl Rights for Alice {
+impl Permissions for Alice {
     fn is_own(&self) -> bool {
         true
     }

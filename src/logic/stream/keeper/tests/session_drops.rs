@@ -2,7 +2,7 @@
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{Publish, Request, Takers};
+use glocal_core::mqtt::stored::{Publish, Request, StoredReceivers};
 use glocal_core::name::Class;
 
 use super::devices::{Devices, Packet};
@@ -50,8 +50,8 @@ fn a_store_that_cannot_work_owes_no_message_with_qos_0() {
     for qos in [0, 0, 1] {
         let request = Request::Publish(Publish {
             message: Message { qos, name: "state", ..Message::default() }.encode().into(),
-            here: Takers::All,
-            elsewhere: Takers::All,
+            here: StoredReceivers::All,
+            elsewhere: StoredReceivers::All,
             key: None,
             packet_id: None,
             is_arrival: false,

@@ -23,7 +23,7 @@ pub(super) fn small_stores(terms: MqttTerms) -> Devices {
     devices
 }
 
-fn agent(name: &'static str) -> Arc<dyn Rights> {
+fn agent(name: &'static str) -> Arc<dyn Permissions> {
     Arc::new(Narrow { name, filter: ">", others: ">" })
 }
 
@@ -564,5 +564,5 @@ fn a_name_that_keeps_making_sessions_is_refused_above_its_share() {
     let home = &mut devices.stores.homes[HOME];
     let refusals = home.keeper.survey_refusals(home.now().time);
     let found: Vec<_> = refusals.iter().map(|refusal| (refusal.room, refusal.is_within_share)).collect();
-    assert_eq!(found, [(glocal_core::outcome::Room::SessionMemory, false)]);
+    assert_eq!(found, [(glocal_core::outcome::StoreResource::SessionMemory, false)]);
 }

@@ -20,7 +20,7 @@ pub(super) struct Agent {
     pub(super) denied: &'static str,
 }
 
-impl Rights for Agent {
+impl Permissions for Agent {
     fn is_own(&self) -> bool {
         true
     }
@@ -50,7 +50,7 @@ pub(super) struct Peer {
     from: std::sync::atomic::AtomicUsize,
 }
 
-impl Rights for Peer {
+impl Permissions for Peer {
     fn is_own(&self) -> bool {
         true
     }
@@ -67,14 +67,14 @@ impl Rights for Peer {
         site(self.from.load(Ordering::Relaxed))
     }
 
-    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Rights>> {
+    fn of_agent(&self, creator: &str) -> Option<Arc<dyn Permissions>> {
         let is_known = creator == "bob"
             || creator.contains('/')
             || (creator == "alice" && !self.has_revoked_alice.load(Ordering::Relaxed));
         let denied = if self.denies_x.load(Ordering::Relaxed) { "x." } else { " " };
         let denied = if self.denies_purges.load(Ordering::Relaxed) { "$JS.API.STREAM.PURGE." } else { denied };
         let name = if creator == "bob" { "bob" } else { "alice" };
-        is_known.then(|| Arc::new(Agent { name, denied }) as Arc<dyn Rights>)
+        is_known.then(|| Arc::new(Agent { name, denied }) as Arc<dyn Permissions>)
     }
 
     fn may_read(&self, _: &RawFilter) -> bool {
@@ -122,7 +122,7 @@ pub(super) struct Stores {
     pub(super) homes: [Home; 3],
     pub(super) peer: Arc<Peer>,
     /// Sender of the requests between stores, instead of `peer`.
-    pub(super) sender: Option<Arc<dyn Rights>>,
+    pub(super) sender: Option<Arc<dyn Permissions>>,
     /// Sites in the bundle.
     sites: Vec<usize>,
     /// Rights of the sites. Only the home knows them, because a thief would ignore them.
@@ -252,7 +252,7 @@ impl Stores {
                     headers: Bytes::new(),
                     payload: answer.payload,
                     reply: Some(Address { inbox, origin: BrokerIndex(5), token: from as u64 }),
-                    rights: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Rights>),
+                    rights: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Permissions>),
                     mqtt: None,
                 }))
             }

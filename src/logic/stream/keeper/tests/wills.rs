@@ -3,7 +3,7 @@
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::message::{Message, Provenance, Writer};
-use glocal_core::mqtt::stored::{Publish, Request, Takers};
+use glocal_core::mqtt::stored::{Publish, Request, StoredReceivers};
 use glocal_core::mqtt::{RETAIN_REQUEST, Retained};
 
 use super::devices::Devices;
@@ -51,7 +51,7 @@ impl Devices {
         Writer { client: 1, connection: connection.number, age_ms: now_ms - connection.began_ms }
     }
 
-    fn packet(&self, connection: Connection, message: Message<'_>, takers: Takers) -> Publish {
+    fn packet(&self, connection: Connection, message: Message<'_>, takers: StoredReceivers) -> Publish {
         let device = &self.all[connection.device];
         Publish {
             message: Message { qos: 1, author: device.name.as_bytes(), ..message }.encode().into(),
@@ -68,11 +68,11 @@ impl Devices {
     fn say(&mut self, connection: Connection, payload: &str) {
         let writer = Some(self.writer(connection));
         let message = Message { writer, name: TOPIC, payload: payload.as_bytes(), ..Message::default() };
-        self.request(connection.device, Request::Publish(self.packet(connection, message, Takers::All)));
+        self.request(connection.device, Request::Publish(self.packet(connection, message, StoredReceivers::All)));
         self.pass(100);
     }
 
-    fn will(&self, connection: Connection, takers: Takers) -> Request {
+    fn will(&self, connection: Connection, takers: StoredReceivers) -> Request {
         let writer = Some(self.writer(connection));
         let will = Message { writer, is_will: true, name: TOPIC, payload: b"offline", ..Message::default() };
         Request::Will { publish: self.packet(connection, will, takers), connection: connection.number }
@@ -80,7 +80,7 @@ impl Devices {
 
     fn lose(&mut self, connection: Connection) {
         self.disconnect(connection.device);
-        self.request(connection.device, self.will(connection, Takers::All));
+        self.request(connection.device, self.will(connection, StoredReceivers::All));
         self.pass(100);
     }
 
@@ -120,7 +120,12 @@ impl Devices {
 #[test]
 fn a_will_waits_for_room_on_the_disk() {
     // Without takers, the connection has known that the store is full.
-    let kinds = [(true, Takers::All), (true, Takers::None), (false, Takers::All), (false, Takers::None)];
+    let kinds = [
+        (true, StoredReceivers::All),
+        (true, StoredReceivers::None),
+        (false, StoredReceivers::All),
+        (false, StoredReceivers::None),
+    ];
     for (store, (is_stored, takers)) in [HOME, PLANT].into_iter().flat_map(|store| kinds.map(|kind| (store, kind))) {
         let (mut devices, viewers) = Devices::watched();
         let press = devices.begin(store, is_stored);
@@ -169,7 +174,7 @@ fn a_will_is_queued_once_after_a_failed_commit() {
         let press = devices.begin(HOME, is_stored);
         devices.say(press, "online");
         devices.disconnect(press.device);
-        let will = devices.will(press, Takers::All);
+        let will = devices.will(press, StoredReceivers::All);
         if was_full {
             devices.keeper(HOME).is_full = true;
             devices.request(press.device, will.clone());
@@ -273,7 +278,7 @@ fn owed_wills_keep_their_limit_and_a_revoked_client_has_none() {
         let will = Message { is_will: true, name: "status.large", payload: &[b'x'; 10_000], ..Message::default() };
         devices.request(
             press.device,
-            Request::Will { publish: devices.packet(press, will, Takers::All), connection: number },
+            Request::Will { publish: devices.packet(press, will, StoredReceivers::All), connection: number },
         );
     }
     assert_eq!(devices.dropped(DropReason::Memory), 6, "one agent gets half of the room at most");

@@ -45,7 +45,7 @@ pub(crate) struct Read {
 }
 
 /// Message with its payload still in the read buffer.
-struct Found {
+struct BufferedMessage {
     sid: usize,
     payload: Range<usize>,
     item: Item,
@@ -54,7 +54,7 @@ struct Found {
 /// Removes every complete operation from `buffer`.
 pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
     let mut read = Read::default();
-    let mut found: Vec<Found> = Vec::new();
+    let mut found: Vec<BufferedMessage> = Vec::new();
     let mut used = 0;
     read.missing = loop {
         let rest = buffer.get(used..).unwrap_or_default();
@@ -76,7 +76,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
                 // The payload is the last part, before the line's end.
                 let end = used - 2;
                 let sid = decimal(sid).and_then(|sid| usize::try_from(sid).ok());
-                found.extend(sid.map(|sid| Found {
+                found.extend(sid.map(|sid| BufferedMessage {
                     sid,
                     payload: end - payload.len()..end,
                     item: Item {
@@ -90,7 +90,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
         }
     };
     let taken = buffer.split_to(used).freeze();
-    for Found { sid, payload, item } in found {
+    for BufferedMessage { sid, payload, item } in found {
         let item = Item { payload: taken.slice(payload), ..item };
         match read.batches.iter_mut().find(|(known, _)| *known == sid) {
             Some((_, items)) => items.push(item),

@@ -75,7 +75,7 @@ fn of_broker(view: &View<'_>) -> Vec<Remark> {
         .collect()
 }
 
-fn of_proxy(found: proxies::Found) -> Vec<(Reason, String)> {
+fn of_proxy(found: proxies::RecordFile) -> Vec<(Reason, String)> {
     let (name, file) = (&found.name, shell_word(found.file.as_os_str().as_encoded_bytes()));
     if !found.is_running() {
         let text = format!(
@@ -91,7 +91,7 @@ fn of_proxy(found: proxies::Found) -> Vec<(Reason, String)> {
         )];
     };
     let (problems_max, chars_max) = PROXY_PROBLEMS_MAX;
-    let describe = |trouble: &proxies::Trouble| {
+    let describe = |trouble: &proxies::ProxyProblem| {
         let reason = if trouble.is_critical { Reason::ProxyFailing } else { Reason::ProxyFlawed };
         let text: String = trouble.text.chars().filter(|letter| !letter.is_control()).take(chars_max).collect();
         (reason, format!("the proxy {name}: {text}"))

@@ -30,12 +30,12 @@ fn no_observer_has_a_problem_with_a_broker_within_its_period() {
     let mut site = home(|_| ());
     site.store.owners.get_mut(&ACME).unwrap().lost_stores.insert(None, vec![PLANT.to_owned()]);
     for mut facts in [
-        lost(Standing::Controller, true, Some(BrokerState::CutOff)),
-        lost(Standing::Controller, false, Some(BrokerState::Silent)),
-        lost(Standing::Controller, true, Some(BrokerState::NeverCalled)),
-        lost(Standing::Follower { reaches_controller: false }, true, None),
-        lost(Standing::Alone, true, None),
-        lost(Standing::Alone, false, None),
+        lost(ControllerRelation::Controller, true, Some(BrokerState::CutOff)),
+        lost(ControllerRelation::Controller, false, Some(BrokerState::Silent)),
+        lost(ControllerRelation::Controller, true, Some(BrokerState::NeverCalled)),
+        lost(ControllerRelation::Follower { reaches_controller: false }, true, None),
+        lost(ControllerRelation::Alone, true, None),
+        lost(ControllerRelation::Alone, false, None),
         home(|survey| survey.copies.push((ACME, copy(CopyState::Unreachable, true, 9_000_000)))),
         site,
     ] {
@@ -48,7 +48,7 @@ fn no_observer_has_a_problem_with_a_broker_within_its_period() {
 #[test]
 fn refusals_and_a_dedicated_connection_are_critical_when_the_period_is_over() {
     for (lasted_ms, expected) in [(59_999, Level::Warning), (60_000, Level::Critical)] {
-        let mut facts = running(Standing::Alone);
+        let mut facts = running(ControllerRelation::Alone);
         facts.grace.fabric_ms = 60_000;
         facts.incidents.push(Incident { lasted_ms, ..Incident::new(IncidentKind::Denied(Deny::Unreachable), 1, 0) });
         let failed = vec![("acme".to_owned(), Outage { since_ms: lasted_ms, ..Outage::default() })];
@@ -61,7 +61,7 @@ fn refusals_and_a_dedicated_connection_are_critical_when_the_period_is_over() {
 
 #[test]
 fn failed_commits_are_critical_when_the_period_of_the_database_is_over() {
-    let mut facts = running(Standing::Alone);
+    let mut facts = running(ControllerRelation::Alone);
     facts.incidents.push(Incident::new(IncidentKind::FailedCommits, 1, 0));
     assert_eq!(levels(&facts), [(Level::Critical, Reason::CommitsFailed)]);
     facts.grace.away.insert(crate::context::problems::absences::DATABASE.to_owned(), 30);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use glocal_controller::issuer::{Lack, Straggler};
+use glocal_controller::issuer::{MissingStep, Straggler};
 use glocal_core::name::TenantId;
 use glocal_core::time::UnixTime;
 use glocal_fabric::inspect::date;
@@ -21,7 +21,7 @@ use crate::shared::terminal::output::{self, counted};
 
 /// Longest wait for the brokers that are about to renew.
 const BROKERS_PATIENCE: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Report {
     rekey: Rekey,
@@ -54,11 +54,11 @@ impl Report {
         let deadline = Instant::now() + BROKERS_PATIENCE;
         loop {
             let report = Self::of(control, rekey.clone())?;
-            let awaits_broker = report.stragglers.iter().any(|one| !one.is_agent && one.lack <= Lack::Root);
+            let awaits_broker = report.stragglers.iter().any(|one| !one.is_agent && one.lack <= MissingStep::Root);
             if !awaits_broker || !rekey.is_open() || !control.installation.is_running() || Instant::now() > deadline {
                 return Ok(Self { contexts, ..report });
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -118,10 +118,10 @@ impl Report {
     pub(super) fn document(&self) -> Value {
         let one = |one: &Straggler| {
             let needs = match one.lack {
-                Lack::Renewal => "renewal",
-                Lack::Root => "root",
-                Lack::Files => "files",
-                Lack::Token => "token",
+                MissingStep::Renewal => "renewal",
+                MissingStep::Root => "root",
+                MissingStep::Files => "files",
+                MissingStep::Token => "token",
             };
             json!({"name": one.name, "kind": kind(one), "needs": needs, "last_seen": one.last_seen.map(date)})
         };
@@ -196,13 +196,13 @@ const fn kind(straggler: &Straggler) -> &'static str {
 
 const fn remedy(straggler: &Straggler) -> &'static str {
     match (straggler.lack, straggler.is_agent) {
-        (Lack::Renewal, true) => {
+        (MissingStep::Renewal, true) => {
             "a renewal: 'glocal renew', or within an hour by itself; for a device of a list, 'glocal enrol'"
         }
-        (Lack::Root, true) => "the new root: 'glocal renew --force' of this release, with a writable root.pem",
-        (Lack::Renewal | Lack::Root, false) => "a call to the controller, with this release",
-        (Lack::Files, true) => "its new files from fabric/agents, and then 'glocal renew --force'",
-        (Lack::Files, false) => "its new files from fabric/nodes",
-        (Lack::Token, _) => "a new token, because its key is not on record",
+        (MissingStep::Root, true) => "the new root: 'glocal renew --force' of this release, with a writable root.pem",
+        (MissingStep::Renewal | MissingStep::Root, false) => "a call to the controller, with this release",
+        (MissingStep::Files, true) => "its new files from fabric/agents, and then 'glocal renew --force'",
+        (MissingStep::Files, false) => "its new files from fabric/nodes",
+        (MissingStep::Token, _) => "a new token, because its key is not on record",
     }
 }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use glocal_controller::directory::reports::{self, Standing};
+use glocal_controller::directory::reports::{self, Membership};
 use glocal_controller::directory::{Change, Changed};
 use glocal_core::access::bundle::{PAUSED_SITES, Site};
 use glocal_core::time::UnixTime;
@@ -27,16 +27,16 @@ const QUIET: Duration = Duration::from_secs(5);
 const BACKLOG_PATIENCE: Duration = Duration::from_secs(30);
 /// Length of a pause, in seconds. It outlasts all waits within it.
 const PAUSE_SECONDS: i64 = 120;
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The sites that a change removes.
 pub(super) struct Drain<'d> {
     control: &'d Control,
-    sites: Vec<Leaving<'d>>,
+    sites: Vec<LeavingSite<'d>>,
     is_forced: bool,
 }
 
-struct Leaving<'p> {
+struct LeavingSite<'p> {
     tenant: &'p TenantPlan,
     site: &'p Site,
     broker: &'p NodePlan,
@@ -60,12 +60,17 @@ impl<'d> Drain<'d> {
             let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
             for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
                 let broker = site.broker().filter(|broker| next.site_at(broker).is_none());
-                sites.extend(broker.and_then(|broker| old.node(broker)).map(|broker| Leaving { tenant, site, broker }));
+                sites.extend(broker.and_then(|broker| old.node(broker)).map(|broker| LeavingSite {
+                    tenant,
+                    site,
+                    broker,
+                }));
             }
         }
         if !sites.is_empty() {
             let bundle = control.directory.bundle()?;
-            sites.retain(|one| reports::standing(&control.directory, old, &bundle, one.broker) != Standing::NotJoined);
+            sites
+                .retain(|one| reports::standing(&control.directory, old, &bundle, one.broker) != Membership::NotJoined);
         }
         Ok(Self { control, sites, is_forced })
     }
@@ -113,7 +118,7 @@ impl<'d> Drain<'d> {
     /// Fails unless the brokers have learned of the removal. Otherwise they store again after the pause, and nobody
     /// collects that.
     pub(super) fn confirm(&self, changed: &Changed) -> anyhow::Result<()> {
-        for Leaving { tenant, site, broker } in &self.sites {
+        for LeavingSite { tenant, site, broker } in &self.sites {
             let (name, id, broker) = (&site.name, &tenant.id, &broker.id);
             let text = format!(
                 "stored MQTT sessions of site {name} of {id}, and streams that no home collects, stay on {broker}"
@@ -145,7 +150,7 @@ impl<'d> Drain<'d> {
         Err(with_hint(anyhow!("messages may be left at a site"), hint))
     }
 
-    fn can_pause(&self, one: &Leaving<'_>) -> bool {
+    fn can_pause(&self, one: &LeavingSite<'_>) -> bool {
         let report = reports::read(&self.control.directory, &one.broker.id);
         one.broker.is_controller() || report.is_some_and(|report| report.extensions.contains(&PAUSED_SITES))
     }
@@ -169,7 +174,7 @@ impl<'d> Drain<'d> {
         lacking()
     }
 
-    fn lacking<'l>(&self, sites: impl Iterator<Item = &'l Leaving<'l>>, version: u64, what: &str) -> Vec<String> {
+    fn lacking<'l>(&self, sites: impl Iterator<Item = &'l LeavingSite<'l>>, version: u64, what: &str) -> Vec<String> {
         let has_it = |broker: &NodePlan| {
             let report = reports::read(&self.control.directory, &broker.id);
             broker.is_controller() || report.is_some_and(|report| report.version >= version)
@@ -192,14 +197,14 @@ impl<'d> Drain<'d> {
             if is_hopeless || is_overdue || quiet_since.elapsed() > QUIET {
                 return [lasting, passing, Vec::from_iter(self.end_of_pause())].concat();
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Returns an obstacle if the pause has not lasted.
     fn end_of_pause(&self) -> Option<String> {
         let bundle = self.control.directory.bundle().ok();
-        let is_paused = |one: &Leaving<'_>| {
+        let is_paused = |one: &LeavingSite<'_>| {
             let section = bundle.as_ref().and_then(|bundle| bundle.section(one.tenant.id.as_str()));
             section.and_then(|section| section.pause_of(&one.site.name)).is_some_and(|end| now() < end)
         };
@@ -219,7 +224,7 @@ impl<'d> Drain<'d> {
     fn survey(&self, with_queues: bool) -> Obstacles {
         let bundle = self.control.directory.bundle().ok();
         let mut found = Obstacles::default();
-        for Leaving { tenant, site: Site { name, .. }, .. } in &self.sites {
+        for LeavingSite { tenant, site: Site { name, .. }, .. } in &self.sites {
             let title = format!("site {name} of {}", tenant.id);
             let Some(status) = status_of_home(self.control, tenant) else {
                 found
@@ -250,7 +255,7 @@ fn poll(patience: Duration, condition: impl Fn() -> bool) -> bool {
         if began.elapsed() > patience {
             return false;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }

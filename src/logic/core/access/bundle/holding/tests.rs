@@ -5,13 +5,17 @@ use crate::fixtures::{label, section};
 const DAY: i64 = BUNDLE_AWAIT_SECONDS_MAX;
 const NOW: UnixTime = UnixTime(1_000);
 
-fn piece(tenant: &str, edges: &[&str], mark: u8) -> Piece {
+fn piece(tenant: &str, edges: &[&str], mark: u8) -> EncodedSection {
     let mut digest = [mark; 32];
     digest.iter_mut().zip(tenant.bytes()).for_each(|(to, from)| *to = from);
-    Piece { section: Arc::new(section(tenant, edges)), digest, bytes: Bytes::copy_from_slice(tenant.as_bytes()) }
+    EncodedSection {
+        section: Arc::new(section(tenant, edges)),
+        digest,
+        bytes: Bytes::copy_from_slice(tenant.as_bytes()),
+    }
 }
 
-fn signed(version: u64, pieces: &[Piece]) -> SignedHead {
+fn signed(version: u64, pieces: &[EncodedSection]) -> SignedHead {
     let mut head = head_for(&["e1", "e2"]);
     head.version = version;
     head.list(pieces.iter().map(|piece| (piece.digest, &*piece.section)));
@@ -21,8 +25,8 @@ fn signed(version: u64, pieces: &[Piece]) -> SignedHead {
     SignedHead { head, digest, bytes, signature: Bytes::new(), certificate: Bytes::new() }
 }
 
-fn holding(version: u64, pieces: &[Piece]) -> Holding {
-    Holding::new(signed(version, pieces), pieces.to_vec()).unwrap()
+fn holding(version: u64, pieces: &[EncodedSection]) -> HeldBundle {
+    HeldBundle::new(signed(version, pieces), pieces.to_vec()).unwrap()
 }
 
 #[test]
@@ -39,22 +43,22 @@ fn heads_are_ordered_and_two_of_one_version_are_distinguished() {
         })
     };
     let fabric = held.signed().head.fabric.to_string();
-    assert_eq!(of(6, 6, 1, &fabric), Standing::Newer);
-    assert_eq!(of(1, 1, 2, &fabric), Standing::Newer, "the epoch comes first");
-    assert_eq!(of(4, 4, 1, &fabric), Standing::Older);
-    assert_eq!(of(5, 5, 1, &fabric), Standing::Same);
-    assert_eq!(of(5, 9, 1, &fabric), Standing::Equivocates);
-    assert_eq!(of(6, 6, 1, "elsewhere"), Standing::Foreign);
-    assert_eq!(of(u64::MAX, 1, 0, &fabric), Standing::Older, "a high version of an old epoch is old");
+    assert_eq!(of(6, 6, 1, &fabric), HeadRelation::Newer);
+    assert_eq!(of(1, 1, 2, &fabric), HeadRelation::Newer, "the epoch comes first");
+    assert_eq!(of(4, 4, 1, &fabric), HeadRelation::Older);
+    assert_eq!(of(5, 5, 1, &fabric), HeadRelation::Same);
+    assert_eq!(of(5, 9, 1, &fabric), HeadRelation::Equivocates);
+    assert_eq!(of(6, 6, 1, "elsewhere"), HeadRelation::Foreign);
+    assert_eq!(of(u64::MAX, 1, 0, &fabric), HeadRelation::Older, "a high version of an old epoch is old");
 }
 
 /// Returns the holding after a newer head has arrived without sections. Neighbours that do not carry the tenants send
 /// it so.
-fn with_head(held: &Holding, version: u64, pieces: &[Piece], now: UnixTime) -> Holding {
+fn with_head(held: &HeldBundle, version: u64, pieces: &[EncodedSection], now: UnixTime) -> HeldBundle {
     held.renewed(signed(version, pieces), Vec::new(), false, now).unwrap()
 }
 
-fn awaited(held: &Holding) -> Vec<(&str, i64, bool)> {
+fn awaited(held: &HeldBundle) -> Vec<(&str, i64, bool)> {
     held.awaited().map(|of| (of.tenant.as_str(), of.until.0, of.ended)).collect()
 }
 
@@ -164,7 +168,7 @@ fn awaited_sections_survive_a_restart_with_their_deadline() {
     let again = |at: i64| {
         let signed = SignedHead::clone(next.signed());
         let pieces = next.pieces().cloned().collect();
-        Holding::new(signed, pieces).unwrap().restored(next.earlier().to_vec(), UnixTime(at)).unwrap()
+        HeldBundle::new(signed, pieces).unwrap().restored(next.earlier().to_vec(), UnixTime(at)).unwrap()
     };
     assert!(again(NOW.0 + 5).bundle().edge_allows(&label("e1"), "acme"));
     assert_eq!(awaited(&again(NOW.0 + 5)), [("acme", NOW.0 + DAY, false)]);
@@ -179,12 +183,12 @@ fn awaited_sections_survive_a_restart_with_their_deadline() {
 fn heads_that_are_kept_for_awaited_sections_have_a_limit() {
     let tenants = ["a", "b", "c"];
     let mut all: Vec<_> = tenants.iter().map(|tenant| piece(tenant, &["e1"], 1)).collect();
-    let large = |version, pieces: &[Piece]| {
+    let large = |version, pieces: &[EncodedSection]| {
         let mut signed = signed(version, pieces);
         signed.bytes = Bytes::from(vec![0; BUNDLE_EARLIER_BYTES_MAX / 2]);
         signed
     };
-    let mut held = Holding::new(large(1, &all), all.clone()).unwrap();
+    let mut held = HeldBundle::new(large(1, &all), all.clone()).unwrap();
     for (at, version) in (0..tenants.len()).zip(2..) {
         all[at] = piece(tenants[at], &[], 2);
         held = held.renewed(large(version, &all), Vec::new(), false, NOW).unwrap();

@@ -1,7 +1,7 @@
 //! Chooses the copies and probes to send, at each tick and after each response of a target.
 
 use super::target::Outlook;
-use super::{Accepted, Budget, Due, FirstHop, Outgoing, Route, Sending, Step, Wanted};
+use super::{Accepted, Budget, Due, FirstHop, MessageTarget, Outgoing, Route, Sending, Step};
 use crate::mesh::routes::BrokerIndex;
 use crate::time::Time;
 
@@ -41,7 +41,7 @@ impl<M: Clone, R> Outgoing<M, R> {
     }
 
     /// Releases the waiting copies of a new message that share their first hop with one that leaves now.
-    pub(super) fn join_steps(&mut self, accepted: &mut Accepted<M>, wanted: &[Wanted], now: Time) {
+    pub(super) fn join_steps(&mut self, accepted: &mut Accepted<M>, wanted: &[MessageTarget], now: Time) {
         let leaving = wanted.iter().zip(&accepted.steps).filter(|(_, step)| step.is_some());
         for way in leaving.filter_map(|(one, _)| one.way) {
             self.release_over(way, accepted.seq, now, &mut accepted.earlier);

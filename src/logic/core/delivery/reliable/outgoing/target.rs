@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::flight_limit::FlightLimit;
 use super::probing::Probing;
 use super::waiters::Waiters;
-use super::{FirstHop, Groups, Route, Step, Wanted};
+use super::{FirstHop, Groups, MessageTarget, Route, Step};
 use crate::delivery::reliable::window::Window;
 use crate::limits::{RELIABLE_FULL_LANE_MS, RELIABLE_GIVE_UP_MS, RELIABLE_SILENT_MS_MAX};
 use crate::time::Time;
@@ -96,7 +96,7 @@ impl Target {
     }
 
     /// Adds a copy. Returns its additional fields if it must be sent at once.
-    pub(super) fn add(&mut self, seq: u64, bytes: usize, wanted: &Wanted, now: Time) -> Option<Step> {
+    pub(super) fn add(&mut self, seq: u64, bytes: usize, wanted: &MessageTarget, now: Time) -> Option<Step> {
         if self.copies.is_empty() {
             // The time without copies does not count as silence of the target.
             self.last_acknowledgement = now;

@@ -238,12 +238,12 @@ fn a_leading_frame_goes_before_other_classes_but_takes_at_most_half() {
     let mut lanes = ClassLanes::new(ClassConfig { weights: [100, 1, 1, 1], ..ClassConfig::new(1 << 20) });
     let _ = lanes.push(Class::Live, named(b'a', 2_000), ZERO);
     let _ = lanes.pop_slice(1_000, ZERO, &mut Vec::new(), &mut Drops::new());
-    let _ = lanes.push(Class::Ctrl, named(b'i', 50).pinned_as(Order::Leading), ZERO);
+    let _ = lanes.push(Class::Ctrl, named(b'i', 50).pinned_as(Placement::Leading), ZERO);
     let _ = lanes.push(Class::Live, named(b'b', 50), ZERO);
     assert_eq!(drain(&mut lanes, ZERO).0[..50], [b'i'; 50]);
 
     for _ in 0..100 {
-        let _ = lanes.push(Class::Ctrl, named(b'i', 1_000).pinned_as(Order::Leading), ZERO);
+        let _ = lanes.push(Class::Ctrl, named(b'i', 1_000).pinned_as(Placement::Leading), ZERO);
         let _ = lanes.push(Class::Live, named(b'a', 1_000), ZERO);
     }
     let (bytes, _) = drain(&mut lanes, ZERO);

@@ -5,7 +5,7 @@
 //! faster while the fastest packet of each round did not wait. A queue takes it away again. `path_micros` is the round
 //! trip without a queue of the sender's own.
 
-use super::round::Round;
+use super::round::RoundSample;
 
 /// The first headroom, and the queue that counts as none, as parts of the round trip.
 const FIRST_ONE_IN: u64 = 64;
@@ -33,22 +33,22 @@ impl Headroom {
     }
 
     /// Notes how much the round trips of a round with a full window differed.
-    pub(super) fn measure_jitter(&mut self, round: &Round, path_micros: u64) {
+    pub(super) fn measure_jitter(&mut self, round: &RoundSample, path_micros: u64) {
         let jitter_micros = round.jitter_micros().min(path_micros);
         self.jitter_micros = (self.jitter_micros * 7 + jitter_micros) / 8;
     }
 
     /// Returns true if even the fastest packet of the round has waited.
-    pub(super) const fn finds_queue(&self, round: &Round, path_micros: u64) -> bool {
+    pub(super) const fn finds_queue(&self, round: &RoundSample, path_micros: u64) -> bool {
         self.queue_micros(round, path_micros) > path_micros / FIRST_ONE_IN
     }
 
-    const fn queue_micros(&self, round: &Round, path_micros: u64) -> u64 {
+    const fn queue_micros(&self, round: &RoundSample, path_micros: u64) -> u64 {
         round.least_rtt_micros.saturating_sub(path_micros.saturating_add(self.jitter_micros / 2))
     }
 
     /// Applies a round with a full window and without congestion.
-    pub(super) fn fit(&mut self, round: &Round, path_micros: u64) {
+    pub(super) fn fit(&mut self, round: &RoundSample, path_micros: u64) {
         self.paused_rounds = self.paused_rounds.saturating_sub(1);
         if self.finds_queue(round, path_micros) {
             self.micros = self.micros.saturating_sub(self.queue_micros(round, path_micros) / 2);

@@ -13,7 +13,7 @@ const LOST_PACKETS_MIN: u64 = 4;
 
 /// Acknowledgements and losses since a point in time.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
+pub(super) struct RoundSample {
     since: Time,
     bytes: u64,
     lost_bytes: u64,
@@ -32,7 +32,7 @@ pub(super) struct Round {
     rtt_sum: u64,
 }
 
-impl Round {
+impl RoundSample {
     pub(super) const fn new(since: Time) -> Self {
         Self {
             since,

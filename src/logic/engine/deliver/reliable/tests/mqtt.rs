@@ -6,7 +6,7 @@ use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, Unread};
 
 use super::*;
-use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_LOOK_MS};
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_POLL_MS};
 use crate::session::home_port::{Port, Response};
 use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
@@ -261,7 +261,7 @@ fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     assert_eq!(line.got(&mut new), NONE);
     assert_eq!(old.read(&mut line.nodes[B]), ["DISCONNECT 8e"]);
     assert_eq!([line.got(&mut watcher), line.got(&mut new)].concat(), ["will=gone"]);
-    line.pass(MQTT_WILL_LOOK_MS);
+    line.pass(MQTT_WILL_POLL_MS);
     line.nodes[B].now = line.now;
     old.run(&mut line.nodes[B]);
     assert_eq!(line.got(&mut new), ["CONNACK 00 00"]);

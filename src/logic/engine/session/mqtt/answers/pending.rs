@@ -8,7 +8,7 @@ use super::super::end::Refusal;
 use super::Sent;
 use crate::limits::MQTT_PATIENCE_MS_MAX;
 use crate::message::queued::Copies;
-use crate::shared::repeats::Done;
+use crate::shared::repeats::ServedReceivers;
 
 /// Length of the topic that the log names after a refused publish of MQTT 3.1.1, in bytes. Each unanswered publish
 /// keeps that much.
@@ -22,7 +22,7 @@ pub(super) struct Pending {
     /// True if the client has set the DUP flag, or the session knows an earlier attempt.
     pub(super) is_duplicate: bool,
     /// Receivers that have the message from this attempt or an earlier one. [`Self::result`] adds the stream.
-    pub(super) done: Done,
+    pub(super) done: ServedReceivers,
     /// Number of the repeat that has taken this publish over, or 0.
     pub(super) heir: u64,
     /// True if that repeat gets the result of this publish. The repeat of a refused one is an attempt of its own.
@@ -62,7 +62,7 @@ pub(super) enum Store {
 
 impl Pending {
     /// Returns a publish whose earlier attempts have reached the receivers in `done`.
-    pub(super) fn new(sent: Sent, done: Done, logged_topic: &str, now: Time) -> Self {
+    pub(super) fn new(sent: Sent, done: ServedReceivers, logged_topic: &str, now: Time) -> Self {
         let is_open = !done.is_all();
         Self {
             id: sent.id,
@@ -138,10 +138,10 @@ impl Pending {
         (self.store == Store::Awaited || self.awaits_queues) && !self.is_overdue
     }
 
-    pub(super) fn result(&self) -> Done {
+    pub(super) fn result(&self) -> ServedReceivers {
         if self.refusal.is_none() && self.store != Store::Awaited && !self.awaits_queues {
-            return Done::ALL;
+            return ServedReceivers::ALL;
         }
-        Done { store: self.done.store || self.store == Store::Committed, ..self.done }
+        ServedReceivers { store: self.done.store || self.store == Store::Committed, ..self.done }
     }
 }

@@ -16,7 +16,7 @@ use crate::keeper::copies::host::{Copies, CopiesView, Parts};
 use crate::keeper::gate::{may_request, name_of};
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::requests::answers::merged;
-use crate::keeper::{Answer, Owner, Progress, Rights, StreamId, Target};
+use crate::keeper::{Answer, Owner, Permissions, Progress, StreamId, Target};
 use crate::key::Kind;
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN};
 use crate::protocol::{Definition, Verdict, refusal};
@@ -69,7 +69,7 @@ impl Copies<'_> {
         &mut self,
         id: StreamId,
         old: Option<&StreamConfig>,
-        author: &dyn Rights,
+        author: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let is_at_home = self.site().is_none();
         let Parts { catalog, cache, definitions, clock, .. } = self.parts();

@@ -11,19 +11,19 @@ use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::gate::Claim;
 use crate::keeper::requests::patch::patched;
 use crate::keeper::requests::streams::read_config;
-use crate::keeper::{Answer, Operation, Progress, Rights, StepError, done};
+use crate::keeper::{Answer, Operation, Permissions, Progress, StepError, done};
 use crate::protocol::{Definition, Verdict};
 
 /// Configuration that a definition asks of a site's stream.
-pub(super) struct Wanted {
+pub(super) struct DefinedConfig {
     body: Vec<u8>,
     pub(super) exists: bool,
     pub(super) is_same: bool,
 }
 
-impl Wanted {
+impl DefinedConfig {
     /// Returns the request that the definition's author would send.
-    pub(super) fn request(self, rights: Arc<dyn Rights>, definition: &Operation) -> Operation {
+    pub(super) fn request(self, rights: Arc<dyn Permissions>, definition: &Operation) -> Operation {
         Operation { payload: self.body.into(), headers: [].as_slice().into(), rights, ..definition.clone() }
     }
 }
@@ -91,7 +91,7 @@ impl Copies<'_> {
         &mut self,
         name: &str,
         definition: &Definition,
-    ) -> Result<Result<Wanted, Verdict>, ApiError> {
+    ) -> Result<Result<DefinedConfig, Verdict>, ApiError> {
         let Parts { catalog, cache, .. } = self.parts();
         let old = catalog.stream_id(name).and_then(|id| catalog.stream(id)).ok().map(|stream| &stream.row);
         if old.is_some_and(|old| !old.config.is_at_sites()) {
@@ -108,7 +108,7 @@ impl Copies<'_> {
         if held_ns > definition.changed_ns && !is_same {
             return Ok(Err(Verdict::HasLater(held_ns)));
         }
-        Ok(Ok(Wanted { body, exists: old.is_some(), is_same }))
+        Ok(Ok(DefinedConfig { body, exists: old.is_some(), is_same }))
     }
 
     /// Returns the present rights of an author that may create or update the stream at this site.
@@ -117,10 +117,10 @@ impl Copies<'_> {
         name: &str,
         author: &str,
         operation: &Operation,
-    ) -> Result<Arc<dyn Rights>, ApiError> {
+    ) -> Result<Arc<dyn Permissions>, ApiError> {
         let creation = self.sites().own_form(format!("$JS.API.STREAM.CREATE.{name}"));
         let update = self.sites().own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
-        let may_define = |rights: &Arc<dyn Rights>| {
+        let may_define = |rights: &Arc<dyn Permissions>| {
             [&update, &creation].iter().any(|request| literal(request).is_some_and(|request| rights.may_write(request)))
         };
         operation.rights.of_agent(author).filter(may_define).ok_or_else(|| {

@@ -17,7 +17,7 @@ use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::{ConsumerId, StreamId};
 use crate::key::Kind;
 use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
-use crate::protocol::{Life, Lives, Mode, Position, Request, Restart, Start};
+use crate::protocol::{HistoryEpoch, Lives, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
 
 /// Place at which a run begins.
@@ -31,7 +31,7 @@ pub(super) struct Continuation {
     /// True if the copy has named its first sequence. It then misses each later one that was deleted.
     pub(super) is_named: bool,
     /// Latest common life, with its end at the origin.
-    pub(super) life: Option<Life>,
+    pub(super) life: Option<HistoryEpoch>,
 }
 
 impl Copies<'_> {
@@ -77,14 +77,18 @@ impl Copies<'_> {
     }
 
     /// Returns the lives of a stream that a position names, oldest first. The last one is its present life.
-    pub(super) fn lives(&self, id: StreamId) -> Result<Vec<Life>, ApiError> {
+    pub(super) fn lives(&self, id: StreamId) -> Result<Vec<HistoryEpoch>, ApiError> {
         let stream = self.catalog().stream(id)?;
         let resumed = &stream.row.resumed;
         // A full list may have forgotten the end of the first life.
         let creation = (resumed.len() < RESUMPTIONS_MAX).then_some(Resumption { seq: 0, ns: 0 });
         let beginnings: Vec<_> = creation.into_iter().chain(resumed.iter().copied()).collect();
         let ends = beginnings.iter().skip(1).map(|next| next.seq.saturating_sub(1)).chain([stream.state.last]);
-        beginnings.iter().zip(ends).map(|(began, end)| Ok(Life { id: self.life_id(id, *began)?, end })).collect()
+        beginnings
+            .iter()
+            .zip(ends)
+            .map(|(began, end)| Ok(HistoryEpoch { id: self.life_id(id, *began)?, end }))
+            .collect()
     }
 
     fn life_id(&self, stream: StreamId, began: Resumption) -> Result<u64, ApiError> {
@@ -139,7 +143,7 @@ impl Copies<'_> {
 }
 
 impl CopyRow {
-    fn keep(&mut self, life: Life) {
+    fn keep(&mut self, life: HistoryEpoch) {
         self.lives.retain(|kept| kept.id != life.id);
         self.lives.push(life);
         self.lives.drain(..self.lives.len().saturating_sub(RESUMPTIONS_MAX));
@@ -148,7 +152,7 @@ impl CopyRow {
 
 /// Returns the last sequence up to which the histories of a copy and of its origin are equal, with the origin's life
 /// that shows it.
-fn common_life(position: &Position, own: &[Life]) -> Option<(u64, Life)> {
+fn common_life(position: &Position, own: &[HistoryEpoch]) -> Option<(u64, HistoryEpoch)> {
     let common = position.lives.iter().filter_map(|life| {
         let known = own.iter().find(|known| known.id == life.id)?;
         Some((life.end.min(known.end), *known))

@@ -10,7 +10,7 @@ use super::unreadable;
 use crate::config::literal;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::reach::check_filters_in;
-use crate::keeper::{Rights, StreamId};
+use crate::keeper::{Permissions, StreamId};
 use crate::protocol::Request;
 
 /// Estimated memory of a filter besides its text, in bytes.
@@ -22,11 +22,11 @@ pub(super) struct Creator {
     /// Subjects under which the copy stores the messages, if it renames them.
     renamed: Vec<RawFilter>,
     /// Rights of the store that has sent the request.
-    sender: Arc<dyn Rights>,
+    sender: Arc<dyn Permissions>,
 }
 
 impl Creator {
-    pub(super) fn of(request: &Request, sender: &Arc<dyn Rights>) -> Result<Self, ApiError> {
+    pub(super) fn of(request: &Request, sender: &Arc<dyn Permissions>) -> Result<Self, ApiError> {
         let renamed = request.renamed.iter().map(|text| RawFilter::parse(text.as_bytes()).map_err(|_| unreadable()));
         let renamed = renamed.collect::<Result<_, _>>()?;
         Ok(Self { name: request.creator.clone(), renamed, sender: Arc::clone(sender) })
@@ -57,7 +57,7 @@ impl Copies<'_> {
         name: &str,
         filters: &[RawFilter],
         creator: &Creator,
-    ) -> Result<Arc<dyn Rights>, ApiError> {
+    ) -> Result<Arc<dyn Permissions>, ApiError> {
         if !creator.sender.is_store() {
             return Err(ApiError::not_permitted());
         }
@@ -85,9 +85,9 @@ impl Copies<'_> {
     }
 
     /// Returns the present rights of a mirror's client, if it could purge the stream `origin` itself.
-    pub(super) fn purger_rights(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Rights>, ApiError> {
+    pub(super) fn purger_rights(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Permissions>, ApiError> {
         let purge = self.sites().own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
-        let may_purge = |rights: &Arc<dyn Rights>| literal(&purge).is_some_and(|purge| rights.may_write(purge));
+        let may_purge = |rights: &Arc<dyn Permissions>| literal(&purge).is_some_and(|purge| rights.may_write(purge));
         client.sender.of_agent(&client.name).filter(may_purge).ok_or_else(|| {
             let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");
             ApiError::new(ErrorKind::NotPermitted, reason)

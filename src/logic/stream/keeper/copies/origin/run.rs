@@ -20,7 +20,7 @@ use super::origin_state::Kept;
 use super::recount::Recount;
 use super::rights::Creator;
 use crate::clock::earliest;
-use crate::keeper::{Address, Answer, Quota, Rights};
+use crate::keeper::{Address, Answer, Permissions, Quota};
 use crate::limits::{COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MIN};
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
@@ -86,7 +86,7 @@ pub(super) struct Cursor {
 #[derive(Default)]
 pub(super) struct Draft {
     /// Rights of the creator, as they were when the draft began.
-    pub(super) rights: Option<Arc<dyn Rights>>,
+    pub(super) rights: Option<Arc<dyn Permissions>>,
     pub(super) messages: Vec<Message>,
     pub(super) bytes: usize,
     pub(super) deleted: Vec<RangeInclusive<u64>>,

@@ -17,9 +17,9 @@ use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::Shape;
 use crate::keeper::reading::walk::Walk;
 use crate::keeper::requests::answers::error_json;
-use crate::keeper::{Address, Answer, ConsumerId, Progress, Rights, StepError, done};
+use crate::keeper::{Address, Answer, ConsumerId, Permissions, Progress, StepError, done};
 use crate::limits::{COPY_BATCH_BYTES, COPY_BATCH_ITEMS_MAX};
-use crate::protocol::{CopyBatch, Life, MatchCount, Message, Mode, Position, Report, Request};
+use crate::protocol::{CopyBatch, HistoryEpoch, MatchCount, Message, Mode, Position, Report, Request};
 use crate::rows::{Entry, Stored};
 
 /// Cost of the encoding of a batch without contents, see [`crate::keeper::Keeper::take_cost`].
@@ -211,7 +211,7 @@ impl Copies<'_> {
     }
 
     /// Returns the rights of the creator. The first call for each batch checks them by the current rules.
-    fn draft_rights(&mut self, id: ConsumerId) -> Result<Arc<dyn Rights>, ApiError> {
+    fn draft_rights(&mut self, id: ConsumerId) -> Result<Arc<dyn Permissions>, ApiError> {
         let run = self.served_run(id)?;
         if let Some(rights) = &run.draft.rights {
             return Ok(Arc::clone(rights));
@@ -295,10 +295,10 @@ impl Copies<'_> {
     }
 
     /// Returns the lives for a position that has passed a sequence.
-    fn lives_through(&mut self, id: ConsumerId, through: u64) -> Result<Vec<Life>, ApiError> {
+    fn lives_through(&mut self, id: ConsumerId, through: u64) -> Result<Vec<HistoryEpoch>, ApiError> {
         let lives = self.lives(id.stream)?;
         self.serve_life(id, lives.last().map_or(0, |life| life.id))?;
-        Ok(lives.into_iter().map(|life| Life { end: life.end.min(through), ..life }).collect())
+        Ok(lives.into_iter().map(|life| HistoryEpoch { end: life.end.min(through), ..life }).collect())
     }
 
     /// Answers a request while the window is full, with a batch without contents.

@@ -13,12 +13,17 @@ use crate::keeper::copies::path::without_stamps;
 use crate::keeper::gate::{Locked, Stop};
 use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::publishing::room::{Allowance, Shape};
-use crate::keeper::{Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Permissions, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Quarantine};
 
 impl Copies<'_> {
     /// Moves one message from a quarantine to the end of its stream.
-    pub(super) fn release(&mut self, from: StreamId, seq: u64, rights: &dyn Rights) -> Result<Progress, StepError> {
+    pub(super) fn release(
+        &mut self,
+        from: StreamId,
+        seq: u64,
+        rights: &dyn Permissions,
+    ) -> Result<Progress, StepError> {
         let message = self.message(from, seq, READ_AHEAD)?;
         let (stream, subject) = self.view().destination(from, &message)?;
         // The limits of the stream must see the effects of the message before this one.

@@ -19,7 +19,7 @@ use crate::keeper::publishing::messages::READ_AHEAD;
 use crate::keeper::reading::search::{check_filters, optional_filter};
 use crate::keeper::requests::answers::merged;
 use crate::keeper::state::catalog::matches;
-use crate::keeper::{Operation, Progress, RemovalKind, Rights, StepError, StreamId, done};
+use crate::keeper::{Operation, Permissions, Progress, RemovalKind, StepError, StreamId, done};
 use crate::rows::Entry;
 
 /// Number of messages that one request looks at.
@@ -160,7 +160,7 @@ impl Copies<'_> {
         action: Action,
         quarantine: StreamId,
         seq: u64,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         match action {
             Action::List => self.list_quarantined(quarantine, seq, rights)?,
@@ -181,7 +181,7 @@ impl Copies<'_> {
     }
 
     /// Adds a message to the page. One that is damaged, or that the client may not read, must not hide the later ones.
-    fn list_quarantined(&mut self, quarantine: StreamId, seq: u64, rights: &dyn Rights) -> Result<(), StepError> {
+    fn list_quarantined(&mut self, quarantine: StreamId, seq: u64, rights: &dyn Permissions) -> Result<(), StepError> {
         let contents = match self.describe_quarantined(quarantine, seq, rights) {
             Err(StepError::Refused(error)) => json!({ "reason": format!("not shown: {}", error.description) }),
             result => result?,
@@ -194,7 +194,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    fn describe_quarantined(&mut self, from: StreamId, seq: u64, rights: &dyn Rights) -> Result<Value, StepError> {
+    fn describe_quarantined(&mut self, from: StreamId, seq: u64, rights: &dyn Permissions) -> Result<Value, StepError> {
         let message = self.message(from, seq, READ_AHEAD)?;
         let reason = self.view().destination(from, &message).err().map(|error| error.description);
         let mut message = self.release_to_request(message, rights)?;
@@ -212,7 +212,14 @@ impl Copies<'_> {
         }))
     }
 
-    fn end_sweep(&mut self, action: Action, name: &str, filter: String, has_more: bool, rights: &dyn Rights) -> Value {
+    fn end_sweep(
+        &mut self,
+        action: Action,
+        name: &str,
+        filter: String,
+        has_more: bool,
+        rights: &dyn Permissions,
+    ) -> Value {
         let Sweep { cursor, listed, removed, kept, .. } = std::mem::take(self.sweep());
         if action == Action::Discard && removed > 0 {
             let purge = RemovalKind::Purge { filter, messages: removed };

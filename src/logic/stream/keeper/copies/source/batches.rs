@@ -24,7 +24,7 @@ use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Owner, Progress, SourceId, StepError, done};
 use crate::key::Kind;
 use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
-use crate::protocol::{CopyBatch, Message, Mode, Position, Restart, Want};
+use crate::protocol::{CopyBatch, Message, Mode, Position, RequestPurpose, Restart};
 use crate::rows::{Entry, SourceRow, Stored};
 
 /// Result of the attempt to store a message.
@@ -399,7 +399,7 @@ impl Copies<'_> {
         }
         self.save_lag(id);
         self.sources_mut().recount(id);
-        if rests { Ok(()) } else { self.send_request(id, Want::Messages) }
+        if rests { Ok(()) } else { self.send_request(id, RequestPurpose::Messages) }
     }
 
     /// Counts a restart, and tells the tenant.

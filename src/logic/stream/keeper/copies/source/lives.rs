@@ -12,7 +12,7 @@ use crate::keeper::SourceId;
 use crate::keeper::copies::host::{Copies, Parts};
 use crate::key::Kind;
 use crate::limits::{ORIGIN_LIVES_MAX, RESUMPTIONS_MAX};
-use crate::protocol::{Life, Lives, Restart};
+use crate::protocol::{HistoryEpoch, Lives, Restart};
 
 impl Copies<'_> {
     /// Returns true if the stream has an entry for the lives of a copy, see [`crate::rows::StreamRow::origin_lives`].
@@ -75,11 +75,11 @@ impl Copies<'_> {
         };
         cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
         let own: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
-        let is_common = |life: &&Life| own.contains(&life.id);
+        let is_common = |life: &&HistoryEpoch| own.contains(&life.id);
         let latest = position.lives.last().filter(|_| !position.lives.iter().any(|life| is_common(&life)));
         let (Some(latest), Some(common)) = (latest, remembered.iter().rfind(is_common)) else { return Ok(false) };
 
-        let common = Life { end: common.end.min(latest.end), ..*common };
+        let common = HistoryEpoch { end: common.end.min(latest.end), ..*common };
         if let Some(position) = &mut self.source_row_mut(id)?.position {
             position.lives.drain(..(position.lives.len() + 1).saturating_sub(RESUMPTIONS_MAX));
             position.lives.insert(0, common);

@@ -15,13 +15,13 @@ use crate::keeper::copies::host::{Copies, Parts};
 use crate::keeper::gate::name_of;
 use crate::keeper::requests::draft::Draft;
 use crate::keeper::state::catalog::Catalog;
-use crate::keeper::{CopyState, Owner, Rights, Sites, SourceId, StreamId};
+use crate::keeper::{CopyState, Owner, Permissions, Sites, SourceId, StreamId};
 use crate::limits::STREAM_SOURCES_MAX;
-use crate::protocol::{Mode, Start, Want, consumer_name};
+use crate::protocol::{Mode, RequestPurpose, Start, consumer_name};
 use crate::rows::{OriginKey, SourceRow};
 
 /// Entry of a configuration, with the keys of its rows.
-struct Wanted {
+struct ConfiguredSource {
     plan: Arc<Plan>,
     keys: Vec<OriginKey>,
 }
@@ -57,7 +57,7 @@ impl Copies<'_> {
         draft: &Draft,
         config: &StreamConfig,
         old: Option<StreamId>,
-        rights: &dyn Rights,
+        rights: &dyn Permissions,
     ) -> Result<(), ApiError> {
         if !config.is_copy() {
             return Ok(());
@@ -102,7 +102,7 @@ impl Copies<'_> {
     /// replaces.
     fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
         let before = old.map(|id| self.plans(id)).transpose()?.unwrap_or_default();
-        let has_copied = |earlier: &&Wanted| {
+        let has_copied = |earlier: &&ConfiguredSource| {
             let mut sources = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source);
             sources.any(|source| {
                 source.row.copied > 0 && source.plan.as_ref().is_some_and(|plan| plan.index == earlier.plan.index)
@@ -143,7 +143,7 @@ impl Copies<'_> {
 
     /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy
     /// exists.
-    fn check_creator(&self, config: &StreamConfig, origin: &Origin, rights: &dyn Rights) -> Result<(), ApiError> {
+    fn check_creator(&self, config: &StreamConfig, origin: &Origin, rights: &dyn Permissions) -> Result<(), ApiError> {
         let refusal = |lack: String| {
             let reason = format!("permission denied: a copy of '{}' needs the right to {lack}", origin.name);
             Err(ApiError::new(ErrorKind::NotPermitted, reason))
@@ -222,13 +222,13 @@ impl Copies<'_> {
     pub(in crate::keeper) fn plan_sources(
         &mut self,
         stream: StreamId,
-        creator: Option<&dyn Rights>,
+        creator: Option<&dyn Permissions>,
     ) -> Result<(), ApiError> {
         let mut old: BTreeMap<_, _> = self.sources().of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
         // Streams and filters for which a site that has left may come back, also under a new name.
         let mut awaited = BTreeSet::new();
-        for Wanted { plan, keys } in self.plans(stream)? {
+        for ConfiguredSource { plan, keys } in self.plans(stream)? {
             self.visit(8 * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources().all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
@@ -267,7 +267,7 @@ impl Copies<'_> {
     }
 
     /// Returns the entries of a stream. A deleted stream has none.
-    fn plans(&self, stream: StreamId) -> Result<Vec<Wanted>, ApiError> {
+    fn plans(&self, stream: StreamId) -> Result<Vec<ConfiguredSource>, ApiError> {
         let row = &self.catalog().stream(stream)?.row;
         let plan = |(index, origin): (usize, &Origin)| {
             let mode = match row.config.mirror {
@@ -276,7 +276,7 @@ impl Copies<'_> {
                 Some(_) => Mode::Mirror,
             };
             let plan = Plan { index, origin: origin.clone(), transforms: origin.transforms()?, mode };
-            Ok(Wanted { plan: Arc::new(plan), keys: self.keys_of(&row.config, origin) })
+            Ok(ConfiguredSource { plan: Arc::new(plan), keys: self.keys_of(&row.config, origin) })
         };
         row.config.origins().filter(|_| !row.is_deleted).enumerate().map(plan).collect()
     }
@@ -312,7 +312,7 @@ impl Copies<'_> {
     fn end_source(&mut self, id: SourceId) {
         if self.sources().source(id).is_ok_and(|source| !source.is_template()) {
             // A site that has left the bundle cannot be told.
-            let _ = self.send_request(id, Want::End);
+            let _ = self.send_request(id, RequestPurpose::End);
         }
         self.sources_mut().remove(id);
         self.touch(id.key());
@@ -321,7 +321,11 @@ impl Copies<'_> {
 
     /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other
     /// copies keep their creator, so that an update by a short-lived agent does not end them later.
-    pub(in crate::keeper) fn adopt_refused(&mut self, stream: StreamId, rights: &dyn Rights) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn adopt_refused(
+        &mut self,
+        stream: StreamId,
+        rights: &dyn Permissions,
+    ) -> Result<(), ApiError> {
         let config = &self.catalog().stream(stream)?.row.config;
         // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.
         let is_lapsed = |source: &Source| {

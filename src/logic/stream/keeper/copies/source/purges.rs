@@ -23,7 +23,7 @@ use crate::keeper::requests::answers::error_json;
 use crate::keeper::requests::strict::check_body;
 use crate::keeper::{Address, Answer, CopyState, Operation, Owner, SourceId, StreamId};
 use crate::limits::MIRROR_PURGES_MAX;
-use crate::protocol::{Mode, Request, Want, refusal};
+use crate::protocol::{Mode, Request, RequestPurpose, refusal};
 
 /// Estimated memory of a waiting purge with the longest reply subject, in bytes.
 const WAITING_BYTES: u64 = 1536;
@@ -69,7 +69,8 @@ impl Copies<'_> {
 
         let number = self.next_request_number();
         let creator = name_of(&*operation.rights).to_owned();
-        let request = Request { number, creator, filters: vec![filter], ..self.request_of(id, Want::Purge { keep })? };
+        let request =
+            Request { number, creator, filters: vec![filter], ..self.request_of(id, RequestPurpose::Purge { keep })? };
         self.ask_origin(id, &request)?;
         if let Some(client) = operation.reply.clone() {
             self.sources_mut().purges.0.push_back(Waiting { key: (id, number), store, client });

@@ -20,7 +20,7 @@ use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, StreamId, Target};
 use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS};
-use crate::protocol::{Assembly, Reply, Request, Start, Want};
+use crate::protocol::{Assembly, Reply, Request, RequestPurpose, Start};
 
 /// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them
 /// again.
@@ -292,7 +292,7 @@ impl Copies<'_> {
         let run = Run { number, began: self.now(), repeats_at, began_full: is_full, ..Run::default() };
         self.sources_mut().source_mut(id)?.activity = Activity::Running(Box::new(run));
         self.sources_mut().recount(id);
-        self.send_request(id, Want::Messages)
+        self.send_request(id, RequestPurpose::Messages)
     }
 
     pub(in crate::keeper) fn next_request_number(&mut self) -> u64 {
@@ -313,7 +313,7 @@ impl Copies<'_> {
             // The origin has owed no answer until now.
             run.answered_at = Some(now);
             run.repeats_at = now.plus_millis(SILENCE_MS);
-            return self.send_request(id, Want::Messages);
+            return self.send_request(id, RequestPurpose::Messages);
         }
         let silent_ms = now.micros_since(run.answered_at.unwrap_or(run.began)) / 1000;
         let is_busy = run.assembly.bytes() > 0 || (has_backlog && run.has_followed);
@@ -329,11 +329,11 @@ impl Copies<'_> {
             source.fault = Some(Fault { state: CopyState::Unreachable, error });
             sources.recount(id);
         }
-        self.send_request(id, Want::Messages)
+        self.send_request(id, RequestPurpose::Messages)
     }
 
     /// Sends a request after the next commit, so that it never confirms a message that is not stored.
-    pub(super) fn send_request(&mut self, id: SourceId, want: Want) -> Result<(), ApiError> {
+    pub(super) fn send_request(&mut self, id: SourceId, want: RequestPurpose) -> Result<(), ApiError> {
         let request = self.request_of(id, want)?;
         let now = self.now();
         if let Some(run) = self.sources_mut().source_mut(id)?.run_mut() {
@@ -343,7 +343,7 @@ impl Copies<'_> {
     }
 
     /// Returns the request of a copy at its present position.
-    pub(super) fn request_of(&self, id: SourceId, want: Want) -> Result<Request, ApiError> {
+    pub(super) fn request_of(&self, id: SourceId, want: RequestPurpose) -> Result<Request, ApiError> {
         let source = self.sources().source(id)?;
         let row = &self.catalog().stream(id.stream)?.row;
         let mut request = Request {

@@ -8,7 +8,7 @@ use glocal_core::name::RawFilter;
 use crate::config::{ConsumerConfig, literal};
 use crate::keeper::reach::check_filters_in;
 use crate::keeper::state::catalog::Stream;
-use crate::keeper::{Keeper, Operation, Rights, StreamId};
+use crate::keeper::{Keeper, Operation, Permissions, StreamId};
 
 impl Keeper {
     /// Checks the subjects that a consumer reads and writes, against its stream and against the rights of the sender.
@@ -57,7 +57,7 @@ pub(in crate::keeper::requests) fn check_reach(
 }
 
 /// Adds the cause to a refusal, if the sender may read all names below one of the filters, but not this one.
-fn explain_refusal(error: ApiError, filters: &[RawFilter], rights: &dyn Rights) -> ApiError {
+fn explain_refusal(error: ApiError, filters: &[RawFilter], rights: &dyn Permissions) -> ApiError {
     let is_readable = |filter: &RawFilter| rights.readable(filter) == Extent::All;
     let explanation = filters.iter().find(|filter| !is_readable(filter)).and_then(|filter| {
         let below = RawFilter::parse(format!("{filter}.>").as_bytes()).ok().filter(is_readable)?;

@@ -9,7 +9,7 @@ use crate::keeper::bounds::expiry::Ttl;
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::gate::name_of;
 use crate::keeper::publishing::directives::{Directives, Header};
-use crate::keeper::{Keeper, Operation, Progress, Rights, StepError, StreamId, done};
+use crate::keeper::{Keeper, Operation, Permissions, Progress, StepError, StreamId, done};
 use crate::key::Kind;
 use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::protocol::{Message, MigrationBatch};
@@ -82,7 +82,7 @@ impl Keeper {
         Ok(batch)
     }
 
-    fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Rights) -> Result<Progress, StepError> {
+    fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Permissions) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
         if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
             done!(self.copies().delete_range(stream, range)?);
@@ -101,7 +101,12 @@ impl Keeper {
 
     /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up,
     /// and the limits of the stream.
-    fn store_migrated(&mut self, stream: StreamId, message: &Message, rights: &dyn Rights) -> Result<(), StepError> {
+    fn store_migrated(
+        &mut self,
+        stream: StreamId,
+        message: &Message,
+        rights: &dyn Permissions,
+    ) -> Result<(), StepError> {
         if message.seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
         }

@@ -9,7 +9,7 @@ use glocal_core::name::{REPLY_TOKEN, RawFilter, RawName};
 use glocal_core::sender;
 use glocal_core::time::UnixTime;
 
-use super::super::entry::{Item, Want, WantChange};
+use super::super::entry::{DemandLevel, Item, WantChange};
 use super::super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::AccountId;
@@ -81,7 +81,8 @@ impl Sessions {
         let Some(region) = self.confined(keeper, number) else { return Some(change) };
         // A hash does not show the region of its name, so each region has accounts of its own.
         let payer = change.payer.map(|AccountId(name)| AccountId::of(&format!("@{} {name}", region.name())));
-        (change.want == Want::Nothing || region.may_subscribe(&change.filter)).then_some(WantChange { payer, ..change })
+        (change.want == DemandLevel::Nothing || region.may_subscribe(&change.filter))
+            .then_some(WantChange { payer, ..change })
     }
 
     /// Compares the lists of filters with all sites again, if the rights of confined ones have changed.

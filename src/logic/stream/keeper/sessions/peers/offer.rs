@@ -9,7 +9,7 @@ use glocal_core::name::Class;
 use glocal_core::time::Time;
 
 use super::super::authors::author_of;
-use super::super::entry::{Audience, Item, Loss, Want};
+use super::super::entry::{Audience, DemandLevel, Item, Loss};
 use super::super::fan_out::FanOut;
 use super::super::queues::Amount;
 use super::super::table::Value;
@@ -23,13 +23,13 @@ const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 /// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or
 /// until a deadline.
 #[derive(Debug, Default)]
-pub(super) struct Held {
+pub(super) struct DelayedAcks {
     /// Each answer with the value of `confirmed_bytes` that releases it, and its deadline.
     answers: VecDeque<(u64, Time, Answer)>,
     pub(super) confirmed_bytes: u64,
 }
 
-impl Held {
+impl DelayedAcks {
     pub(super) fn wakes_at(&self) -> Option<Time> {
         self.answers.front().map(|(_, time, _)| *time)
     }
@@ -53,15 +53,15 @@ impl Sessions {
         &mut self,
         keeper: &mut Keeper,
         number: Number,
-        want: Want,
+        want: DemandLevel,
         fan_out: &FanOut,
         message: &Message<'_>,
     ) {
         let audience = fan_out.elsewhere;
         let is_retained = message.writer.is_some();
         let is_wanted = match audience {
-            Audience::Persistent => want == Want::Persistent,
-            Audience::All => want >= Want::Lossy,
+            Audience::Persistent => want == DemandLevel::Persistent,
+            Audience::All => want >= DemandLevel::Lossy,
             Audience::Nobody | Audience::Value | Audience::Silent => false,
         };
         if (!is_wanted && !is_retained) || !self.may_get(keeper, number, message.name) {
@@ -73,7 +73,7 @@ impl Sessions {
         }
         let loss = match message.qos {
             _ if message.is_will || message.is_greeting => Loss::Never,
-            _ if want <= Want::Lossy && message.qos > 0 => Loss::Lossy,
+            _ if want <= DemandLevel::Lossy && message.qos > 0 => Loss::Lossy,
             0 => Loss::Plain,
             _ => Loss::Never,
         };

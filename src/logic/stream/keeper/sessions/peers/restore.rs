@@ -13,7 +13,7 @@
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 
-use super::super::entry::{Item, Want};
+use super::super::entry::{DemandLevel, Item};
 use super::super::table::Value;
 use super::super::{Number, Sessions};
 use super::wire::Request;
@@ -175,7 +175,7 @@ impl Sessions {
     /// Notes that the site must get the values of all its filters again, also if it stops before it has asked.
     fn distrust_values(&mut self, keeper: &mut Keeper) {
         keeper.cache.visit(self.filters.all.len());
-        let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != Want::Nothing);
+        let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
         for filter in own.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
             self.change_filter(keeper, &filter, |holders| holders.own.is_synced = false);
         }

@@ -10,7 +10,7 @@ use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
 use super::super::entry::{ForPeer, Item, Loss};
-use super::super::queues::Found;
+use super::super::queues::ReadEntry;
 use super::super::{Number, Sessions};
 use super::is_peer;
 use super::wire::{Entry, PeerBatch, Request};
@@ -313,10 +313,16 @@ impl Sessions {
     }
 
     /// Adds the entry at the cursor to a batch, or deletes it. Returns the position after it if it is sent.
-    fn add_to_batch(&mut self, keeper: &mut Keeper, number: Number, found: &Found, out: &mut Vec<u8>) -> Option<u64> {
+    fn add_to_batch(
+        &mut self,
+        keeper: &mut Keeper,
+        number: Number,
+        found: &ReadEntry,
+        out: &mut Vec<u8>,
+    ) -> Option<u64> {
         let peer = self.peers.get(&number)?;
         let sending = peer.sending.as_ref()?;
-        let Found { slot, value } = found;
+        let ReadEntry { slot, value } = found;
         let seq = &slot.seq;
         keeper.cache.visit(4);
         if *seq < sending.confirmed {

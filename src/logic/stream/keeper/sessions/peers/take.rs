@@ -10,7 +10,7 @@ use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::{class_of, ruled_name};
 use glocal_core::name::RawFilter;
 
-use super::super::entry::{Audience, ForPeer, Item, Want};
+use super::super::entry::{Audience, DemandLevel, ForPeer, Item};
 use super::super::fan_out::FanOut;
 use super::super::filters::Holders;
 use super::super::table::{self, Outcome, Search, Value};
@@ -211,7 +211,8 @@ impl Sessions {
         number: Number,
         filter: &RawFilter,
     ) -> Result<Progress, MissingRows> {
-        let own = self.filters.all.get(filter).map(|holders| holders.own).filter(|own| own.want != Want::Nothing);
+        let own =
+            self.filters.all.get(filter).map(|holders| holders.own).filter(|own| own.want != DemandLevel::Nothing);
         let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
         let Some(snapshot) = peer.snapshot.as_mut().filter(|snapshot| snapshot.filter == *filter) else {
             // A start has lost the beginning.

@@ -14,7 +14,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::mqtt::message::Message;
 use glocal_core::name::{Class, RawFilter};
 
-use super::super::entry::{Item, Want, WantChange};
+use super::super::entry::{DemandLevel, Item, WantChange};
 use super::super::fan_out::FanOut;
 use super::super::filters::Holders;
 use super::super::{Number, Sessions};
@@ -50,7 +50,7 @@ impl Sessions {
         };
         let sites = self.unchecked.iter().filter(|number| **number != fan_out.source);
         let (served, full): (Vec<Number>, Vec<Number>) = sites.partition(|number| is_owed || has_room(**number));
-        receivers.extend(served.into_iter().map(|number| (number, Want::Persistent as u64)));
+        receivers.extend(served.into_iter().map(|number| (number, DemandLevel::Persistent as u64)));
         keeper.count_dropped_in(Class::Live, DropReason::Congested, full.len() as u64);
     }
 
@@ -60,22 +60,24 @@ impl Sessions {
         let recovery = &mut self.peers.get_mut(&number)?.recovery;
         match item {
             Item::ListEnd => Some(Item::Nothing),
-            Item::Want(WantChange { want: Want::Nothing, .. }) if recovery.withheld >= MQTT_WITHHELD_FILTERS_MAX => {
+            Item::Want(WantChange { want: DemandLevel::Nothing, .. })
+                if recovery.withheld >= MQTT_WITHHELD_FILTERS_MAX =>
+            {
                 None
             }
-            Item::Want(WantChange { want: Want::Nothing, .. }) => {
+            Item::Want(WantChange { want: DemandLevel::Nothing, .. }) => {
                 recovery.withheld += 1;
                 Some(Item::Nothing)
             }
-            Item::Want(change) => Some(Item::Want(WantChange { want: Want::Persistent, ..change.clone() })),
+            Item::Want(change) => Some(Item::Want(WantChange { want: DemandLevel::Persistent, ..change.clone() })),
             _ => None,
         }
     }
 
     /// Tells the sites that know a filter already that one more site has a persistent session for it. The entry says
     /// nothing, but the position of a site after it reveals a restore that has lost this demand.
-    pub(super) fn witness_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: Want) {
-        let is_news = |holders: &&Holders| want == Want::Persistent && holders.demand_of(number).want != want;
+    pub(super) fn witness_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: DemandLevel) {
+        let is_news = |holders: &&Holders| want == DemandLevel::Persistent && holders.demand_of(number).want != want;
         let Some(summary) = self.filters.all.get(filter).filter(is_news).map(Holders::summary) else { return };
         let informed = self.peers.keys().copied().filter(|other| *other != number && summary.toward(*other) == want);
         for other in informed.filter(|other| self.may_learn(keeper, *other, filter)).collect::<Vec<_>>() {

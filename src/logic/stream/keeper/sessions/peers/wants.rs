@@ -8,9 +8,9 @@ use std::ops::Bound;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::name::RawFilter;
 
-use super::super::entry::{Item, Want, WantChange};
-use super::super::filters::{Demand, Own, WANT_BYTES, digest_of, filter_bytes};
-use super::super::scan::Pace;
+use super::super::entry::{DemandLevel, Item, WantChange};
+use super::super::filters::{Demand, OwnDemand, WANT_BYTES, digest_of, filter_bytes};
+use super::super::scan::ScanPacing;
 use super::super::{Number, Sessions};
 use super::last_values::ValuesAtSite;
 use super::wire::Entry;
@@ -24,7 +24,7 @@ pub(super) struct Listing {
     /// False if it names only the filters whose retained messages this site lacks.
     is_complete: bool,
     last: Option<RawFilter>,
-    pace: Pace,
+    pace: ScanPacing,
 }
 
 impl Sessions {
@@ -36,17 +36,21 @@ impl Sessions {
     pub(super) fn take_want(&mut self, keeper: &mut Keeper, number: Number, change: &WantChange) {
         let WantChange { ref filter, want, needs_values, payer } = *change;
         let demand = Demand { peer: number, want, payer: payer.unwrap_or_else(|| self.account_of(number)) };
-        let is_new = self.demand_of(number, filter).want == Want::Nothing;
-        if is_new && want != Want::Nothing && !self.admit_want(keeper, filter, demand) {
+        let is_new = self.demand_of(number, filter).want == DemandLevel::Nothing;
+        if is_new && want != DemandLevel::Nothing && !self.admit_want(keeper, filter, demand) {
             return;
         }
         self.set_want(keeper, filter, demand);
-        if want <= Want::Values && self.peers.get(&number).is_some_and(|peer| !peer.refused_payers.is_empty()) {
+        if want <= DemandLevel::Values && self.peers.get(&number).is_some_and(|peer| !peer.refused_payers.is_empty()) {
             // A refused filter may fit now.
             self.ready.insert(number);
         }
         let id = keeper.catalog.hash(filter.as_str()).low;
-        if want != Want::Nothing && (is_new || needs_values) && keeper.site().is_none() && !self.has_scan(number, id) {
+        if want != DemandLevel::Nothing
+            && (is_new || needs_values)
+            && keeper.site().is_none()
+            && !self.has_scan(number, id)
+        {
             self.begin_paid_scan(keeper, (number, demand.payer), id, std::slice::from_ref(filter));
         }
     }
@@ -54,7 +58,7 @@ impl Sessions {
     /// Returns true if there is memory for a new demand.
     fn admit_want(&mut self, keeper: &mut Keeper, filter: &RawFilter, Demand { peer, want, payer }: Demand) -> bool {
         let bytes = WANT_BYTES + if self.filters.all.contains_key(filter) { 0 } else { filter_bytes(filter) };
-        if want == Want::Values {
+        if want == DemandLevel::Values {
             let is_admitted = keeper.has_spare_memory(payer, bytes);
             if !is_admitted {
                 self.append_item(keeper, peer, Item::Unfollowed(filter.clone()));
@@ -82,8 +86,8 @@ impl Sessions {
 
     /// At a site, ends a filter that the home follows no longer, unless it has got a subscriber again.
     pub(super) fn unfollow(&mut self, keeper: &mut Keeper, filter: &RawFilter) {
-        if self.filters.all.get(filter).is_some_and(|holders| holders.own.want == Want::Values) {
-            self.change_filter(keeper, filter, |holders| holders.own = Own::default());
+        if self.filters.all.get(filter).is_some_and(|holders| holders.own.want == DemandLevel::Values) {
+            self.change_filter(keeper, filter, |holders| holders.own = OwnDemand::default());
         }
     }
 
@@ -94,13 +98,13 @@ impl Sessions {
     pub(in crate::keeper::sessions) fn set_want(&mut self, keeper: &mut Keeper, filter: &RawFilter, new: Demand) {
         let old = self.demand_of(new.peer, filter);
         self.note_want(filter, old, new);
-        if old == new || old.want.max(new.want) == Want::Nothing {
+        if old == new || old.want.max(new.want) == DemandLevel::Nothing {
             return;
         }
         keeper.ledger.transfer(Resource::Memory, old.charge(), new.charge());
         keeper.store_want(filter, new);
         self.change_filter(keeper, filter, |holders| holders.set_demand(new));
-        if new.want == Want::Nothing {
+        if new.want == DemandLevel::Nothing {
             // If the site asks again, it needs all values from the beginning.
             let id = keeper.catalog.hash(filter.as_str()).low;
             self.end_scan(keeper, new.peer, id);
@@ -112,7 +116,7 @@ impl Sessions {
         let peer = self.peer_of_row(new.peer);
         peer.digest ^= digest_of(filter, old.want) ^ digest_of(filter, new.want);
         peer.unlisted.remove(filter);
-        if new.want == Want::Nothing {
+        if new.want == DemandLevel::Nothing {
             peer.wanted.remove(filter);
         } else {
             peer.wanted.insert(filter.clone());
@@ -167,7 +171,7 @@ impl Sessions {
                 continue;
             }
             keeper.cache.visit(self.filters.all.len());
-            let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != Want::Nothing);
+            let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
             for change in
                 own.map(|(filter, holders)| holders.summary().change_for(number, filter, true)).collect::<Vec<_>>()
             {
@@ -241,7 +245,7 @@ impl Sessions {
         for (filter, summary) in next {
             let want = summary.toward(number);
             let needs_values = is_site && !summary.own.is_synced;
-            if want != Want::Nothing && (listing.is_complete || needs_values) {
+            if want != DemandLevel::Nothing && (listing.is_complete || needs_values) {
                 self.append_item(keeper, number, Item::Want(summary.change_for(number, &filter, needs_values)));
                 listing.pace.add(filter.as_str().len(), self.queues.get(number).map_or(0, |queue| queue.next));
             }

@@ -2,7 +2,7 @@
 //! has reached.
 
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{self, Interest, Publish, Takers};
+use glocal_core::mqtt::stored::{self, Interest, Publish, StoredReceivers};
 
 use super::stored::with_sessions;
 use super::*;
@@ -37,7 +37,7 @@ impl Plant {
         let (near, _) = line.attached(Hello { id: "stored", ..KEPT_V3 }, Some("s/#"));
         let (clean, _) = line.attached(Hello { id: "clean", ..V3 }, Some("s/#"));
         let [far, plain] = ["far", "plain"].map(|id| line.device(B, Hello { id, ..V3 }, &[("s/#", 2)]));
-        far.session.handle().unwrap().set_taker(Takers::Persistent);
+        far.session.handle().unwrap().set_taker(StoredReceivers::Persistent);
         Self { line, site, stored: [near, far], live: [clean, plain] }
     }
 
@@ -180,7 +180,7 @@ fn the_store_queues_a_repeat_for_the_sessions_that_have_ignored_its_live_copy() 
             (here, elsewhere, Message::decode(&message).unwrap().id)
         };
         let first = attempt(&mut plant, &mut device, follows_at_first);
-        assert_eq!(first.0, if follows_at_first { Takers::All } else { Takers::Persistent });
+        assert_eq!(first.0, if follows_at_first { StoredReceivers::All } else { StoredReceivers::Persistent });
         assert_eq!(attempt(&mut plant, &mut device, !follows_at_first), first);
     }
 }

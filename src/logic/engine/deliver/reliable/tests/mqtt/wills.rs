@@ -2,7 +2,7 @@
 
 use glocal_core::limits::LINK_COST_MICROS;
 use glocal_core::mqtt::message::{Message as QueuedMessage, Provenance};
-use glocal_core::mqtt::stored::{self as requests, Event, Interest, Opened, StoreState, Takers};
+use glocal_core::mqtt::stored::{self as requests, Event, Interest, Opened, StoreState, StoredReceivers};
 
 use super::stored::with_sessions;
 use super::*;
@@ -38,7 +38,7 @@ impl Line {
         for _ in 0..80 {
             self.carry_bytes(A_TO_G, 1);
             (0..self.ways.len()).filter(|way| *way != A_TO_G).for_each(|way| _ = self.carry_one(way));
-            self.stall(MQTT_WILL_LOOK_MS, devices);
+            self.stall(MQTT_WILL_POLL_MS, devices);
         }
     }
 
@@ -82,8 +82,8 @@ fn a_stalled_edge_delays_the_will_and_the_next_connection_only_for_a_while() {
     press.part(&mut line.nodes[A], DisconnectKind::Lost);
     let mut next = Device::open(&mut line.nodes[A], PRESS);
     for (millis, wanted) in [
-        (MQTT_WILL_WAIT_MS_MAX - MQTT_WILL_LOOK_MS, &[][..]),
-        (MQTT_WILL_LOOK_MS, &["s/state=gone"]),
+        (MQTT_WILL_WAIT_MS_MAX - MQTT_WILL_POLL_MS, &[][..]),
+        (MQTT_WILL_POLL_MS, &["s/state=gone"]),
         (MQTT_WILL_CONFIRM_MS_MAX - 1, &[]),
         (1, &["CONNACK 00 00"]),
     ] {
@@ -112,7 +112,7 @@ fn the_next_connection_begins_when_other_brokers_have_the_will() {
             assert_eq!(next.read(&mut line.nodes[A]), NONE, "only the relay has the will");
         }
         line.carry();
-        line.stall(MQTT_WILL_LOOK_MS, &mut [&mut press, &mut next]);
+        line.stall(MQTT_WILL_POLL_MS, &mut [&mut press, &mut next]);
         assert!(next.read(&mut line.nodes[A])[0].starts_with("CONNACK"));
         assert_eq!(line.seen(&mut watcher), ["gone", "back"]);
     }
@@ -132,11 +132,11 @@ fn a_subscriber_gets_the_messages_of_one_moment_in_the_order_of_their_arrival() 
 #[test]
 fn a_store_gets_the_will_in_each_of_its_states() {
     for (state, flags, wanted) in [
-        (StoreState::Open, RETAINED, Takers::All),
-        (StoreState::Opening, RETAINED, Takers::All),
-        (StoreState::Degraded, RETAINED, Takers::None),
-        (StoreState::Opening, 0x08, Takers::Persistent),
-        (StoreState::Degraded, 0x08, Takers::Persistent),
+        (StoreState::Open, RETAINED, StoredReceivers::All),
+        (StoreState::Opening, RETAINED, StoredReceivers::All),
+        (StoreState::Degraded, RETAINED, StoredReceivers::None),
+        (StoreState::Opening, 0x08, StoredReceivers::Persistent),
+        (StoreState::Degraded, 0x08, StoredReceivers::Persistent),
     ] {
         let (mut line, _home, _site) = with_sessions(Interest::HERE);
         let mut press = Device::open(&mut line.nodes[A], Hello { is_clean: false, will_flags: flags, ..PRESS });
@@ -175,7 +175,7 @@ fn a_store_gets_a_will_that_a_full_subscriber_has_kept_from_being_published() {
     assert_eq!(line.wills(), []);
     line.stall(RELIABLE_WAIT_MS_MAX, &mut [&mut press]);
     assert!(
-        matches!(&line.wills()[..], [requests::Request::Will { publish: will, .. }] if will.elsewhere == Takers::All)
+        matches!(&line.wills()[..], [requests::Request::Will { publish: will, .. }] if will.elsewhere == StoredReceivers::All)
     );
 }
 
