@@ -164,9 +164,14 @@ impl Plan {
 
     /// Computes the costs of all paths. Must follow each change of the edges.
     pub(crate) fn measure(&mut self) {
-        let nodes = 0..self.nodes.len();
-        self.ways =
-            (0..self.tenants.len()).map(|t| nodes.clone().map(|from| self.find_ways(from, t)).collect()).collect();
+        let costs: Vec<u32> = self.edges.iter().map(PlannedEdge::cost).collect();
+        self.measure_with(&costs);
+    }
+
+    /// Computes the costs of all paths from the given cost of each edge.
+    pub(crate) fn measure_with(&mut self, costs: &[u32]) {
+        let ways_of = |tenant| (0..self.nodes.len()).map(|from| self.find_ways(from, tenant, costs)).collect();
+        self.ways = (0..self.tenants.len()).map(ways_of).collect();
     }
 
     /// Returns true if lanes are so large that they never overflow.
@@ -233,9 +238,9 @@ impl Plan {
         self.ways.get(tenant).and_then(|ways| ways.get(from)).map_or(&[], Vec::as_slice)
     }
 
-    fn find_ways(&self, from: usize, tenant: usize) -> Vec<Option<u32>> {
-        let carrying = self.edges.iter().filter(|edge| edge.effective().contains(&tenant));
-        graph::ways(self.nodes.len(), from, carrying.map(|edge| (edge.ends, edge.cost())))
+    fn find_ways(&self, from: usize, tenant: usize, costs: &[u32]) -> Vec<Option<u32>> {
+        let carrying = self.edges.iter().zip(costs).filter(|(edge, _)| edge.effective().contains(&tenant));
+        graph::ways(self.nodes.len(), from, carrying.map(|(edge, cost)| (edge.ends, *cost)))
     }
 }
 

@@ -102,6 +102,10 @@ fn left_out(world: &World) -> u64 {
 /// Publishes messages without changes and faults. If the queues are large enough, checks that exactly the right
 /// subscriptions get them.
 fn calm(world: &mut World) -> Result<(), Violation> {
+    // The nearest member of a queue group follows the costs in force, which faults may have raised.
+    let costs: Vec<u32> = world.plan.edges.iter().map(|edge| world.true_cost(edge)).collect();
+    world.plan.measure_with(&costs);
+
     let before = left_out(world);
     for client in world.clients.values_mut() {
         client.requests.clear();

@@ -56,7 +56,7 @@ impl World {
 
     /// Returns the cost that an edge must have while it is up. Faults and measurements add to the planned cost, by what
     /// the end that signs the cost has found.
-    fn true_cost(&self, edge: &PlannedEdge) -> u32 {
+    pub(crate) fn true_cost(&self, edge: &PlannedEdge) -> u32 {
         let signed = self.known_cost(edge.ends[0], edge).filter(|_| self.faulted || self.is_measured);
         signed.unwrap_or(0).max(edge.cost())
     }

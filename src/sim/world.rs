@@ -260,6 +260,12 @@ impl World {
             }
             Got::Control(Control::Subscribed(body)) => client.unconfirmed.remove(&body.sid),
             Got::Control(Control::Ack(body)) => client.acks.remove(&body.seq),
+            // A tiny lane can stay full for the whole wait of a publisher.
+            Got::Control(Control::Denied(body))
+                if body.code == Deny::Congested.code() && !self.plan.is_roomy() && client.congested.is_none() =>
+            {
+                client.acks.remove(&body.id)
+            }
             Got::Control(Control::Denied(body)) if body.code == Deny::Congested.code() => {
                 client.acks.remove(&body.id) && client.congested.as_mut().is_some_and(|refused| refused.insert(body.id))
             }
