@@ -1,9 +1,9 @@
 //! Defines the *cost* of an edge. A route is the path with the least sum of costs.
 //!
 //! One unit stands for [`LINK_COST_MICROS`] of round trip. The two ends of an edge each propose a *metric*: the sum of
-//! what the operator has stated, and of the [penalties](penalty) for loss and flapping. The lesser end adds the higher
-//! of the two metrics to the measured distance, and signs the result. All brokers route by that one number, so routes
-//! have no loops, and a broker need not know the parts.
+//! what the operator has stated, and of the [penalties](penalty) for loss and flapping. The end with the lesser name
+//! adds the higher of the two metrics to the measured distance, and signs the result. All brokers route by that one
+//! number, so routes have no loops, and a broker need not know the parts.
 
 use crate::access::bundle::lines::lower;
 use crate::access::bundle::{StatedLines, TrafficByEnd};
@@ -75,7 +75,7 @@ pub struct PathReport {
     pub fastest_micros: Option<u64>,
     /// Packets that this end has sent since the last report.
     pub sent_packets: u64,
-    /// Packets that it has declared lost since then.
+    /// Packets that this end has declared lost since the last report.
     pub lost_packets: u64,
 }
 

@@ -31,14 +31,14 @@ pub enum Pace {
     Metered,
 }
 
-/// Set of tenants of this node. It does not distinguish the two keys of a tenant.
+/// Set of tenants of this node, as a bit set. It does not distinguish the two keys of a tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TenantSet(Vec<u64>);
 
 impl TenantSet {
     /// Adds a tenant.
     pub fn insert(&mut self, key: TenantKey) {
-        let (word, bit) = Self::place(key);
+        let (word, bit) = Self::word_and_bit(key);
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
         }
@@ -50,7 +50,7 @@ impl TenantSet {
     /// Returns true if the tenant is in the set.
     #[must_use]
     pub fn contains(&self, key: TenantKey) -> bool {
-        let (word, bit) = Self::place(key);
+        let (word, bit) = Self::word_and_bit(key);
         self.0.get(word).is_some_and(|slot| slot & bit != 0)
     }
 
@@ -84,7 +84,7 @@ impl TenantSet {
         Self(self.0.iter().zip(&other.0).map(|(mine, other)| mine & other).collect())
     }
 
-    fn place(key: TenantKey) -> (usize, u64) {
+    fn word_and_bit(key: TenantKey) -> (usize, u64) {
         let key = key.own();
         ((key.0 / 64) as usize, 1u64 << (key.0 % 64))
     }
@@ -115,9 +115,11 @@ pub struct Edge {
     dedicated: AtomicBool,
     /// A [`Pace`].
     pace: AtomicU8,
+    /// Tenants whose messages may be sent. Empty while the edge is down.
     effective: ArcSwap<TenantSet>,
+    /// Tenants whose messages are accepted from the peer. Empty while the edge is down.
     accepted: ArcSwap<TenantSet>,
-    /// Number of changes of the two sets.
+    /// Number of changes of the two sets. It is incremented after the sets are stored.
     version: AtomicU64,
     /// End of the time in which the two ends may have different bundles, by the clock of this node.
     excused_until: AtomicU64,
@@ -125,6 +127,7 @@ pub struct Edge {
     max_payload_bytes: AtomicU32,
     up: AtomicBool,
     retired: AtomicBool,
+    /// Number of bridges that have ended.
     bridges: AtomicU64,
     /// Number of slices and lanes that were skipped on receipt, because the edge may not carry their tenants.
     pub refused: Counter,
@@ -195,7 +198,7 @@ impl Edge {
         [Pace::Calm, Pace::Metered].into_iter().find(|pace| *pace as u8 == stored).unwrap_or_default()
     }
 
-    /// Returns true if that is the timing of a metered edge.
+    /// Returns true if the agreed timing is that of a metered edge.
     pub fn is_metered(&self) -> bool {
         self.pace() == Pace::Metered
     }
@@ -290,7 +293,7 @@ impl Edge {
     /// Sets the tenants that the edge carries. Only the control half calls this.
     pub(crate) fn set_effective(&self, set: TenantSet, up: bool) {
         if !up {
-            // Before the sets are emptied, so that a refused sender finds the edge down.
+            // The flag is cleared before the sets are emptied, so that a refused sender finds the edge down.
             self.up.store(false, Ordering::Release);
             self.bridges.fetch_add(1, Ordering::AcqRel);
         }

@@ -26,7 +26,11 @@ impl Exposure {
     /// none.
     pub fn of(head: &Head, section: &Section, is_chosen: impl Fn(&NodeId) -> bool) -> Self {
         let mut exposure = Self { tenant: section.tenant.clone(), leaves: BTreeSet::new(), relays: BTreeSet::new() };
-        let Some(terms) = section.streams.as_ref().filter(|_| section.confines_sites()) else { return exposure };
+        let Some(terms) = &section.streams else { return exposure };
+        if !section.confines_sites() {
+            return exposure;
+        }
+
         let graph = Graph::of_tenant(head, section);
         let brokers = brokers_of(head, section);
         let confined = section.confined_regions();
@@ -41,6 +45,8 @@ impl Exposure {
             }
         }
         regions.retain(|_, members| members.iter().any(|broker| is_chosen(broker)));
+
+        // A region is a relay if confining it would break a path. That needs at least two edges out of the region.
         for (region, members) in regions {
             let neighbours = members.iter().flat_map(|broker| graph.neighbours(*broker));
             let exits = neighbours.filter(|other| other.region() != region).count();
@@ -54,7 +60,7 @@ impl Exposure {
         exposure
     }
 
-    /// Returns true if a broker is among them.
+    /// Returns true if a broker is among the unconfined ones.
     #[must_use]
     pub fn contains(&self, broker: &NodeId) -> bool {
         self.leaves.contains(broker) || self.relays.contains(broker)
@@ -76,7 +82,9 @@ impl Exposure {
     /// Returns the note about the relays, which must stay unconfined.
     #[must_use]
     pub fn note(&self) -> Option<String> {
-        self.relays.first()?;
+        if self.relays.is_empty() {
+            return None;
+        }
         let brokers = first_few(self.relays.iter(), NAMED_MAX);
         Some(format!(
             "confine_sites of '{}' does not confine its relays, which stay trusted for the whole tenant: {brokers}",

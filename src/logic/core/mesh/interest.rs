@@ -16,8 +16,8 @@
 //! - A reply inbox is an entry of the list, but causes no presence. A broker whose clients reply to other brokers also
 //!   pulls the lists of the brokers without presence whose [inboxes](super::inboxes) it may get.
 //! - Each new presence record of a home makes all brokers of the tenant pull its list for a minute. They remember the
-//!   subjects of its streams, so that they can tell publishers in a cut.
-//! - The list of an origin that is cut off stays for a day, also without a publisher.
+//!   subjects of its streams, so that they can inform publishers during an outage.
+//! - The list of an unreachable origin stays for a day, also without a publisher.
 //! - An origin whose list is not complete is *unsynced*. It gets every message of the tenant, and matches the filters
 //!   itself. This serves plain subscribers, but not queue groups. The same holds for advisories of a tenant that has no
 //!   publisher here.
@@ -150,6 +150,7 @@ pub(crate) struct Local {
     sum: Sum,
     /// Checksum of the entries that are no reply inboxes.
     sum_without_inboxes: Sum,
+    /// Number of subscribers of each entry. It is never zero: an entry is removed with its last subscriber.
     counts: BTreeMap<Interest, u32>,
     /// Number of entries with several members of a queue group.
     large_groups: usize,
@@ -246,12 +247,12 @@ impl List {
         Self { number, memory: account.map(|account| Reserved::new(Arc::clone(account))), ..Self::default() }
     }
 
-    /// Reserves memory for the list and `more` bytes. Returns false if there is no room.
+    /// Reserves memory for the list and `more` bytes. Returns false if the account has no capacity.
     fn reserve(&mut self, more: usize) -> bool {
         self.memory.as_mut().is_none_or(|memory| memory.cover(self.held_bytes + more))
     }
 
-    /// Adds or changes an entry. Returns its members before, if it existed.
+    /// Adds or changes an entry. Returns the previous number of members, if the entry existed.
     pub(crate) fn insert(&mut self, interest: Interest, members: Members) -> Option<Members> {
         let digest = interest.digest();
         let bytes = interest.held_bytes();

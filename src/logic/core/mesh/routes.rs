@@ -3,8 +3,8 @@
 //!
 //! The bundle lists the edges and the tenants that each may carry. The topology knows which edges are up, and their
 //! costs. Routes are computed once for each distinct set of usable edges, and shared by all tenants with that set.
-//! Every edge costs at least 1, so each hop is nearer to the target. There are no loops once all brokers know the same
-//! topology. Until then, the hop limit ends loops.
+//! The search is Dijkstra's algorithm. Every edge costs at least 1, so each hop is nearer to the target. There are no
+//! loops once all brokers know the same topology. Until then, the hop limit ends loops.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -62,7 +62,10 @@ impl Brokers {
             let number = match ever.get(&name).or_else(|| numbers.get(&name)) {
                 Some(number) => *number,
                 None => {
-                    let next = u32::try_from(all.len()).ok().filter(|_| all.len() < BROKER_INDEXES_MAX)?;
+                    if all.len() >= BROKER_INDEXES_MAX {
+                        return None;
+                    }
+                    let next = u32::try_from(all.len()).ok()?;
                     all.push(name.clone());
                     BrokerIndex(next)
                 }
@@ -154,8 +157,10 @@ pub struct OriginsByEdge {
 /// Next hops for one set of usable edges.
 #[derive(Debug, Default)]
 pub struct Routes {
+    /// Next hop towards each broker, by [`BrokerIndex`]. It is `None` for this node and for unreachable brokers.
     hops: Vec<Option<Hop>>,
     behind: Arc<OriginsByEdge>,
+    /// Known incarnation of each broker, by [`BrokerIndex`].
     incarnations: Arc<Vec<u64>>,
     /// Terms of the brokers that say that they are active in a cell.
     terms: BTreeMap<BrokerIndex, u64>,
@@ -311,13 +316,13 @@ impl Routes {
         self.is_missed(broker) || self.cuts.remembers(broker)
     }
 
-    /// Returns true if a broker has been missed or remembered for long enough.
+    /// Returns true if the time for which a broker counts as missed or remembered has expired.
     #[must_use]
     pub(crate) fn is_outdated(&self, now: Time) -> bool {
         self.missed.values().any(|since| now >= since.plus_millis(MISSED_MS_MAX)) || self.cuts.is_outdated(now)
     }
 
-    /// Returns true if both lead every message the same way, to the same incarnations and terms of brokers.
+    /// Returns true if both send every message over the same hops, to the same incarnations and terms of brokers.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let same = |(a, b): (&Option<Hop>, &Option<Hop>)| match (a, b) {
@@ -476,12 +481,15 @@ pub fn compute(brokers: usize, own: BrokerIndex, links: &[RouteEdge], confined: 
         paths.push(Reverse(Path { cost: exit.cost, exit: position, to: exit.to, is_metered: exit.is_metered }));
     }
     while let Some(Reverse(path)) = paths.pop() {
+        // A broker that already has a hop was reached by a better path.
         let Some(slot @ None) = hops.get_mut(path.to.0 as usize) else { continue };
         let Some(exit) = exits.get(path.exit) else { continue };
         if path.to == own {
             continue;
         }
         *slot = Some(Hop { edge: Arc::clone(exit.edge), cost: path.cost, crosses_metered: path.is_metered });
+
+        // Each longer path inherits the first edge, because only the next hop is stored.
         for (next, link) in adjacency.of(path.to) {
             if *next != own && transit.as_ref().is_none_or(|transit| transit.allows(path.to, *next)) {
                 let cost = path.cost.saturating_add(link.cost);
@@ -544,7 +552,12 @@ fn reach(
     let mut seen = vec![false; adjacency.0.len()];
     let may_step = &may_step;
     let next = |broker| adjacency.neighbours(broker).filter(move |to| may_step(broker, *to));
-    search(from, next, |broker| seen.get_mut(broker.0 as usize).is_some_and(|mark| !std::mem::replace(mark, true)));
+    search(from, next, |broker| {
+        let Some(is_seen) = seen.get_mut(broker.0 as usize) else { return false };
+        let is_new = !*is_seen;
+        *is_seen = true;
+        is_new
+    });
     seen
 }
 

@@ -10,7 +10,7 @@ use crate::access::bundle::lines::lower;
 const HUB_EDGES_MIN: usize = 5;
 /// Part of a line for each edge below which frequent keep-alives would take a tenth of it, in bits per second.
 const CALM_BITS_MAX: u64 = 40_000;
-/// The same for frequent probes.
+/// Part of a line for each edge below which probes are sent rarely, in bits per second.
 const SPARING_BITS_MAX: u64 = 256_000;
 /// Ratio of the rates of both directions above which a link is asymmetric.
 const ASYMMETRY_MIN: u64 = 8;
@@ -22,7 +22,7 @@ pub const RARE_ACK_DELAY_MICROS: u64 = 60_000;
 /// Stated facts about one end of an edge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatedEnd {
-    /// Limit for what this end sends on the edge.
+    /// Rate limit for the traffic that this end sends on the edge.
     pub rate_bits_per_s: Option<u64>,
     /// Line that the edge uses at this end.
     pub line: LineRate,

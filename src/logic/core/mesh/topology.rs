@@ -6,6 +6,9 @@
 //! on once. A broker that receives a false state of one of its own edges contradicts it. Routes are computed from the
 //! accepted states.
 //!
+//! Flooding may miss a broker, for example during an outage. Neighbours therefore compare digests of their records
+//! periodically, and send the records that differ (anti-entropy).
+//!
 //! Cost: a new state of one edge is one record, which each of the E edges carries at most once in each direction. So a
 //! change of an edge costs at most 2·E records, and the failure of a broker at most 2·E for each of its edges.
 //!
@@ -122,6 +125,7 @@ impl FabricEdge {
 #[derive(Debug)]
 struct OwnEdge {
     name: Label,
+    /// Index of the edge in [`Topology::edges`]. It is out of range if the bundle no longer has the edge.
     place: usize,
     /// Index of this broker's end: 0 for the lesser one.
     end: usize,
@@ -139,19 +143,20 @@ struct OwnEdge {
     epoch: Option<u64>,
     /// First such epoch of the bridge.
     first_epoch: Option<u64>,
+    /// Epoch that this end has last proposed or agreed to.
     proposed: u64,
     quality: Quality,
     up: bool,
-    /// True while the bridge is up, but the peer does not answer.
+    /// True while the bridge is up, but the peer does not respond.
     is_silent: bool,
-    /// True if an edge has come up, or this one has fallen silent, since the last search for a way around it.
+    /// True if an edge has come up, or this one has fallen silent, since the last search for a detour.
     seeks_detour: bool,
     /// Time at which routes last returned to this bridge after a silence.
     returned: Option<Time>,
     /// Pace of the current or next bridge.
     pace: Pace,
-    /// Wait for the two ends to agree on the state of the edge.
-    patience: ProposalTimer,
+    /// Timer for the agreement of the two ends on an epoch.
+    proposal_timer: ProposalTimer,
     /// Items that the neighbour must still receive.
     dirty: BTreeSet<Item>,
     /// Hashes of the records that the neighbour has last listed as its own, in ascending order.
@@ -340,6 +345,7 @@ impl Topology {
             self.update_metric(key);
             return true;
         }
+
         let edge = OwnEdge {
             name: name.clone(),
             place,
@@ -359,7 +365,7 @@ impl Topology {
             seeks_detour: false,
             returned: None,
             pace: Pace::Fast,
-            patience: ProposalTimer::new(Pace::Fast),
+            proposal_timer: ProposalTimer::new(Pace::Fast),
             dirty: BTreeSet::new(),
             inventory: Vec::new(),
             has_compared: false,
@@ -389,6 +395,7 @@ impl Topology {
         self.changes.silences = true;
         self.brokers = brokers;
         self.review();
+
         let places = self.edges.len();
         for own in self.own_edges.values_mut() {
             // An edge that the bundle no longer has gets an index behind the last one, which finds nothing.
@@ -396,9 +403,11 @@ impl Topology {
             // Indexes have changed. The comparison of digests finds the records that were not sent.
             own.dirty.clear();
             // The newer bundle may admit a peer whose consent was refused.
-            own.patience.shorten();
+            own.proposal_timer.shorten();
             own.quality.has_alternative = None;
-            own.last_digest.iter_mut().for_each(LastDigest::forget);
+            if let Some(last_digest) = &mut own.last_digest {
+                last_digest.forget();
+            }
         }
         self.compared = None;
         self.changes.edges = true;
@@ -510,6 +519,7 @@ impl Topology {
         }
     }
 
+    /// Handles a link key. The key of a newer incarnation voids the records of earlier ones, and is flooded.
     fn on_key(&mut self, from: EdgeKey, link_key: LinkKey) -> Result<(), LinkError> {
         let broker = self.brokers.index(&link_key.node).ok_or(LinkError::Unknown)?;
         let known = self.incarnation_of(broker);
@@ -548,6 +558,7 @@ impl Topology {
         Ok(())
     }
 
+    /// Handles the state of an edge. Only a newer state is verified and flooded, so the flooding terminates.
     fn on_state(&mut self, from: EdgeKey, name: &Label, state: LinkState) -> Result<(), LinkError> {
         let place = *self.names.get(name).ok_or(LinkError::Unknown)?;
         let edge = self.edges.get(place).ok_or(LinkError::Unknown)?;
@@ -555,18 +566,19 @@ impl Topology {
         if let Some(known) = &edge.state
             && state.order() <= known.order()
         {
-            let is_repeat = state.order() == known.order();
-            self.on_known_record(from, Item::State(place), is_repeat);
+            let is_duplicate = state.order() == known.order();
+            self.on_known_record(from, Item::State(place), is_duplicate);
             return Ok(());
         }
+
         self.verify(edge, &state)?;
         self.adopt(place, state, Some(from));
         self.contradict(place);
         Ok(())
     }
 
-    /// Notes that the peer has sent the known record (`same`) or an older one. An older one is answered with the known
-    /// record.
+    /// Notes that the peer has sent the known record (`same`) or an older one. After an older one, the known record is
+    /// queued for the peer.
     fn on_known_record(&mut self, from: EdgeKey, item: Item, same: bool) {
         let Some(own) = self.own_edges.get_mut(&from) else { return };
         if same {
@@ -576,6 +588,7 @@ impl Topology {
         }
     }
 
+    /// Checks the signatures of a state: those of both ends if the edge is up, and that of one end if it is down.
     fn verify(&self, edge: &FabricEdge, state: &LinkState) -> Result<(), LinkError> {
         let check = |end: usize, consent: &Consent, epoch: u64, statement: LinkStatement| {
             let broker = *edge.ends.get(end).ok_or(LinkError::Range)?;
@@ -601,7 +614,7 @@ impl Topology {
         if let LinkState::Up { epoch, .. } = state {
             self.note_up(place);
             for own in self.own_edges.values_mut().filter(|own| own.place == place && own.epoch == Some(epoch)) {
-                own.patience.note_agreement();
+                own.proposal_timer.note_agreement();
             }
         }
         if let Some(edge) = self.edges.get_mut(place) {
@@ -611,6 +624,7 @@ impl Topology {
         }
     }
 
+    /// Queues an item for every neighbour with a bridge, except the one that it came `from`.
     fn flood(&mut self, item: Item, from: Option<EdgeKey>) {
         for (key, own) in &mut self.own_edges {
             if own.up && Some(*key) != from {

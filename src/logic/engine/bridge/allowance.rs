@@ -24,6 +24,7 @@ pub struct Allowance {
     own: Vec<(TenantKey, Mac)>,
     /// Grows with each change of this end's bundle or configuration.
     revision: u64,
+    /// Number of this end's latest set. The set of the handshake has the number 0.
     generation: u64,
     /// Sets that the peer has not confirmed yet, with their generations, oldest first.
     unconfirmed: VecDeque<(u64, HashSet<Mac>)>,
@@ -32,7 +33,9 @@ pub struct Allowance {
     peer: PeerSet,
     /// Next set of the peer, of which some frames are missing.
     arriving: Option<Arriving>,
+    /// Number of the peer's updates since `minute`, for a fixed-window rate limit.
     updates: u32,
+    /// Start of the current window of that limit.
     minute: Time,
 }
 
@@ -98,7 +101,7 @@ impl Allowance {
         self.revision = revision;
         self.generation += 1;
         if self.unconfirmed.len() >= ALLOWED_UPDATES_MAX {
-            // The peer does not answer. Its last confirmed set stays in force.
+            // The peer does not respond. Its last confirmed set stays in force.
             self.unconfirmed.pop_front();
         }
         let macs = set.iter().copied().collect();
@@ -116,7 +119,9 @@ impl Allowance {
     pub fn on_update(&mut self, frame: AllowedUpdate, now: Time) -> Result<Option<Arrived>, HandshakeError> {
         let AllowedUpdate { generation, epoch, version, macs, last } = frame;
         // Frames of another generation replace an incomplete set.
-        self.arriving.take_if(|arriving| arriving.generation != generation);
+        if self.arriving.as_ref().is_some_and(|arriving| arriving.generation != generation) {
+            self.arriving = None;
+        }
         let arriving = self.arriving.get_or_insert_with(|| Arriving { generation, set: PeerSet::default() });
         arriving.set.add(AllowedSet { macs, last })?;
         if !last {

@@ -1,5 +1,5 @@
-//! Spreads newer versions of the bundle between neighbouring brokers. A bundle has a *head* for all brokers, and one
-//! *section* for each tenant.
+//! Spreads newer versions of the bundle between neighbouring brokers, by pull-based gossip. A bundle has a *head* for
+//! all brokers, and one *section* for each tenant.
 //!
 //! Each connection between brokers runs one such state machine on its control stream.
 //!
@@ -64,22 +64,27 @@ struct Sending {
 #[derive(Debug)]
 pub struct Gossip {
     edge: Label,
+    /// Digest of the head that this end has last announced.
     announced: Option<[u8; 32]>,
+    /// Sections that were offered to the peer since its head last changed.
     offered: HashSet<SectionDigest>,
+    /// Latest announcement of the peer's head.
     peer: Option<BundleNotice>,
     /// Rejected head of the peer, and the time at which it may be requested again.
     rejected: Option<([u8; 32], Time)>,
+    /// Offered sections that this end lacks, and must still request.
     wanted: BTreeSet<SectionDigest>,
     /// Sections of the peer that this end's configuration does not allow on the edge.
     declined: BTreeSet<SectionDigest>,
     /// Requested sections that have not arrived.
     requested: HashSet<[u8; 32]>,
     requested_head: Option<[u8; 32]>,
-    /// Digests whose requests have timed out. A busy peer still answers each of them.
+    /// Digests whose requests have timed out. A busy peer still responds to each of them.
     overdue: HashSet<[u8; 32]>,
     /// Time of the last progress of the open requests.
     since: Time,
     arriving: Option<Arriving>,
+    /// Open requests of the peer, at most [`BUNDLE_DIGESTS_MAX`].
     requests: VecDeque<[u8; 32]>,
     sending: Option<Sending>,
     out: VecDeque<Control>,
@@ -126,7 +131,7 @@ impl Gossip {
         }
         self.wanted.retain(|digest| holding.wants(digest));
         self.declined.retain(|digest| holding.wants(digest));
-        if self.is_level(holding) {
+        if self.has_same_head(holding) {
             let mut fresh = Vec::new();
             for digest in holding.offers(&self.edge, configured) {
                 if self.offered.insert(digest) {
@@ -153,11 +158,11 @@ impl Gossip {
             self.arriving = None;
             self.since = now;
         }
-        self.ask(holding, now);
+        self.request_missing(holding, now);
     }
 
     /// Returns true if the peer has the same head as this end.
-    fn is_level(&self, holding: &HeldBundle) -> bool {
+    fn has_same_head(&self, holding: &HeldBundle) -> bool {
         self.peer.as_ref().is_some_and(|notice| notice.digest == holding.signed().digest)
     }
 
@@ -182,13 +187,13 @@ impl Gossip {
             self.out.retain(|control| !matches!(control, Control::SectionOffer(_)));
         }
         self.peer = Some(notice);
-        self.ask(holding, now);
+        self.request_missing(holding, now);
     }
 
     /// Handles an offer of sections.
     pub fn on_offer(&mut self, offer: &SectionOffer, holding: &HeldBundle, now: Time) {
         self.wanted.extend(offer.digests.iter().filter(|digest| holding.wants(digest)));
-        self.ask(holding, now);
+        self.request_missing(holding, now);
     }
 
     /// Queues requests of the peer.
@@ -203,7 +208,7 @@ impl Gossip {
         Ok(())
     }
 
-    /// Adds a part of a requested head or section. Returns the whole after the last part. A late answer that does not
+    /// Adds a part of a requested head or section. Returns the whole after the last part. A late response that does not
     /// fit is ignored.
     ///
     /// # Errors
@@ -211,7 +216,10 @@ impl Gossip {
     pub fn on_part(&mut self, part: BundlePart, now: Time) -> Result<Option<Arrival>, GossipFault> {
         let is_overdue = self.overdue.contains(&part.digest);
         let added = self.add_part(part, now);
-        if is_overdue { added.or(Ok(None)) } else { added }
+        if is_overdue && added.is_err() {
+            return Ok(None);
+        }
+        added
     }
 
     fn add_part(&mut self, part: BundlePart, now: Time) -> Result<Option<Arrival>, GossipFault> {
@@ -223,6 +231,7 @@ impl Gossip {
         if offset > 0 && self.arriving.is_none() {
             return Err(GossipFault::Unrequested);
         }
+
         self.since = now;
         let total = total as usize;
         let offset = offset as usize;
@@ -234,6 +243,7 @@ impl Gossip {
             }
             return Ok(None);
         }
+
         let arriving = self.arriving.get_or_insert_with(|| Arriving { digest, total, bytes: BytesMut::new() });
         let in_order = arriving.digest == digest && arriving.total == total && arriving.bytes.len() == offset;
         if !in_order || bytes.is_empty() {
@@ -243,6 +253,7 @@ impl Gossip {
         if arriving.bytes.len() < total {
             return Ok(None);
         }
+
         let bytes = self.arriving.take().map(|whole| whole.bytes.freeze()).unwrap_or_default();
         self.received(&digest);
         Ok(Some(Arrival { digest, is_head, bytes }))
@@ -276,6 +287,7 @@ impl Gossip {
             };
             self.sending = Some(Sending { digest, bytes, offset: 0 });
         }
+
         let sending = self.sending.as_mut()?;
         let rest = sending.bytes.get(sending.offset..).unwrap_or_default();
         let part = rest.get(..rest.len().min(BUNDLE_PART_BYTES_MAX)).unwrap_or_default();
@@ -297,6 +309,7 @@ impl Gossip {
         !(self.out.is_empty() && self.requests.is_empty() && self.sending.is_none())
     }
 
+    /// Returns the bytes to send for a requested digest. Returns `None` if they are missing, or may not cross the edge.
     fn read(
         &mut self,
         digest: &[u8; 32],
@@ -325,7 +338,7 @@ impl Gossip {
     }
 
     /// Requests a newer head or, if there is none, the wanted sections.
-    fn ask(&mut self, holding: &HeldBundle, now: Time) {
+    fn request_missing(&mut self, holding: &HeldBundle, now: Time) {
         if !self.is_quiet() {
             return;
         }
@@ -341,6 +354,7 @@ impl Gossip {
             self.request(vec![notice.digest]);
             return;
         }
+
         let digests: Vec<_> = std::iter::from_fn(|| self.wanted.pop_first()).take(BUNDLE_DIGESTS_MAX).collect();
         if digests.is_empty() {
             return;

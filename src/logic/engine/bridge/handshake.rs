@@ -18,7 +18,7 @@ use glocal_wire::control::{
 
 use crate::shared::Shared;
 
-/// Code of one tenant under the key of one connection.
+/// Message authentication code of one tenant under the key of one connection.
 pub type Mac = [u8; 16];
 
 /// Error code of [`HandshakeError::Mode`], which the other end recognises.
@@ -131,6 +131,7 @@ pub fn check_hello(
     if hello.tenant_id_form != form_code(shared.tenant_id_form) {
         return Err(HandshakeError::TenantIdForm);
     }
+
     let links = shared.links();
     let is_meant = |edge: &Edge| edge.name().as_str() == hello.edge && edge.peer() == peer && !edge.is_retired();
     let link = links.iter().find(|l| is_meant(l.edge())).ok_or(HandshakeError::Edge)?;
@@ -140,11 +141,12 @@ pub fn check_hello(
         let theirs = mode(is_dedicated);
         return Err(HandshakeError::Mode { edge: link.edge().name().to_string(), ours, theirs });
     }
+
     link.edge().set_max_payload_bytes(hello.max_payload.min(shared.max_payload_bytes));
     Ok(link.edge().key())
 }
 
-/// Returns the value of the configuration key `mode`.
+/// Returns the value of the setting `mode`.
 #[must_use]
 pub const fn mode(is_dedicated: bool) -> &'static str {
     if is_dedicated { "dedicated" } else { "shared" }

@@ -4,6 +4,10 @@
 //! Frames carry no tenant. All frames in a lane belong to the tenant that the lane was opened for, and this broker
 //! checks its own effective tenant set before it routes them. Frames that the peer may not send are skipped and
 //! counted. After too many of them the bridge is closed. Reading never waits for a target.
+//!
+//! Lanes share the reader round-robin, which avoids head-of-line blocking between the tenants of a stream. A lane gets
+//! a limited amount of work (a *turn*) in each round. Frames that do not fit wait in the backlog of their lane, while
+//! the reader continues with the stream.
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -99,7 +103,7 @@ pub struct Arrivals {
     pub commands: Vec<Command>,
     /// Refused tenants, for the log. Their grammar makes escaping unnecessary.
     pub refused: Vec<String>,
-    /// Probes to answer on the control stream, at most [`PATH_ANSWERS_MAX`]. Further probes are ignored.
+    /// Probes to acknowledge on the control stream, at most [`PATH_ANSWERS_MAX`]. Further probes are ignored.
     pub probes: Vec<u64>,
     /// Senders to free.
     pub forgotten: Forgotten,
@@ -112,7 +116,7 @@ impl Arrivals {
     }
 
     /// Returns true if the commands announce new subscribers, and so must be committed before the flush. A client may
-    /// answer a message at once, and the subscribers may have sent that message.
+    /// reply to a message at once, and the subscribers may have sent that message.
     pub const fn awaits_commit(&self) -> bool {
         self.batch.holds_sessions
     }
@@ -171,20 +175,23 @@ struct Lane {
     /// Version of the edge's tenant sets at the last check that allowed this lane.
     allowed_at: Option<u64>,
     class: Class,
+    /// Reassembles frames from the slices of the lane.
     buffer: LaneBuffer,
-    /// A hash map would keep its capacity after `ForgetHandles`, when its entries no longer count.
+    /// Announced brokers by handle. A hash map would keep its capacity after `ForgetHandles`, when its entries no
+    /// longer count.
     brokers: BTreeMap<u32, RemoteBroker>,
-    /// The peer decides how many senders it announces. The growth of a large hash map would stop all bridges of this
-    /// thread.
+    /// Announced senders by handle. The peer decides how many it announces. The growth of a large hash map would stop
+    /// all bridges of this thread.
     senders: BTreeMap<u32, RemoteSender>,
     /// Cached local subscribers by name.
     cache: MatchCache<Match>,
     route_cache: RouteCache,
-    behind: LaneBacklog,
+    /// Complete frames that wait for a later turn.
+    backlog: LaneBacklog,
     /// True if the cache needs another turn to free dropped entries.
-    drops: bool,
+    is_freeing_cache: bool,
     /// Frame that needs another turn. Later frames wait for it.
-    owed: Option<UnfinishedFrame>,
+    unfinished: Option<UnfinishedFrame>,
 }
 
 /// One data stream of a bridge.
@@ -193,8 +200,9 @@ pub struct LaneReader {
     incoming: Arc<Incoming>,
     slices: SliceReader,
     lanes: HashMap<u32, Lane>,
+    /// Highest lane number so far. Numbers must increase, so that the number of a closed lane is never used again.
     newest_lane: u32,
-    /// Bytes held by the lanes of this stream.
+    /// Bytes held by the lanes of this stream. They are part of [`Incoming::held_bytes`] until the reader is dropped.
     held: usize,
     deliverer: Deliverer,
     /// Queue of lanes that need more turns for data that has arrived.
@@ -270,8 +278,8 @@ impl LaneReader {
         let Some(id) = self.behind.pop_front() else { return Ok(()) };
         // The lane may have been closed meanwhile.
         let Some(lane) = self.lanes.get_mut(&id) else { return Ok(()) };
-        lane.behind.is_listed = false;
-        lane.behind.rest();
+        lane.backlog.is_listed = false;
+        lane.backlog.reset_turn();
         self.give_turn(id, Bytes::new(), now, arrivals)
     }
 
@@ -279,10 +287,10 @@ impl LaneReader {
     fn give_turn(&mut self, id: u32, bytes: Bytes, now: Time, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
         let lane = self.lanes.get_mut(&id).ok_or(BridgeFault::Lane(id))?;
         let before = lane.held_bytes();
-        arrivals.batch.work = lane.behind.turn(now);
-        lane.drops = false;
+        arrivals.batch.work = lane.backlog.turn(now);
+        lane.is_freeing_cache = false;
         // An error is returned last, because the memory of the lane must be accounted in any case.
-        let taken = match lane.tenant.clone() {
+        let result = match lane.tenant.clone() {
             Some(tenant) => {
                 let mut turn =
                     LaneTurn { incoming: &self.incoming, tenant: &tenant, now, deliverer: self.deliverer, arrivals };
@@ -292,15 +300,15 @@ impl LaneReader {
         };
 
         lane.settle_caches(&mut arrivals.batch.work);
-        lane.behind.worked(now, arrivals.batch.work);
-        if lane.is_behind() && !lane.behind.is_listed {
-            lane.behind.is_listed = true;
+        lane.backlog.worked(now, arrivals.batch.work);
+        if lane.is_behind() && !lane.backlog.is_listed {
+            lane.backlog.is_listed = true;
             self.behind.push_back(id);
         }
         let after = lane.held_bytes();
         self.account(before, after)?;
         arrivals.commands.extend(Command::end_finished(&mut arrivals.batch));
-        taken
+        result
     }
 
     /// Opens a lane for a tenant's own messages, or for granted ones.
@@ -316,7 +324,10 @@ impl LaneReader {
             return Err(BridgeFault::Lane(id));
         }
         self.newest_lane = id;
-        if !self.incoming.may_open(self.incoming.lanes.fetch_add(1, Ordering::Relaxed)) {
+
+        // All streams of the connection share the count, so it is raised first and lowered again on a refusal.
+        let open_lanes = self.incoming.lanes.fetch_add(1, Ordering::Relaxed);
+        if !self.incoming.may_open(open_lanes) {
             self.incoming.lanes.fetch_sub(1, Ordering::Relaxed);
             return Err(BridgeFault::TooMany("lanes"));
         }
@@ -342,9 +353,9 @@ impl LaneReader {
                 senders: BTreeMap::new(),
                 cache: MatchCache::new(account.clone(), Arc::clone(&self.lists), None),
                 route_cache: RouteCache::new(account, Owner::OtherBrokers),
-                behind: LaneBacklog::default(),
-                drops: false,
-                owed: None,
+                backlog: LaneBacklog::default(),
+                is_freeing_cache: false,
+                unfinished: None,
             },
         );
         if refused {
@@ -373,6 +384,7 @@ impl LaneReader {
         self.account(held, 0)
     }
 
+    /// Records a change in the memory of a lane. Fails if the bridge is over its limit, unless the lane has shrunk.
     fn account(&mut self, before: usize, after: usize) -> Result<(), BridgeFault> {
         // Wraps around if less is held than before.
         let change = after.wrapping_sub(before);

@@ -1,5 +1,6 @@
 //! Writes queued frames to the data streams towards another broker. The scheduler picks the next piece (*slice*) among
-//! the *lanes*, the queues of one tenant and class each. Each slice goes on the stream of its lane.
+//! the *lanes*, the queues of one tenant and class each. Each slice goes on the stream of its lane. A hash of the
+//! tenant id selects that stream, so a lane never changes its stream, and its frames arrive in order.
 //!
 //! Small parts are copied into one buffer. QUIC walks a stream's unacknowledged pieces for every packet, so thousands
 //! of small pieces cost several times as much as one more copy.
@@ -59,9 +60,12 @@ struct OutLane {
 /// Lanes that this side has opened on one bridge, or on the tenants' connections beside it.
 #[derive(Debug, Default)]
 pub struct LaneWriter {
+    /// Highest lane number so far. The reader requires increasing numbers, so none is used twice.
     newest_lane: u32,
     lanes: HashMap<(TenantKey, Class), OutLane>,
+    /// Parts of the current slice. The vector is reused for each slice.
     parts: Vec<Bytes>,
+    /// Headers and small parts that are not yet in a [`StreamWrite`]. [`Self::fill`] leaves it empty.
     joined: BytesMut,
     /// Bytes of slice headers written since the last [`Self::next`].
     head_bytes: usize,
@@ -96,10 +100,14 @@ impl LaneWriter {
         if let Some(until) = self.linger.as_mut().and_then(|linger| linger.waits_until(now)) {
             return Some(Due::Later(until));
         }
+
         let writes = self.fill(link, lanes, shared, now, max_bytes);
-        if let Some(linger) = self.linger.as_mut().filter(|_| !writes.is_empty()) {
+        if let Some(linger) = &mut self.linger
+            && !writes.is_empty()
+        {
             linger.wrote(lanes.is_empty(), now);
         }
+
         let heads = std::mem::take(&mut self.head_bytes);
         if lanes.sched().shaped_rate().is_some() {
             // The scheduler has charged the content of the slices. Slice headers and packet overhead come on top.
@@ -107,6 +115,7 @@ impl LaneWriter {
             let headers = heads + lanes.sched().header_bytes(bytes.saturating_sub(heads));
             lanes.sched_mut().charge(headers, now);
         }
+
         if writes.is_empty() { lanes.sched_mut().ready_at(now).map(Due::Later) } else { Some(Due::Writes(writes)) }
     }
 
@@ -130,6 +139,7 @@ impl LaneWriter {
         // The last tenant that passed the check. Consecutive slices often belong to one tenant.
         let mut checked = None;
         writes.extend(self.reset_purged(lanes, &tenants));
+
         while filled < max_bytes {
             self.parts.clear();
             let Some(slice) = lanes.next_slice(now, &mut self.parts) else { break };
@@ -141,6 +151,7 @@ impl LaneWriter {
             };
             checked = Some(slice.tenant);
 
+            // Consecutive slices share a write if they go to the same stream of the same connection.
             let stream = stream_of(tenant.id().as_str());
             let key = slice.tenant.own();
             let is_next = |last: &StreamWrite| last.stream == stream && (!is_dedicated || last.tenant == key);
@@ -148,8 +159,9 @@ impl LaneWriter {
                 self.finish_part(writes.last_mut());
                 writes.push(StreamWrite { tenant: key, stream, parts: Vec::new() });
             }
+
             if self.writes_deltas && self.write_deltas(&slice, tenant, now) {
-                // The full size counts, so that `max_bytes` also bounds the number of frames that one call compares.
+                // The full size counts, so that `max_bytes` also limits the number of frames that one call compares.
                 filled += SLICE_HEADER_BYTES + slice.bytes;
                 continue;
             }
@@ -158,6 +170,7 @@ impl LaneWriter {
             filled += self.joined.len() - before + slice.bytes;
             self.join(writes.last_mut());
         }
+
         self.finish_part(writes.last_mut());
         lanes.count_drops(&tenants);
         link.request_credit(lanes, shared);
@@ -215,6 +228,7 @@ impl LaneWriter {
         self.parts = parts;
     }
 
+    /// Moves the joined bytes to the end of `write`.
     fn finish_part(&mut self, write: Option<&mut StreamWrite>) {
         if let Some(write) = write
             && !self.joined.is_empty()
@@ -223,6 +237,7 @@ impl LaneWriter {
         }
     }
 
+    /// Writes the header of a slice. The first slice of a lane also opens the lane, and names its tenant and class.
     fn write_header(&mut self, tenant: TenantKey, class: Class, id: &str, bytes: usize, now: Time) {
         let out = &mut self.joined;
         let open = OpenHeader { class, tenant: id };
@@ -299,6 +314,7 @@ impl LaneWriter {
     }
 }
 
+/// Returns the slice that closes a lane.
 fn reset(lane: u32) -> Bytes {
     let mut header = BytesMut::new();
     let encoded = SliceHeader { lane, len: 0, kind: SliceKind::Reset }.encode_into(&mut header);

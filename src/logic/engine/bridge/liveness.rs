@@ -5,9 +5,9 @@
 //! keep-alives on an idle connection, so a count of received frames and the clock are enough. The operator can add a
 //! *grace* to all times.
 //!
-//! A peer is also silent while a probe in a data stream has had no answer for max(2 s, 10 × RTT, 100 µs × tenants),
-//! although other frames arrive. Congestion on the path of the answer looks the same, and a new bridge would not help
-//! against it. So the peer is dead only after a further minute without answers or data, or after five minutes.
+//! A peer is also silent while a probe in a data stream has had no response for max(2 s, 10 × RTT, 100 µs × tenants),
+//! although other frames arrive. Congestion on the path of the response looks the same, and a new bridge would not help
+//! against it. So the peer is dead only after a further minute without responses or data, or after five minutes.
 //!
 //! On a calm or metered edge, keep-alives are rarer. So silence counts only while a frame of this end awaits its
 //! acknowledgement, and only streams with new data get a probe. On a calm edge, the time until death still counts from
@@ -26,15 +26,15 @@ use crate::limits::{LIVENESS_GAP_MS_MAX, PATH_DEAD_MS_MIN, PATH_DEAD_TENANT_MICR
 /// many times in a row, and the peer cannot read past the gap.
 const LOSSY_PROBE_ROUND_TRIPS: u64 = 4 * DEAD_ROUND_TRIPS;
 
-/// Time without any answer or data after which an overdue probe ends its bridge, in milliseconds.
+/// Time without any response or data after which an overdue probe ends its bridge, in milliseconds.
 const OVERDUE_IDLE_MS_MAX: u64 = 60_000;
 /// Time after which an overdue probe ends its bridge in any case, in milliseconds.
 const OVERDUE_MS_MAX: u64 = 300_000;
 
-/// State of a peer, by the time since its last frame or by its answers to probes.
+/// State of a peer, by the time since its last frame or by its responses to probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pulse {
-    /// It answers.
+    /// The peer responds.
     Heard,
     /// Routes should avoid it, but the link may only have stalled.
     Silent,
@@ -64,7 +64,7 @@ pub struct Liveness {
 struct Sent {
     frames: u64,
     /// True if one has left since the last check that found a frame of the peer. If an earlier one is lost, QUIC
-    /// repeats it.
+    /// retransmits it.
     is_unanswered: bool,
 }
 
@@ -101,7 +101,7 @@ impl Liveness {
         now.micros_since(self.checked)
     }
 
-    /// Returns the time since the last call of [`Self::check`] in which no answer could be read, because this process
+    /// Returns the time since the last call of [`Self::check`] in which no response could be read, because this process
     /// did not run or the link has stalled.
     #[must_use]
     pub fn pause_micros(&self, now: Time) -> u64 {
@@ -114,12 +114,16 @@ impl Liveness {
     pub fn check(&mut self, received: u64, rtt_micros: u64, now: Time) -> Pulse {
         let passed = now.micros_since(self.checked).min(LIVENESS_GAP_MS_MAX * 1000);
         self.checked = now;
+
         let is_heard = received != self.received;
-        self.sent.is_unanswered &= !is_heard;
+        if is_heard {
+            self.sent.is_unanswered = false;
+        }
         let is_awaited = !is_heard && (self.pace == Pace::Fast || self.sent.is_unanswered);
         self.unheard_micros = if is_heard { 0 } else { self.unheard_micros + passed };
         self.silent_micros = if is_awaited { self.silent_micros + passed } else { 0 };
         self.received = received;
+
         let dying_micros = if self.pace == Pace::Metered { self.silent_micros } else { self.unheard_micros };
         let exceeds = |micros: u64, millis: u64, round_trips| {
             micros.saturating_sub(self.grace_micros) >= rtt_micros.saturating_mul(round_trips).max(millis * 1000)
@@ -140,14 +144,15 @@ impl Liveness {
 /// Probes in the data streams of one bridge.
 ///
 /// A probe is queued behind earlier data of its stream, which may take long on a slow link. Its timeout starts when
-/// this data has left the machine, estimated from the number of transmitted bytes. A peer that does not answer in time
+/// this data has left the machine, estimated from the number of transmitted bytes. A peer that does not respond in time
 /// does not read that stream.
 #[derive(Debug)]
 pub struct PathProbes {
     streams: [PathProbe; BRIDGE_STREAMS],
+    /// Number of the latest probe.
     newest: u64,
     written: u64,
-    /// Total bytes written and transmitted when the newest answered probe was written.
+    /// Total bytes written and transmitted when the newest acknowledged probe was written.
     base: Totals,
     /// Least time that a probe may be unanswered.
     timeout_micros: u64,
@@ -155,7 +160,7 @@ pub struct PathProbes {
     pace: Pace,
     /// True if the edge shares a thin line, which frequent probes would fill.
     is_sparing: bool,
-    /// Time of the last answer, or of the last data on any stream.
+    /// Time of the last response, or of the last data on any stream.
     progressed: Time,
     /// Time since which a probe is overdue.
     overdue_since: Option<Time>,
@@ -172,13 +177,15 @@ struct Totals {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct PathProbe {
+    /// True if the stream needs probes, because data was written to it.
     used: bool,
+    /// Earliest time of the next probe.
     due: Time,
-    asked: Option<Asked>,
+    asked: Option<PendingProbe>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingProbe {
     id: u64,
     /// Total bytes written and transmitted before the probe was written.
     before: Totals,
@@ -210,7 +217,7 @@ impl PathProbes {
         }
     }
 
-    /// Gives the peer more time for each answer.
+    /// Gives the peer more time for each response.
     #[must_use]
     pub const fn with_grace(mut self, grace_ms: u64) -> Self {
         self.timeout_micros += grace_ms * 1000;
@@ -232,12 +239,12 @@ impl PathProbes {
         self.is_sparing = is_sparing;
     }
 
-    /// Notes that the peer's data streams have brought something.
+    /// Notes that data has arrived on a data stream of the peer.
     pub const fn note_data(&mut self, now: Time) {
         self.progressed = now;
     }
 
-    /// Extends the time of the open probes by a pause in which no answer could be read.
+    /// Extends the time of the open probes by a pause in which no response could be read.
     pub fn excuse(&mut self, pause_micros: u64) {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             asked.left = asked.left.map(|left| left.plus_micros(pause_micros));
@@ -279,17 +286,17 @@ impl PathProbes {
             if stream.used && stream.asked.is_none() && now >= stream.due {
                 self.newest += 1;
                 stream.asked =
-                    Some(Asked { id: self.newest, before, left_at, left: None, lost_before: self.lost_packets });
+                    Some(PendingProbe { id: self.newest, before, left_at, left: None, lost_before: self.lost_packets });
                 asked.push((place, self.newest));
             }
         }
         asked
     }
 
-    /// Processes an answer. The answer to an unknown probe has no effect.
+    /// Processes a response. The response to an unknown probe has no effect.
     pub fn on_answer(&mut self, id: u64, now: Time) {
-        let of = |stream: &&mut PathProbe| stream.asked.is_some_and(|asked| asked.id == id);
-        let Some(stream) = self.streams.iter_mut().find(of) else { return };
+        let probed = self.streams.iter_mut().find(|stream| stream.asked.is_some_and(|asked| asked.id == id));
+        let Some(stream) = probed else { return };
         if let Some(asked) = stream.asked.take() {
             let pace = if self.is_sparing && self.pace == Pace::Fast { Pace::Calm } else { self.pace };
             stream.due = now.plus_millis(match pace {
@@ -297,13 +304,16 @@ impl PathProbes {
                 Pace::Calm => CALM_PROBE_MS,
                 Pace::Metered => METERED_PROBE_MS,
             });
-            stream.used &= pace == Pace::Fast;
+            if pace != Pace::Fast {
+                // The stream gets its next probe only after new data.
+                stream.used = false;
+            }
             self.progressed = now;
             self.base = self.base.max(asked.before);
         }
     }
 
-    /// Returns the state of the peer by its answers.
+    /// Returns the state of the peer by its responses.
     pub fn check(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> Pulse {
         if !self.is_stuck(transmitted, rtt_micros, now) {
             self.overdue_since = None;
@@ -314,13 +324,13 @@ impl PathProbes {
         if is_idle || now >= since.plus_millis(OVERDUE_MS_MAX) { Pulse::Dead } else { Pulse::Silent }
     }
 
-    /// Returns true if the answer to a probe is overdue.
+    /// Returns true if the response to a probe is overdue.
     fn is_stuck(&mut self, transmitted: u64, rtt_micros: u64, now: Time) -> bool {
         for asked in self.streams.iter_mut().filter_map(|stream| stream.asked.as_mut()) {
             if asked.left.is_none() && transmitted >= asked.left_at {
                 asked.left = Some(now);
             }
-            // Each lost packet before the probe, and each loss of its repetition, costs another round trip.
+            // Each lost packet before the probe, and each loss of its retransmission, costs another round trip.
             let round_trips =
                 if self.lost_packets > asked.lost_before { LOSSY_PROBE_ROUND_TRIPS } else { DEAD_ROUND_TRIPS };
             let timeout = self.timeout_micros.max(rtt_micros.saturating_mul(round_trips));

@@ -1,5 +1,5 @@
-//! Computes the back-off, with jitter, before a broker reconnects to another broker. It also chooses which transport to
-//! try first: UDP or a tunnel.
+//! Computes the exponential back-off, with jitter, before a broker reconnects to another broker. It also chooses which
+//! transport to try first: UDP or a tunnel.
 
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::{DIAL_MS_MAX, DUPLICATE_NODE_MS, METERED_RETRY_DIVISOR, METERED_RETRY_MS_MAX, REDIAL_MS_MAX};
@@ -9,7 +9,7 @@ use crate::limits::{TUNNEL_FIRST_MS, TUNNEL_FIRST_MS_MAX};
 
 /// First pause before an edge is dialled again, in milliseconds.
 const REDIAL_MS_MIN: u64 = 100;
-/// Lifetime below which a bridge over UDP that falls silent counts as cut by a firewall, in milliseconds.
+/// Lifetime below which a bridge over UDP that falls silent counts as blocked by a firewall, in milliseconds.
 const UDP_SHORT_LIFE_MS: u64 = 30_000;
 /// Number of such bridges in a row after which dials try the tunnel first.
 const UDP_SHORT_LIVES_MAX: u32 = 3;
@@ -59,7 +59,7 @@ impl Redial {
 
     /// Sets the next pause after a failed attempt or a closed bridge, which lasted for `lived_ms`. The pause
     /// doubles after a quick failure. It starts again from the minimum after a long-lived bridge, and after a dial
-    /// without an answer, which has waited long enough. It is longest if another broker uses the same name
+    /// without a response, which has waited long enough. It is longest if another broker uses the same name
     /// (`duplicate`).
     pub fn ended(&mut self, duplicate: bool, lived_ms: u64) {
         self.duplicate = duplicate;

@@ -1,9 +1,9 @@
 //! Estimates the round trip of an idle path from samples that include queues.
 //!
-//! The estimate is the least of the latest samples. That hides a short delay, but not the standing queue of a flood. So
-//! a sample under load may only lower the estimate. Otherwise a flood would raise the cost of its own path, move to
-//! another path, and return. The same holds for bursts that never fill the edge. They show as a long smoothed round
-//! trip, although single packets are as fast as ever.
+//! The estimate is a windowed minimum: the least of the latest samples. The minimum hides a short delay, but not the
+//! standing queue of a flood. So a sample under load may only lower the estimate. Otherwise a flood would raise the
+//! cost of its own path, move to another path, and return. The same holds for bursts that never fill the edge. They
+//! show as a long smoothed round trip, although single packets are as fast as ever.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ const ACK_DELAY_MICROS_MAX: u64 = 25_000;
 pub(crate) struct Distance {
     /// Latest samples of the present bridge, in microseconds. The first one is that of its handshake.
     samples: VecDeque<u64>,
-    /// Latest sample as it was measured.
+    /// Latest sample, before it was capped at the estimate.
     last_micros: u64,
     /// Cost of the estimate. A new bridge keeps that of the last one, until it has enough samples.
     cost: u32,
@@ -31,6 +31,7 @@ impl Distance {
         self.last_micros = 0;
     }
 
+    /// Adds a round-trip sample. If `may_only_lower` is true, the sample is capped at the current estimate.
     pub(crate) fn add(&mut self, micros: u64, may_only_lower: bool) {
         self.last_micros = micros;
         let sample = match self.least_micros() {

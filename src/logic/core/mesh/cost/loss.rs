@@ -1,7 +1,7 @@
 //! Measures the packet loss of a link, apart from the loss that congestion or an outage causes.
 //!
-//! Both are noticed only some seconds after their first lost packet. So each sample waits before it counts, and the
-//! waiting samples are discarded when one of the two is noticed.
+//! Congestion and outages are noticed only some seconds after their first lost packet. So each sample waits before it
+//! counts, and the waiting samples are discarded when one of the two is noticed.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ const SAMPLE_WAIT_MS: u64 = 4_000;
 /// Time after which a sample is forgotten, in milliseconds. An idle metered edge needs hours for a full window.
 const SAMPLE_LIFETIME_MS: u64 = 300_000;
 
-/// The latest samples that have at least this number of packets, and are at least this many.
+/// Size of a sliding window. The window extends into the past until it has both this many packets and samples.
 #[derive(Clone, Copy)]
 struct Window {
     packets: u64,
@@ -35,8 +35,9 @@ struct Sample {
 
 #[derive(Debug, Default)]
 pub(crate) struct Loss {
+    /// Samples younger than [`SAMPLE_WAIT_MS`], oldest first.
     waiting: VecDeque<Sample>,
-    /// Oldest first.
+    /// Samples that count, oldest first. There are no more than the [`LONG`] window needs.
     counted: VecDeque<Sample>,
 }
 
@@ -44,8 +45,8 @@ impl Loss {
     pub(crate) fn add(&mut self, report: PathReport, is_under_load: bool, now: Time) {
         let sample = Sample { at: now, sent: report.sent_packets, lost: report.lost_packets, is_under_load };
         self.waiting.push_back(sample);
-        let ripe = self.waiting.iter().take_while(|sample| now >= sample.at.plus_millis(SAMPLE_WAIT_MS)).count();
-        self.counted.extend(self.waiting.drain(..ripe));
+        let due = self.waiting.iter().take_while(|sample| now >= sample.at.plus_millis(SAMPLE_WAIT_MS)).count();
+        self.counted.extend(self.waiting.drain(..due));
 
         self.counted.retain(|sample| now < sample.at.plus_millis(SAMPLE_LIFETIME_MS));
         let needed = self.latest(LONG).count();
@@ -68,6 +69,7 @@ impl Loss {
         permille(self.latest(LONG).filter(|sample| !sample.is_under_load), LONG)
     }
 
+    /// Returns the samples in a window, newest first.
     fn latest(&self, window: Window) -> impl Iterator<Item = &Sample> {
         let mut packets: u64 = 0;
         let newest_first = self.counted.iter().rev().enumerate();

@@ -1,7 +1,8 @@
 //! Raises the cost of an edge that loses packets or fails repeatedly, and decides when routes may return to it.
 //!
-//! This is route flap damping (RFC 2439) with fixed steps. A penalty ends once its cause has been absent for a wait.
-//! Each relapse doubles the wait, so an edge that always fails again soon moves the routes only a few times an hour.
+//! This is route flap damping (RFC 2439) with fixed steps. A penalty ends once its cause has been absent for a
+//! hold-down time (the *wait*). Each relapse doubles the wait, so an edge that always fails again soon moves the routes
+//! only a few times an hour.
 
 use super::loss::Loss;
 use crate::backoff::Backoff;
@@ -82,6 +83,8 @@ impl Penalties {
     }
 }
 
+/// Compares a loss with its limit, with hysteresis: half of the limit is enough to keep a penalty in force.
 const fn exceeds(permille: u32, limit: u32, is_penalised: bool) -> bool {
-    permille >= if is_penalised { limit / 2 } else { limit }
+    let threshold = if is_penalised { limit / 2 } else { limit };
+    permille >= threshold
 }

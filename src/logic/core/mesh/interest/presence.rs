@@ -3,8 +3,8 @@
 //! brokers refuses the tenant, although the signed rules allow it.
 //!
 //! Only the broker itself issues its records, with its incarnation and a growing sequence number. The newest record
-//! wins on any path, and only new records are passed on. A broker that receives an older record than it knows answers
-//! with the newer one. So two brokers that exchange their records end up with the same.
+//! wins on any path, and only new records are passed on. A broker that receives an older record than it knows responds
+//! with the newer one. So two brokers that exchange their records converge.
 
 use std::collections::BTreeMap;
 
@@ -96,12 +96,12 @@ impl Subject {
 pub(crate) struct View(BTreeMap<Subject, Presence>);
 
 impl View {
-    /// Takes a record.
+    /// Stores a record if it is newer than the known one.
     pub(crate) fn update(&mut self, subject: Subject, presence: Presence) -> Freshness {
-        let age = |presence: &Presence| (presence.incarnation, presence.seq);
+        let version = |presence: &Presence| (presence.incarnation, presence.seq);
         match self.0.get(&subject) {
-            Some(known) if age(known) > age(&presence) => Freshness::Stale(*known),
-            Some(known) if age(known) == age(&presence) => Freshness::Repeat,
+            Some(known) if version(known) > version(&presence) => Freshness::Stale(*known),
+            Some(known) if version(known) == version(&presence) => Freshness::Repeat,
             _ => {
                 self.0.insert(subject, presence);
                 Freshness::New
@@ -137,10 +137,10 @@ impl View {
     }
 
     /// Removes records. Returns the subjects that were present.
-    pub(crate) fn forget(&mut self, goes: impl Fn(&Subject, &Presence) -> bool) -> Vec<Subject> {
+    pub(crate) fn forget(&mut self, should_remove: impl Fn(&Subject, &Presence) -> bool) -> Vec<Subject> {
         let mut lost = Vec::new();
         self.0.retain(|subject, known| {
-            let stays = !goes(subject, known);
+            let stays = !should_remove(subject, known);
             if !stays && known.present {
                 lost.push(subject.clone());
             }

@@ -25,7 +25,7 @@ pub enum Resync {
     Overdue,
 }
 
-/// Pauses between the repetitions of a request, and between new streams, in milliseconds.
+/// Pauses between the retransmissions of a request, and between new streams, in milliseconds.
 const RETRIES: Backoff<u64> = Backoff { first: INTEREST_RETRY_MS, longest: INTEREST_RETRY_MS_MAX };
 
 /// Degree to which the copy of a list can be trusted.
@@ -71,24 +71,27 @@ pub(crate) struct RemoteInterest {
     account: Option<Arc<Account>>,
     /// Number of the current stream; 0 before the first one.
     stream: u64,
+    /// Number of the next expected message.
     next: u64,
+    /// Value of `next` in the last acknowledgement. It never exceeds `next`.
     acked: u64,
+    /// True if the last checksum from the origin matched, and the list was not doubted or begun again since.
     complete: bool,
-    /// True once a list was complete. It stays in use while it is doubted.
+    /// True once a list was complete. The list stays in use after [`Self::doubt`].
     was_complete: bool,
     /// True if the list has all subscriptions that publishers here have served so far.
     has_baseline: bool,
     /// Start of the current stream.
     asked: Time,
-    /// Minimum time from there to the start of the next stream, in milliseconds.
+    /// Minimum time from `asked` to the start of the next stream, in milliseconds.
     retry_ms: u64,
     /// Time of the last message from the origin, or of the last request.
     since: Time,
-    /// Time from there to the repetition of an unanswered request, in milliseconds.
+    /// Time from `since` to the retransmission of an unanswered request, in milliseconds.
     repeat_ms: u64,
     /// Time since which the whole list, or the response to a renewal, is awaited.
     waiting: Option<Time>,
-    /// True if that wait has exceeded [`Self::patience_ms`].
+    /// True if that wait has exceeded [`Self::timeout_ms`].
     is_overdue: bool,
     /// True if the last request has got the long lease of a neighbour on a metered edge.
     has_long_lease: bool,
@@ -153,21 +156,22 @@ impl RemoteInterest {
         Pull { have, ..self.state() }
     }
 
-    /// Takes one message of the origin. Messages of other streams, and repeats, change nothing.
+    /// Applies one message of the origin. Messages of other streams, and duplicates, change nothing.
     pub(crate) fn take(&mut self, update: Update, now: Time, filters_max: usize) -> UpdateOutcome {
-        let mut taken = UpdateOutcome::default();
+        let mut outcome = UpdateOutcome::default();
         if self.stream == 0 || update.stream != self.stream || update.number < self.next {
-            return taken;
+            return outcome;
         }
-        let fits = match update.start {
+
+        let is_in_sequence = match update.start {
             None => update.number == self.next,
             Some(Start::Kept) => self.list.large_groups == 0,
             Some(Start::Anew) => true,
         };
-        if !fits {
+        if !is_in_sequence {
             self.doubt();
-            taken.broken = true;
-            return taken;
+            outcome.broken = true;
+            return outcome;
         }
 
         if self.complete {
@@ -191,9 +195,9 @@ impl RemoteInterest {
         // A home waits until its subjects are known, so their change is acknowledged at once.
         let is_awaited = update.changes.iter().any(Change::is_of_home);
         let list = self.staging.as_mut().unwrap_or(&mut self.list);
-        taken.list = list.number;
-        apply(list, update.changes, filters_max, &mut taken);
-        if taken.overfull {
+        outcome.list = list.number;
+        apply(list, update.changes, filters_max, &mut outcome);
+        if outcome.overfull {
             self.has_baseline = false;
         }
 
@@ -210,13 +214,14 @@ impl RemoteInterest {
                 }
             } else {
                 self.doubt();
-                taken.broken = true;
+                outcome.broken = true;
             }
         }
-        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !taken.broken {
-            taken.answer = Some(self.answer());
+
+        if (is_awaited || self.next - self.acked >= INTEREST_ACK_EVERY) && !outcome.broken {
+            outcome.answer = Some(self.acknowledge());
         }
-        taken
+        outcome
     }
 
     /// Returns true if a new stream is due.
@@ -224,28 +229,29 @@ impl RemoteInterest {
         self.stream == 0 && now >= self.asked.plus_millis(self.retry_ms)
     }
 
-    /// Returns an acknowledgement, a renewal or the repetition of a request, if one is due.
+    /// Returns an acknowledgement, a renewal or a retransmitted request, if one is due.
     pub(crate) fn tick(&mut self, now: Time) -> Option<Pull> {
-        self.is_overdue = self.waiting.is_some_and(|since| now >= since.plus_millis(self.patience_ms()));
+        self.is_overdue = self.waiting.is_some_and(|since| now >= since.plus_millis(self.timeout_ms()));
         if self.stream == 0 {
             return None;
         }
         if self.acked < self.next && now >= self.since.plus_millis(INTEREST_ACK_MS) {
-            return Some(self.answer());
+            return Some(self.acknowledge());
         }
-        let is_repetition = self.waiting.is_some();
-        let pause_ms = if is_repetition { self.repeat_ms } else { self.renew_ms() };
+
+        let is_retransmission = self.waiting.is_some();
+        let pause_ms = if is_retransmission { self.repeat_ms } else { self.renew_ms() };
         if now < self.since.plus_millis(pause_ms) {
             return None;
         }
-        self.repeat_ms = if is_repetition { RETRIES.after(self.repeat_ms) } else { RETRIES.first };
+        self.repeat_ms = if is_retransmission { RETRIES.after(self.repeat_ms) } else { RETRIES.first };
         self.since = now;
         self.waiting.get_or_insert(now);
         Some(self.request())
     }
 
     /// Returns the time after which a response is overdue, in milliseconds. For a renewal, it is the rest of the lease.
-    const fn patience_ms(&self) -> u64 {
+    const fn timeout_ms(&self) -> u64 {
         if !self.complete {
             return PUBLISH_WAIT_MS;
         }
@@ -291,7 +297,7 @@ impl RemoteInterest {
         self.acked = self.next;
     }
 
-    fn answer(&mut self) -> Pull {
+    fn acknowledge(&mut self) -> Pull {
         self.acked = self.next;
         self.state()
     }
@@ -337,14 +343,14 @@ impl RemoteInterest {
     }
 }
 
-/// Applies changes to a list until it is full, and adds those that the table needs to `taken`.
-fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut UpdateOutcome) {
+/// Applies changes to a list until it is full, and adds those that the table needs to `outcome`.
+fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, outcome: &mut UpdateOutcome) {
     let more_bytes = changes.iter().filter(|change| change.add).map(|change| change.interest.held_bytes()).sum();
     // Without memory, only the removals before the first addition are applied.
     let filters_max = if list.reserve(more_bytes) { filters_max } else { 0 };
     for Change { add, interest, members } in changes {
         if add && list.len() >= filters_max {
-            taken.overfull = true;
+            outcome.overfull = true;
             break;
         }
         let before = if add { list.insert(interest.clone(), members) } else { list.remove(&interest) };
@@ -353,10 +359,10 @@ fn apply(list: &mut List, changes: Vec<Change>, filters_max: usize, taken: &mut 
         }
         // The table has a separate entry for each number of members.
         if let Some(members) = before {
-            taken.changes.push(Change { add: false, interest: interest.clone(), members });
+            outcome.changes.push(Change { add: false, interest: interest.clone(), members });
         }
         if add {
-            taken.changes.push(Change { add, interest, members });
+            outcome.changes.push(Change { add, interest, members });
         }
     }
     // This always succeeds, since it reserves no more than before.

@@ -2,11 +2,11 @@
 //! that has requested the list gets a stream of updates: first the list, then its changes.
 //!
 //! A stream consists of numbered messages. The first ones carry the list in order, mixed with changes that happen
-//! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a window limits the number of
-//! unacknowledged ones. If an acknowledgement is late, the origin sends a *probe*: an empty message with the next
-//! number. The receiver acknowledges it, or sees a gap and begins a new stream. If the lease is not renewed, the stream
-//! ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the receiver
-//! learns that from [`LONG_LEASE`].
+//! meanwhile. Later ones carry changes alone. The receiver acknowledges messages, and a sliding window limits the
+//! number of unacknowledged ones. If an acknowledgement is late, the origin sends a *probe*: an empty message with the
+//! next number. The receiver acknowledges it, or sees a gap and begins a new stream. If the lease is not renewed, the
+//! stream ends. If one of the two brokers has a metered edge, or the origin a calm one, the lease is long, and the
+//! receiver learns that from [`LONG_LEASE`].
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +26,7 @@ use crate::time::Time;
 /// before.
 pub(crate) const LONG_LEASE: u64 = 1 << 48;
 
-/// Numbers that a stream skips when it resumes after its lease. Earlier messages may still have been on their way when
+/// Numbers that a stream skips when it resumes after its lease. Earlier messages may still have been in flight when
 /// the request was made, and the receiver would ignore new ones with their numbers.
 const RESUMPTION_GAP: u64 = 4 * INTEREST_UPDATES_WINDOW;
 
@@ -71,14 +71,18 @@ pub struct Update {
 /// Progress within the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Cursor {
+    /// The list continues after this entry, or at its start if there is none.
     At(Option<Interest>),
+    /// The whole list was sent.
     Done,
 }
 
 #[derive(Debug)]
 struct Stream {
     id: u64,
+    /// Number of the next message to send.
     sent: u64,
+    /// Number of the first unacknowledged message. It never exceeds `sent`.
     acked: u64,
     /// Number of probes after the last other message. They need no acknowledgement, or each would cause the next.
     probes: u64,
@@ -90,10 +94,11 @@ struct Stream {
     cursor: Cursor,
     start: Option<Start>,
     is_complete_sent: bool,
+    /// Time at which the stream ends, unless the receiver renews the lease.
     lease: Time,
     /// Time of the last message, or of the last new acknowledgement.
     active_at: Time,
-    /// Time from there to the next probe, in milliseconds.
+    /// Time from `active_at` to the next probe, in milliseconds.
     probe_ms: u64,
 }
 
@@ -220,6 +225,7 @@ impl Streams {
         if known.is_none() && self.streams.len() >= pullers_max {
             return false;
         }
+
         self.views.open(puller, local);
         let sum = self.views.of(puller, local).sum;
         // A receiver that is ahead has messages from before the end of a lease.
@@ -253,16 +259,17 @@ impl Streams {
 
     /// Adopts the rules for the views. Returns true if lists must be sent again, because their views have changed.
     pub(crate) fn set_visibility(&mut self, visibility: Visibility, local: &Local) -> bool {
-        let sums = |streams: &Self| -> Vec<Sum> {
-            streams.streams.keys().map(|puller| streams.views.of(*puller, local).sum).collect()
-        };
         if self.views.has(&visibility) {
             return false;
         }
-        let before = sums(self);
+
+        let before = self.view_sums(local);
         self.views.renew(visibility);
-        self.streams.keys().for_each(|puller| self.views.open(*puller, local));
-        let after = sums(self);
+        for puller in self.streams.keys() {
+            self.views.open(*puller, local);
+        }
+        let after = self.view_sums(local);
+
         let head = self.head();
         for (stream, (before, after)) in self.streams.values_mut().zip(before.iter().zip(&after)) {
             // A change that is not sent yet may have entered or left the view.
@@ -271,6 +278,11 @@ impl Streams {
             }
         }
         true
+    }
+
+    /// Returns the checksum of the view of each stream, in the order of the streams.
+    fn view_sums(&self, local: &Local) -> Vec<Sum> {
+        self.streams.keys().map(|puller| self.views.of(*puller, local).sum).collect()
     }
 
     /// Counts an entry that the list has gained or lost. [`Self::changed`] must follow.
@@ -308,7 +320,9 @@ impl Streams {
         let listing = |stream: &&Stream| stream.is_listing() && stream.is_outstanding() && !stream.is_late();
         let mut listings = self.streams.values().filter(listing).count();
         for (puller, stream) in &mut self.streams {
-            out.extend(stream.probe().map(|probe| (*puller, probe)));
+            if let Some(probe) = stream.probe() {
+                out.push((*puller, probe));
+            }
             if stream.is_listing() && !stream.is_outstanding() {
                 if listings >= INTEREST_LISTINGS_MAX {
                     continue;
@@ -317,11 +331,12 @@ impl Streams {
             }
             let view = self.views.of(*puller, local);
             for _ in 0..INTEREST_UPDATES_AT_ONCE {
-                let Some(update) = next(stream, &self.log, self.first, head, view, now) else { break };
+                let Some(update) = next_update(stream, &self.log, self.first, head, view, now) else { break };
                 out.push((*puller, update));
             }
         }
 
+        // A change leaves the log once every stream has sent it. A lost message is repaired by a new stream.
         let sent_by_all = self.streams.values().map(|stream| stream.change).min().unwrap_or(head);
         while self.first < sent_by_all && !self.log.is_empty() {
             self.forget_first();
@@ -337,8 +352,8 @@ impl Streams {
                 let backoff = Backoff { first: INTEREST_PROBE_MS, longest: INTEREST_RETRY_MS_MAX };
                 stream.probe_ms = backoff.after(stream.probe_ms);
                 stream.active_at = now;
-                // A long lease is only for a broker that answers. One that has ended the stream in a cut would get
-                // probes in vain.
+                // A long lease is only for a broker that responds. One that has ended the stream during an outage would
+                // get probes in vain.
                 stream.lease = stream.lease.min(now.plus_millis(INTEREST_LEASE_MS));
                 stream.is_probe_due = true;
             }
@@ -377,12 +392,14 @@ impl Streams {
         self.streams.iter().filter(move |(_, stream)| lags(stream)).map(|(puller, _)| *puller)
     }
 
+    /// Returns the number that the next change in the log will get.
     fn head(&self) -> u64 {
         self.first + self.log.len() as u64
     }
 }
 
-fn next(
+/// Builds the next message of a stream. Returns `None` if there is nothing to send, or if the window is full.
+fn next_update(
     stream: &mut Stream,
     log: &VecDeque<Change>,
     first: u64,
@@ -398,6 +415,7 @@ fn next(
         // The stream lags so far behind that the log no longer has its next change.
         stream.restart(head);
     }
+
     let mut changes = Vec::new();
     let mut bytes = 0;
     let skip = usize::try_from(stream.change - first).unwrap_or(usize::MAX);
@@ -415,12 +433,14 @@ fn next(
         // All changes lie outside the view.
         return None;
     }
+
     // The list continues only after all changes so far.
     if stream.change == head
         && let Cursor::At(last) = &stream.cursor
     {
-        stream.cursor = list(last.clone(), view, &mut changes, bytes);
+        stream.cursor = append_entries(last.clone(), view, &mut changes, bytes);
     }
+
     let complete = (stream.cursor == Cursor::Done && stream.change == head).then_some(view.sum);
     stream.is_complete_sent = complete.is_some();
     let number = stream.sent;
@@ -434,7 +454,7 @@ fn next(
 }
 
 /// Appends the entries after `last`, up to the size of a message. Returns the position for the next message.
-fn list(mut last: Option<Interest>, view: View<'_>, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
+fn append_entries(mut last: Option<Interest>, view: View<'_>, changes: &mut Vec<Change>, mut bytes: usize) -> Cursor {
     let before = last.clone();
     let mut rest = view.local.after(before.as_ref());
     while bytes <= INTEREST_UPDATE_BYTES_MAX {

@@ -56,10 +56,11 @@ impl Views {
         let Some(region) = self.visibility.confined_region(puller) else { return };
         self.sums.entry(region.name().clone()).or_insert_with(|| {
             let mut sum = Sum::default();
-            local
-                .after(None)
-                .filter(|(interest, _)| shows(region, interest))
-                .for_each(|(interest, _)| sum.add(interest.digest()));
+            for (interest, _) in local.after(None) {
+                if shows(region, interest) {
+                    sum.add(interest.digest());
+                }
+            }
             sum
         });
     }
@@ -72,10 +73,13 @@ impl Views {
     pub(super) fn count(&mut self, Change { add, interest, .. }: &Change) {
         let Some(confined) = &self.visibility.confined else { return };
         for (name, sum) in &mut self.sums {
-            match confined.region(name).is_some_and(|region| shows(region, interest)) {
-                true if *add => sum.add(interest.digest()),
-                true => sum.remove(interest.digest()),
-                false => {}
+            if !confined.region(name).is_some_and(|region| shows(region, interest)) {
+                continue;
+            }
+            if *add {
+                sum.add(interest.digest());
+            } else {
+                sum.remove(interest.digest());
             }
         }
     }
@@ -107,6 +111,7 @@ impl View<'_> {
     }
 }
 
+/// Returns true if a confined region gets an entry.
 fn shows(region: Region<'_>, interest: &Interest) -> bool {
     if interest.is_deliver_subject() {
         return RawFilter::parse(OF_CONSUMERS).is_ok_and(|requests| region.may_write_some(&requests));

@@ -70,6 +70,7 @@ pub fn lost_paths<'h>(
             by_peer.entry(peer).or_default().push(broker);
         }
     }
+
     let describe = |(peer, brokers): (&'h NodeId, Vec<&'h NodeId>)| LostPaths {
         tenant: section.tenant.clone(),
         barriers: barriers(after, peer, &brokers),

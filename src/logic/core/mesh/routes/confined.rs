@@ -1,6 +1,6 @@
 //! The brokers of a tenant's [confined regions](Confinement), as one broker sees them.
 //!
-//! Such a region relays nothing for the tenant: a way that enters it ends there. Brokers of the same region trust each
+//! Such a region relays nothing for the tenant: a path that enters it ends there. Brokers of the same region trust each
 //! other.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,15 +12,16 @@ use crate::time::Time;
 pub(crate) type PlannedEdge<'e> = (&'e Label, [BrokerIndex; 2]);
 
 #[derive(Clone, Debug)]
-struct Cut {
+struct Outage {
     /// Edge that is down between the reached brokers and this one.
     edge: Label,
+    /// Start of the outage. It is `None` until [`Cuts::continue_from`] has set it.
     since: Option<Time>,
-    /// True until the cut has lasted for [`CUT_REMEMBERED_MS`].
+    /// True until the outage has lasted for [`CUT_REMEMBERED_MS`].
     is_remembered: bool,
 }
 
-impl Cut {
+impl Outage {
     fn is_old(&self, now: Time) -> bool {
         self.since.is_some_and(|since| now >= since.plus_millis(CUT_REMEMBERED_MS))
     }
@@ -28,7 +29,7 @@ impl Cut {
 
 /// Brokers that are cut off.
 #[derive(Debug, Default)]
-pub struct Cuts(BTreeMap<BrokerIndex, Cut>);
+pub struct Cuts(BTreeMap<BrokerIndex, Outage>);
 
 impl Cuts {
     /// Finds the brokers behind the edges that lead away from the reached ones.
@@ -57,13 +58,13 @@ impl Cuts {
             if cuts.contains_key(&broker) {
                 continue;
             }
-            cuts.insert(broker, Cut { edge: edge.clone(), since: None, is_remembered: true });
+            cuts.insert(broker, Outage { edge: edge.clone(), since: None, is_remembered: true });
             next.extend(neighbours.get(&broker).into_iter().flatten().map(|behind| (edge, *behind)));
         }
         Self(cuts)
     }
 
-    /// Takes over the times at which the cuts began. New cuts begin `now`.
+    /// Takes over the times at which the outages began. New outages begin `now`.
     pub(super) fn continue_from(&mut self, before: &Self, now: Time) {
         for (broker, cut) in &mut self.0 {
             let earlier = before.0.get(broker).and_then(|cut| cut.since);
@@ -78,7 +79,7 @@ impl Cuts {
         self.0.is_empty()
     }
 
-    /// Returns the edge that is down on the way to `broker`, if that broker is cut off.
+    /// Returns the edge that is down on the path to `broker`, if that broker is cut off.
     #[must_use]
     pub fn edge(&self, broker: BrokerIndex) -> Option<&Label> {
         self.0.get(&broker).map(|cut| &cut.edge)

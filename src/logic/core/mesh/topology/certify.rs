@@ -37,11 +37,15 @@ impl Topology {
     /// Handles a link key of the incarnation that is already known.
     pub(super) fn on_known_key(&mut self, from: EdgeKey, broker: BrokerIndex, key: LinkKey) -> Result<(), LinkError> {
         let other = self.keys.get(&broker).filter(|known| known.key == key.key && known.chain != key.chain);
-        let order = other.map_or(std::cmp::Ordering::Equal, |known| rank(&key.chain).cmp(&rank(&known.chain)));
+        let order = match other {
+            Some(known) => rank(&key.chain).cmp(&rank(&known.chain)),
+            None => std::cmp::Ordering::Equal,
+        };
         if order.is_le() || broker == self.own {
             self.on_known_record(from, Item::Key(broker), order.is_ge());
             return Ok(());
         }
+
         self.verify_key(&key)?;
         self.keys.insert(broker, key);
         self.flood(Item::Key(broker), Some(from));

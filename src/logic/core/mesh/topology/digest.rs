@@ -1,7 +1,7 @@
 //! Digests with which two neighbouring brokers compare their link-state records. The records are hashed into 64
 //! buckets, and only buckets that differ are sent again.
 //!
-//! They find differences between honest brokers. A broker with a false digest harms only itself.
+//! Digests find differences between honest brokers. A broker with a false digest harms only itself.
 
 use super::{FabricEdge, Item, LinkState, Topology};
 use crate::hash::{fnv1a, mix};
@@ -38,6 +38,7 @@ impl Topology {
         self.hashes().filter(|(_, bucket, _)| differs(*bucket)).map(|(item, ..)| item).collect()
     }
 
+    /// Returns the item, the bucket and the hash of each record in the digest.
     pub(super) fn hashes(&self) -> impl Iterator<Item = (Item, usize, u64)> {
         let keys = self.keys.iter().filter_map(|(broker, key)| {
             let name = self.brokers.name(*broker)?.to_string();

@@ -59,7 +59,7 @@ impl Topology {
     pub(super) fn on_home(&mut self, from: EdgeKey, record: HomeRecord) -> Result<(), LinkError> {
         let broker = self.brokers.index(&record.node).ok_or(LinkError::Unknown)?;
         if broker == self.own {
-            // The record is a repeat, or from an earlier incarnation.
+            // The record is a duplicate, or from an earlier incarnation.
             return Ok(());
         }
         let known = self.homes.get(&broker).map(HomeRecord::order);
@@ -67,6 +67,7 @@ impl Topology {
             self.on_known_record(from, Item::Home(broker), known == Some(record.order()));
             return Ok(());
         }
+
         let HomeRecord { node, seq, term, end } = &record;
         let key = self.keys.get(&broker).filter(|key| key.incarnation == end.incarnation).ok_or(LinkError::NoKey)?;
         let bytes = HomeRecord::signed_bytes(&self.fabric, node, end.incarnation, *seq, *term);

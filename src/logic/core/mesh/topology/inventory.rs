@@ -1,4 +1,4 @@
-//! Keeps link-state records from neighbours that have them already. A key with its certificates has more than a
+//! Avoids sending link-state records to neighbours that have them already. A key with its certificates has more than a
 //! kilobyte, and after the restart of a hub, each of its neighbours would exchange all keys with it.
 //!
 //! Before a digest with buckets, a broker lists a hash of each of its records. The neighbour then leaves these out,
@@ -30,8 +30,11 @@ impl Topology {
 
     /// Returns true if the neighbour on an edge has listed the present record of an item.
     pub(super) fn is_listed(&self, key: EdgeKey, item: Item) -> bool {
-        let own = self.own_edges.get(&key).filter(|own| !own.inventory.is_empty());
-        own.is_some_and(|own| self.listed_hash(item).is_some_and(|hash| own.inventory.binary_search(&hash).is_ok()))
+        let Some(own) = self.own_edges.get(&key) else { return false };
+        if own.inventory.is_empty() {
+            return false;
+        }
+        self.listed_hash(item).is_some_and(|hash| own.inventory.binary_search(&hash).is_ok())
     }
 
     fn listed_hash(&self, item: Item) -> Option<u64> {
@@ -53,9 +56,11 @@ impl Topology {
     /// Also removes the notice that the previous bridge of this edge is down. It would go to all brokers just before
     /// its successor.
     pub(super) fn hold_back(&self, key: EdgeKey, items: &mut Vec<Item>) {
-        let is_new = |up_since: crate::time::Time| self.ticked < up_since.plus_millis(LINK_KEYS_HOLD_MS);
-        let own = self.own_edges.get(&key).filter(|own| !items.is_empty() && is_new(own.up_since));
-        let Some((own, edge)) = own.and_then(|own| Some((own, self.edges.get(own.place)?))) else { return };
+        let Some(own) = self.own_edges.get(&key) else { return };
+        if items.is_empty() || self.ticked >= own.up_since.plus_millis(LINK_KEYS_HOLD_MS) {
+            return;
+        }
+        let Some(edge) = self.edges.get(own.place) else { return };
         let Some(&peer) = edge.ends.get(1 - own.end) else { return };
 
         let is_earlier = |epoch: u64| own.first_epoch.is_none_or(|first| epoch < first);

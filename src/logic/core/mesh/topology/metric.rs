@@ -53,7 +53,7 @@ pub(super) struct Quality {
 }
 
 impl Quality {
-    /// Forgets what belongs to the previous bridge. Losses and penalties belong to the link, and stay.
+    /// Forgets the measurements of the previous bridge. Losses and penalties belong to the link, and stay.
     pub(super) fn restart(&mut self) {
         self.distance.restart();
         self.loss.discard_waiting();
@@ -127,7 +127,7 @@ impl Topology {
             Some(LinkState::Up { cost, .. }) => cost.checked_sub(own.metric.max(own.peer_metric).saturating_add(1)),
             _ => None,
         };
-        // The announced distance may differ by jitter. A large rest belongs to a metric that has just changed.
+        // The announced distance may differ by jitter. A large remainder belongs to a metric that has just changed.
         let distance = announced.filter(|announced| *announced <= 2 * measured + 2).unwrap_or(measured);
         let left_ms = own.quality.penalties.until().micros_since(now) / 1000;
         CostParts {
@@ -152,7 +152,9 @@ impl Topology {
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         let [loss, flapping] = own.penalties(now);
         let metric = own.stated.sum().saturating_add(own.tunnel_metric() + loss + flapping);
-        if std::mem::replace(&mut own.metric, metric) != metric && own.up {
+        let is_changed = own.metric != metric;
+        own.metric = metric;
+        if is_changed && own.up {
             own.has_new_metric = true;
             own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: own.proposed, metric }));
         }
@@ -171,7 +173,8 @@ impl Topology {
         } else {
             Load::Idle
         };
-        if std::mem::replace(&mut own.quality.told_load, load) != load {
+        if own.quality.told_load != load {
+            own.quality.told_load = load;
             own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Load(load)));
         }
     }
@@ -201,7 +204,7 @@ impl OwnEdge {
         1u32.saturating_add(self.quality.distance.cost()).saturating_add(metric).min(LINK_COST_MAX)
     }
 
-    /// Notes that the peer answers again after a silence.
+    /// Notes that the peer responds again after a silence.
     pub(super) const fn end_silence(&mut self, now: Time) {
         self.quality.disturbed_until = now.plus_millis(SILENCE_AFTERMATH_MS);
     }

@@ -18,7 +18,7 @@ use crate::time::Time;
 /// Time for which a notice holds, in milliseconds. By then most bridges have been closed as dead.
 const NOTICE_MS: u64 = 2 * DEAD_MS_MIN;
 
-/// Notice of one end that its peer is silent, or answers again.
+/// Notice of one end that its peer is silent, or responds again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SilenceNotice {
     /// The edge.
@@ -87,14 +87,14 @@ impl Topology {
         self.edges.get(place)?.notice(by)
     }
 
-    /// Tells all brokers that the peer of an own edge is silent, or answers again. An edge with a detour is down by
+    /// Tells all brokers that the peer of an own edge is silent, or responds again. An edge with a detour is down by
     /// now.
     pub(super) fn announce_silence(&mut self, key: EdgeKey, is_silent: bool) {
         let Some((place, by)) = self.own_edges.get(&key).map(|own| (own.place, own.end)) else { return };
-        let Some((edge, epoch)) = self.edges.get(place).and_then(|edge| Some((edge.name.clone(), edge.epoch_if_up()?)))
-        else {
-            return;
-        };
+        let Some(edge) = self.edges.get(place) else { return };
+        let Some(epoch) = edge.epoch_if_up() else { return };
+        let edge = edge.name.clone();
+
         let known = self.notice(place, by);
         let number = known.map_or(1, |known| known.notice.number + 1);
         let is_held =
@@ -116,6 +116,7 @@ impl Topology {
         if is_known || signer == self.own || edge.epoch_if_up() != Some(notice.epoch) {
             return Ok(());
         }
+
         let SilenceNotice { edge, epoch, number, end, .. } = &notice;
         let key = self.keys.get(&signer).filter(|key| key.incarnation == end.incarnation).ok_or(LinkError::NoKey)?;
         let bytes = SilenceNotice::signed_bytes(&self.fabric, edge, *epoch, end.incarnation, *number);
@@ -127,8 +128,14 @@ impl Topology {
     }
 
     fn adopt_notice(&mut self, place: usize, notice: SilenceNotice, from: EdgeKey) {
-        let (by, holds) = (notice.by, notice.number % 2 == 1);
-        let since = self.notice(place, by).filter(|_| !holds).map_or(self.ticked, |known| known.since);
+        let by = notice.by;
+        let holds = notice.number % 2 == 1;
+        // The notice that ends a silence keeps its start time, from which the hold-down counts.
+        let since = match self.notice(place, by) {
+            Some(known) if !holds => known.since,
+            _ => self.ticked,
+        };
+
         let Some(slot) = self.edges.get_mut(place).and_then(|edge| edge.notices.get_mut(by)) else { return };
         *slot = Some(Box::new(DatedNotice { notice, since, holds }));
         self.changes.silences = true;

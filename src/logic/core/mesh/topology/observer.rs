@@ -5,7 +5,7 @@
 //! that it reaches for this tenant. Details of the observed tenants travel in their own lanes only.
 //!
 //! A superuser's filter over all tenants is one record on the superuser's broker (`Interests::observe`). An observer
-//! that does not answer delays only the first publish, and gets no messages. If a tenant has no publisher at a broker,
+//! that does not respond delays only the first publish, and gets no messages. If a tenant has no publisher at a broker,
 //! its advisories from this broker do not reach observers at other brokers.
 
 use super::record::{begin, field};
@@ -71,7 +71,7 @@ impl Topology {
     pub(super) fn on_observer(&mut self, from: EdgeKey, record: Observer) -> Result<(), LinkError> {
         let broker = self.brokers.index(&record.node).ok_or(LinkError::Unknown)?;
         if broker == self.own {
-            // The record is a repeat, or from an earlier incarnation.
+            // The record is a duplicate, or from an earlier incarnation.
             return Ok(());
         }
         let known = self.observers.get(&broker).map(Observer::order);
@@ -79,6 +79,7 @@ impl Topology {
             self.on_known_record(from, Item::Observer(broker), known == Some(record.order()));
             return Ok(());
         }
+
         let key = self.keys.get(&broker).ok_or(LinkError::NoKey)?;
         if key.incarnation != record.end.incarnation {
             return Err(LinkError::NoKey);
@@ -88,6 +89,7 @@ impl Topology {
         if !self.crypto.verify(&key.key, &bytes, &record.end.signature) {
             return Err(LinkError::Signature);
         }
+
         self.observers.insert(broker, record);
         self.changes.observers = true;
         self.flood(Item::Observer(broker), Some(from));

@@ -2,13 +2,13 @@
 //! edge's connection.
 //!
 //! For each new bridge, the two brokers agree on an *epoch*, a sequence number that orders the announcements about the
-//! edge. The first of them announces the edge's cost, and either announces its failure. Neighbours also compare digests
-//! of their link state periodically.
+//! edge. The broker with the lesser name announces the edge's cost, and either announces its failure. Neighbours also
+//! compare digests of their link state periodically.
 
 use std::collections::BTreeSet;
 
 use super::{
-    Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage, OwnEdge,
+    Consent, Digest, Item, LinkError, LinkMessage, LinkRecord, LinkState, LinkStatement, NeighbourMessage,
     ProposalTimer, Topology,
 };
 use crate::limits::{LINK_COST_HOLD_MS, LINK_COST_MAX, LINK_DIGEST_MS, LINK_REVIEW_MS};
@@ -52,7 +52,7 @@ impl Topology {
         own.is_silent = false;
         own.returned = None;
         own.first_epoch = None;
-        own.patience = ProposalTimer::new(own.pace);
+        own.proposal_timer = ProposalTimer::new(own.pace);
         own.epoch = None;
         own.proposed = proposed;
         own.quality.restart();
@@ -60,6 +60,8 @@ impl Topology {
         own.has_compared = false;
         own.up_since = self.ticked;
         own.dirty.clear();
+
+        // The key goes first, because the peer needs it to verify this broker's signatures.
         own.messages = own_key.map(|key| LinkMessage::Record(LinkRecord::Key(key))).into_iter().collect();
         own.messages.push(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: proposed, metric: own.metric }));
         own.messages.extend(comparison);
@@ -109,13 +111,19 @@ impl Topology {
     fn compare(&mut self, now: Time) {
         let digest = self.digest(false);
         // While records spread, digests differ without a loss, and each comparison costs kilobytes.
-        let is_settled = std::mem::replace(&mut self.compared_root, digest.root) == digest.root;
+        let is_settled = self.compared_root == digest.root;
+        self.compared_root = digest.root;
+
         for own in self.own_edges.values_mut().filter(|own| own.up) {
             if own.dirty.is_empty() {
-                let waits =
-                    |last: &mut LastDigest| !(is_settled || last.is_overdue(now)) || !last.renew(digest.root, now);
-                if own.last_digest.as_mut().is_some_and(waits) {
-                    continue;
+                // Only a metered bridge has a `last_digest`.
+                if let Some(last) = &mut own.last_digest {
+                    if !is_settled && !last.is_overdue(now) {
+                        continue;
+                    }
+                    if !last.renew(digest.root, now) {
+                        continue;
+                    }
                 }
                 let message = NeighbourMessage::Digest { digest: digest.clone(), answer: false };
                 own.messages.push(LinkMessage::Neighbour(message));
@@ -154,12 +162,15 @@ impl Topology {
         }
     }
 
+    /// Compares a neighbour's digest with this broker's records, and queues the records that differ.
     fn on_digest(&mut self, key: EdgeKey, digest: &Digest, is_answer: bool) {
         let Some(own) = self.own_edges.get_mut(&key) else { return };
-        let is_first = !std::mem::replace(&mut own.has_compared, true);
+        let is_first = !own.has_compared;
+        own.has_compared = true;
         if digest.root == self.digest(false).root {
             return;
         }
+
         let has_buckets = !digest.buckets.is_empty();
         let mut differing = if has_buckets { self.differing(digest) } else { Vec::new() };
         self.hold_back(key, &mut differing);
@@ -167,22 +178,31 @@ impl Topology {
             // This key was the first message of the bridge, and has crossed the digest.
             differing.retain(|item| *item != Item::Key(self.own));
         }
+
+        // A response gets no further response, so the exchange ends.
         let is_digest =
             |message: &LinkMessage| matches!(message, LinkMessage::Neighbour(NeighbourMessage::Digest { .. }));
         let is_asking = self.own_edges.get(&key).is_some_and(|own| own.messages.iter().any(is_digest));
-        let comparison = (!is_answer && !is_asking).then(|| self.comparison(has_buckets));
+        let comparison = if is_answer || is_asking { None } else { Some(self.comparison(has_buckets)) };
+
         let Some(own) = self.own_edges.get_mut(&key) else { return };
         own.dirty.extend(differing);
-        own.last_digest.iter_mut().for_each(LastDigest::forget);
-        own.messages.extend(comparison.into_iter().flatten());
+        if let Some(last_digest) = &mut own.last_digest {
+            last_digest.forget();
+        }
+        if let Some(comparison) = comparison {
+            own.messages.extend(comparison);
+        }
     }
 
+    /// Handles a proposed epoch. Both ends take the greater of their proposals, and the greater end signs it first.
     fn on_propose(&mut self, key: EdgeKey, epoch: u64, metric: u32) -> Result<(), LinkError> {
         self.check_date(epoch)?;
         let Some(own) = self.own_edges.get_mut(&key) else { return Ok(()) };
         let metric = metric.min(LINK_COST_MAX);
         own.has_new_metric |= own.epoch.is_some() && metric != own.peer_metric;
         own.peer_metric = metric;
+
         let agreed = own.proposed.max(epoch);
         own.epoch = Some(agreed);
         own.first_epoch.get_or_insert(agreed);
@@ -198,6 +218,7 @@ impl Topology {
         Ok(())
     }
 
+    /// At the lesser end, adds the own signature to the consent of the peer, and announces the edge as up.
     fn on_agree(&mut self, key: EdgeKey, epoch: u64, theirs: Consent) -> Result<(), LinkError> {
         let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0 && own.epoch == Some(epoch)) else {
             return Ok(());
@@ -229,6 +250,7 @@ impl Topology {
         }
     }
 
+    /// Signs a statement about an edge in an epoch.
     pub(super) fn consent(&self, place: usize, epoch: u64, statement: LinkStatement) -> Option<Consent> {
         let edge = self.edges.get(place)?;
         let bytes = statement.signed_bytes(&self.fabric, &edge.name, epoch, self.incarnation);
@@ -246,21 +268,26 @@ impl Topology {
     /// Announces a changed cost, if this is the lesser end, the difference is more than jitter, and the last
     /// announcement is old enough.
     fn announce_cost(&mut self, key: EdgeKey, now: Time) {
-        let has_basis = |own: &&OwnEdge| own.has_new_metric || own.quality.distance.is_measured();
-        let Some(own) = self.own_edges.get(&key).filter(|own| own.end == 0).filter(has_basis) else { return };
+        let Some(own) = self.own_edges.get(&key) else { return };
+        if own.end != 0 || !(own.has_new_metric || own.quality.distance.is_measured()) {
+            return;
+        }
+
         let place = own.place;
         let announced = own.cost_announced;
         let cost = own.cost();
         let metric = own.metric.max(own.peer_metric);
         let state = self.edges.get(place).and_then(|edge| edge.state.clone());
         let Some(LinkState::Up { epoch, revision, cost: known, ends: [_, theirs] }) = state else { return };
+
         // Jitter is a part of the distance. A high metric must not hide a longer path.
         let exceeds_jitter = cost.abs_diff(known) > 1.max(known.saturating_sub(metric) / 4);
         let differs = exceeds_jitter || (own.has_new_metric && cost != known);
-        let rests = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
-        if own.epoch != Some(epoch) || !differs || rests {
+        let is_held_down = announced.is_some_and(|announced| now < announced.plus_millis(LINK_COST_HOLD_MS));
+        if own.epoch != Some(epoch) || !differs || is_held_down {
             return;
         }
+
         let revision = revision.saturating_add(1);
         if let Some(ours) = self.consent(place, epoch, LinkStatement::Cost { revision, cost }) {
             if let Some(own) = self.own_edges.get_mut(&key) {
@@ -272,7 +299,7 @@ impl Topology {
     }
 
     /// Proposes a later epoch if the bridge is up but its edge is not: one end has announced it as down, or the last
-    /// agreement is void. The answer to the last proposal may still be on its way, so a void agreement counts only
+    /// agreement is void. The response to the last proposal may still be in flight, so a void agreement counts only
     /// after a wait.
     pub(super) fn propose_again(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| !own.is_silent) else { return };
@@ -283,7 +310,8 @@ impl Topology {
         if is_up {
             return;
         }
-        let has_waited = own.patience.tick(own.quality.distance.last_micros());
+
+        let has_waited = own.proposal_timer.tick(own.quality.distance.last_micros());
         if !(is_over || has_waited) || self.is_held(key) {
             return;
         }
@@ -291,7 +319,7 @@ impl Topology {
         if let Some(own) = self.own_edges.get_mut(&key) {
             own.proposed = proposed;
             own.epoch = Some(proposed);
-            own.patience.note_proposal();
+            own.proposal_timer.note_proposal();
             let message = NeighbourMessage::Propose { epoch: proposed, metric: own.metric };
             own.messages.push(LinkMessage::Neighbour(message));
         }

@@ -1,7 +1,7 @@
 //! Decides how long a broker waits for its neighbour to agree on an edge's epoch, before it proposes another one.
 //!
-//! A new proposal voids the answer to the last one, and each round sends two records to all brokers. A hub that has
-//! just started answers its sites only after seconds. So an edge that is calm or metered waits long at first, and
+//! A new proposal voids the response to the last one, and each round sends two records to all brokers. A hub that has
+//! just started responds to its sites only after seconds. So an edge that is calm or metered waits long at first, and
 //! doubles each later wait.
 
 use crate::backoff::Backoff;
@@ -43,7 +43,7 @@ impl ProposalTimer {
         self.shorten();
     }
 
-    /// Goes over to the shortest wait. The time that has passed still counts.
+    /// Switches to the shortest wait. The time that has passed still counts.
     pub(super) const fn shorten(&mut self) {
         self.limit_ticks = LINK_PATIENCE_TICKS;
     }

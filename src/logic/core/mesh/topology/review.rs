@@ -5,7 +5,7 @@
 //! records of that broker are removed. Otherwise a thief of its key could use such a late incarnation or epoch that the
 //! records of the broker itself would be refused afterwards.
 
-use super::{LinkError, Topology};
+use super::{LinkError, LinkKey, Topology};
 use crate::limits::INCARNATION_AHEAD_MS_MAX;
 use crate::mesh::routes::BrokerIndex;
 
@@ -13,16 +13,16 @@ impl Topology {
     /// Forgets every broker whose certificate is no longer admitted, and every incarnation and epoch that is dated too
     /// far ahead.
     pub(super) fn review(&mut self) {
-        let is_valid = |(broker, key): &(&BrokerIndex, &super::LinkKey)| {
-            **broker == self.own
-                || (self.brokers.index(&key.node).is_some()
-                    && self.check_date(key.incarnation).is_ok()
-                    && self.crypto.admits(key))
-        };
-        let invalid: Vec<_> = self.keys.iter().filter(|entry| !is_valid(entry)).map(|(broker, _)| *broker).collect();
+        let mut invalid = Vec::new();
+        for (broker, key) in &self.keys {
+            if *broker != self.own && !self.is_still_valid(key) {
+                invalid.push(*broker);
+            }
+        }
         for broker in invalid {
             self.forget_broker(broker);
         }
+
         let latest = self.unix_ms.saturating_add(INCARNATION_AHEAD_MS_MAX);
         for edge in &mut self.edges {
             if edge.state.as_ref().is_some_and(|state| state.order().0 > latest) {
@@ -30,10 +30,16 @@ impl Topology {
                 self.changes.edges = true;
             }
         }
+
         // Each proposal exceeds the last one, so the neighbour would refuse all further ones, too.
         for own in self.own_edges.values_mut().filter(|own| own.proposed > latest) {
             own.proposed = 0;
         }
+    }
+
+    /// Returns true if the broker of a key is in the bundle, and its date and its certificate are still acceptable.
+    fn is_still_valid(&self, key: &LinkKey) -> bool {
+        self.brokers.index(&key.node).is_some() && self.check_date(key.incarnation).is_ok() && self.crypto.admits(key)
     }
 
     /// Forgets all records that a broker has signed, and all states of its edges: the other ends signed them for the

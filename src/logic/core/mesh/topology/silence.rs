@@ -2,9 +2,9 @@
 //! responding.
 //!
 //! A stalled link often returns within seconds, and keeps its queued messages if the bridge stays. So an end announces
-//! a silent edge as down only if its peer can be reached in another way. When the peer answers again, both ends agree
-//! on a new epoch, on the same bridge. They do so at most once in [`LINK_RETURN_HOLD_MS`], because each change floods
-//! the fabric.
+//! a silent edge as down only if its peer can be reached over another path. When the peer responds again, both ends
+//! agree on a new epoch, on the same bridge. They do so at most once in [`LINK_RETURN_HOLD_MS`], because each change
+//! floods the fabric.
 
 use super::{LinkState, LinkStatement, OwnEdge, Topology};
 use crate::limits::LINK_RETURN_HOLD_MS;
@@ -12,7 +12,7 @@ use crate::mesh::edge::EdgeKey;
 use crate::mesh::routes::{self, RouteEdge};
 
 impl Topology {
-    /// Notes that the peer of an edge of this broker has fallen silent, or answers again.
+    /// Notes that the peer of an edge of this broker has fallen silent, or responds again.
     pub fn set_silent(&mut self, key: EdgeKey, is_silent: bool) {
         if is_silent {
             self.note_failure(key);
@@ -37,7 +37,7 @@ impl Topology {
         own.is_avoided(self.edges.get(own.place).and_then(|edge| edge.state.as_ref()))
     }
 
-    /// Announces a silent edge as down, if there is a way around it.
+    /// Announces a silent edge as down, if there is a detour.
     pub(super) fn avoid_if_silent(&mut self, key: EdgeKey) {
         let Some(own) = self.own_edges.get_mut(&key).filter(|own| own.is_silent && own.seeks_detour) else { return };
         own.seeks_detour = false;

@@ -31,7 +31,7 @@ impl Gossip {
     /// Remembers the bundle as a base if the peer has its head. Must follow each [`Self::look`] if the peer takes
     /// patches.
     pub fn note_base(&mut self, holding: &Arc<HeldBundle>) {
-        if !self.is_level(holding) {
+        if !self.has_same_head(holding) {
             return;
         }
         let [newest, older] = &mut self.patches.bases;
@@ -49,8 +49,8 @@ impl Gossip {
         self.patched(digest, file, base)
     }
 
-    /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch tells of
-    /// its contents.
+    /// Returns the shorter form of a section. Its base must have been allowed on this edge, because a patch reveals
+    /// something about the base.
     pub(super) fn patched_section(&mut self, piece: &EncodedSection) -> Bytes {
         let earlier = |base: &Arc<HeldBundle>| {
             let old = base.piece_of(&piece.section.tenant)?;
@@ -61,10 +61,17 @@ impl Gossip {
         self.patched(piece.digest, piece.bytes.clone(), base)
     }
 
+    /// Returns a patch against `base` if this is the first request and the patch is shorter, and otherwise `whole`.
     fn patched(&mut self, digest: [u8; 32], whole: Bytes, base: Option<([u8; 32], Bytes)>) -> Bytes {
-        let Some((base_digest, base)) = base.filter(|_| self.patches.requested.insert(digest)) else { return whole };
-        let patched = patch::make(&base, &whole).map(|patch| [MARK, &base_digest, &patch].concat());
-        patched.filter(|patched| patched.len() < whole.len()).map_or(whole, Bytes::from)
+        let Some((base_digest, base)) = base else { return whole };
+        let is_first_request = self.patches.requested.insert(digest);
+        if !is_first_request {
+            return whole;
+        }
+
+        let Some(patch) = patch::make(&base, &whole) else { return whole };
+        let patched = [MARK, &base_digest, &patch].concat();
+        if patched.len() < whole.len() { Bytes::from(patched) } else { whole }
     }
 
     /// Returns an arrival with its whole bytes. Returns `None` for a patch that does not fit; the next tick then asks

@@ -116,7 +116,7 @@ fn a_newer_bundle_reaches_the_other_end_with_the_sections_of_this_edge_only() {
     assert!(!b.holding.bundle().edge_allows(&label("one"), "acme") && b.holding.awaited().next().is_none());
     assert_eq!(b.arrived.len(), 3);
     assert!(a.arrived.is_empty(), "the newer end asks for nothing");
-    assert!(b.gossip.is_level(&b.holding) && a.gossip.is_level(&a.holding));
+    assert!(b.gossip.has_same_head(&b.holding) && a.gossip.has_same_head(&a.holding));
     let mut again = a.gossip.refused;
     a.look();
     again += u64::from(a.gossip.has_next());

@@ -23,6 +23,7 @@ use crate::limits::LANE_BEHIND_BYTES_MAX;
 #[derive(Debug, Default)]
 pub(super) struct LaneBacklog {
     frames: VecDeque<Bytes>,
+    /// Sum of the [`cost`] of all `frames`.
     bytes: usize,
     /// Start of the turn, and the work done in it.
     turn: Option<(Time, Work)>,
@@ -45,7 +46,7 @@ impl LaneBacklog {
     }
 
     /// Allows another turn, even in the same round.
-    pub(super) const fn rest(&mut self) {
+    pub(super) const fn reset_turn(&mut self) {
         self.turn = None;
     }
 
@@ -58,8 +59,8 @@ impl LaneBacklog {
         self.bytes
     }
 
-    /// Appends a frame and returns the number of data frames dropped for lack of room. `is_scarce` is true if all lanes
-    /// of the bridge together hold too much.
+    /// Appends a frame and returns the number of data frames dropped for lack of capacity. `is_scarce` is true if all
+    /// lanes of the bridge together hold too much.
     pub(super) fn keep(&mut self, frame: Bytes, class: Class, is_scarce: bool) -> u64 {
         let is_full = is_scarce || self.bytes >= LANE_BEHIND_BYTES_MAX;
         if !is_data(&frame) {
@@ -67,6 +68,8 @@ impl LaneBacklog {
             self.push(Bytes::copy_from_slice(&frame));
             return 0;
         }
+
+        // A full `live` lane drops its oldest messages. The other classes drop the new one.
         if is_full && class != Class::Live {
             return 1;
         }
@@ -115,14 +118,14 @@ impl LaneBacklog {
 impl Lane {
     /// Returns true if data that has arrived waits for a turn.
     pub(super) fn is_behind(&self) -> bool {
-        self.owed.is_some() || self.drops || !self.behind.is_empty()
+        self.unfinished.is_some() || self.is_freeing_cache || !self.backlog.is_empty()
     }
 
     /// Drops incomplete and waiting frames.
     pub(super) fn discard(&mut self) {
         self.buffer.discard();
-        self.owed = None;
-        let dropped = self.behind.clear();
+        self.unfinished = None;
+        let dropped = self.backlog.clear();
         if dropped > 0
             && let Some(tenant) = &self.tenant
         {

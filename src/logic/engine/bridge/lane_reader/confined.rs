@@ -17,7 +17,7 @@ use crate::message::{Message, TargetGroups};
 
 use crate::shared::Shared;
 
-/// Returns true if a message may go on. Otherwise its origin learns that it will reach none of its targets.
+/// Returns true if a message may pass. Otherwise its origin learns that it will reach none of its targets.
 #[inline(never)]
 pub(super) fn admit(
     shared: &Shared,
@@ -30,7 +30,7 @@ pub(super) fn admit(
     let name = message.destination.raw().as_str();
     let origin = message.sender.origin();
     if is_reply(name) {
-        // A series of answers keeps its route alive, as it does at the responder's broker.
+        // A series of replies keeps its route alive, as it does at the responder's broker.
         let _ = message.tenant.replies().find(name, now);
     }
     let Some(region) = confined.region_of(origin) else { return true };
@@ -44,16 +44,20 @@ pub(super) fn admit(
         }
         return false;
     }
-    // Only the answer to a request from the region may enter it, and this broker may be a mere relay of both.
+
+    // Only the reply to a request from the region may enter it, and this broker may be a mere relay of both.
     let is_relayed = targets.any(|target| target != shared.own);
-    if let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_relayed && is_reply(reply)) {
+    if let Ok(reply) = str::from_utf8(message.reply)
+        && is_relayed
+        && is_reply(reply)
+    {
         let route = ReplyRoute::direct(origin, message.reply_token.unwrap_or(0));
         message.tenant.remember_reply(reply, route, IN_TRANSIT_MS, now);
     }
     true
 }
 
-/// Returns true if a control frame of this origin may go on.
+/// Returns true if a control frame of this origin may pass.
 pub(super) fn admit_control(routes: &Routes, origin: BrokerIndex, routed: &Routed) -> bool {
     let Some(region) = routes.confined_region(origin) else { return true };
     let control = Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX);

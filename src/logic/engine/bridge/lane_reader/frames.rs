@@ -41,19 +41,21 @@ impl Lane {
 
         // The order of the lane is kept: first the frame that has begun, then the waiting ones, then the new ones.
         if !turn.arrivals.batch.work.is_spent()
-            && let Some(owed) = self.owed.take()
+            && let Some(unfinished) = self.unfinished.take()
         {
-            match owed {
+            match unfinished {
                 UnfinishedFrame::Frame(frame) => self.on_frame(&frame, turn)?,
-                UnfinishedFrame::Delivery(delivery) => self.go_on(*delivery, turn)?,
+                UnfinishedFrame::Delivery(delivery) => self.resume_delivery(*delivery, turn)?,
             }
         }
         while !turn.arrivals.batch.work.is_spent()
-            && self.owed.is_none()
-            && let Some(frame) = self.behind.next()
+            && self.unfinished.is_none()
+            && let Some(frame) = self.backlog.next()
         {
             self.on_frame(&frame, turn)?;
         }
+
+        // New frames take the fast path if they are complete in `bytes`, and their route is cached.
         while !turn.arrivals.batch.work.is_spent() && !self.is_behind() {
             if self.buffer.buffered_bytes() == 0
                 && let Some(taken) = self.take_prepared(&bytes, turn)
@@ -71,7 +73,7 @@ impl Lane {
         // The rest is cut into frames now, because reading the stream must not wait for this lane.
         let mut dropped = 0;
         while let Some(frame) = self.buffer.next_frame(&mut bytes)? {
-            dropped += self.behind.keep(frame, self.class, incoming.is_scarce());
+            dropped += self.backlog.keep(frame, self.class, incoming.is_scarce());
         }
         if dropped > 0 {
             tenant.counters().class(self.class).relayed_in.add(dropped);
@@ -83,11 +85,11 @@ impl Lane {
     /// Drops cached entries that are not charged, and notes if that needs another turn.
     #[inline]
     pub(super) fn settle_caches(&mut self, work: &mut Work) {
-        self.drops = self.route_cache.forget_unpaid(work);
+        self.is_freeing_cache = self.route_cache.forget_unpaid(work);
         // A frame that has begun still needs its search or its subscribers.
-        if self.owed.is_none() {
+        if self.unfinished.is_none() {
             self.cache.abandon();
-            self.drops |= self.cache.settle(work);
+            self.is_freeing_cache |= self.cache.settle(work);
         }
     }
 
@@ -119,7 +121,10 @@ impl Lane {
                 let index = node.and_then(|node| incoming.shared.brokers().index(&node));
                 let Some(index) = index else { return incoming.refuse() };
                 if !self.brokers.contains_key(&body.handle) {
-                    Self::room(self.brokers.len(), HANDLES_PER_BROKER_MAX * incoming.shared.brokers().len())?;
+                    Self::check_handle_limit(
+                        self.brokers.len(),
+                        HANDLES_PER_BROKER_MAX * incoming.shared.brokers().len(),
+                    )?;
                 }
                 let broker = RemoteBroker { index, incarnation: body.incarnation };
                 if self.brokers.insert(body.handle, broker).is_some() {
@@ -128,9 +133,9 @@ impl Lane {
                 }
             }
             // Subscribers would refuse frames with names outside the grammar.
-            Control::AnnounceSender(info) if !is_named_well(&info) => return incoming.refuse(),
+            Control::AnnounceSender(info) if !has_valid_names(&info) => return incoming.refuse(),
             Control::AnnounceSender(info) => {
-                Self::room(self.senders.len(), LANE_HANDLES_MAX)?;
+                Self::check_handle_limit(self.senders.len(), LANE_HANDLES_MAX)?;
                 if self.senders.insert(info.handle, RemoteSender { active: None, info, last_seq: 0 }).is_some() {
                     self.route_cache.clear();
                 }
@@ -177,16 +182,16 @@ impl Lane {
     /// Returns the memory in bytes of incomplete frames, waiting frames and announced handles.
     pub(super) fn held_bytes(&self) -> usize {
         let handles = self.brokers.len() * BROKER_HANDLE_BYTES + self.senders.len() * SENDER_HANDLE_BYTES;
-        let owed = self.owed.as_ref().map_or(0, UnfinishedFrame::bytes);
-        self.buffer.buffered_bytes() + self.behind.bytes() + owed + handles
+        let unfinished = self.unfinished.as_ref().map_or(0, UnfinishedFrame::bytes);
+        self.buffer.buffered_bytes() + self.backlog.bytes() + unfinished + handles
     }
 
-    const fn room(held: usize, max: usize) -> Result<(), BridgeFault> {
+    const fn check_handle_limit(held: usize, max: usize) -> Result<(), BridgeFault> {
         if held >= max { Err(BridgeFault::TooMany("handles")) } else { Ok(()) }
     }
 }
 
-fn is_named_well(info: &wire::AnnounceSender) -> bool {
+fn has_valid_names(info: &wire::AnnounceSender) -> bool {
     // Tenant ids have the grammar of labels. The announcing broker has checked that this tenant exists.
     let is_label = |text: &str| Label::parse(text).is_ok();
     is_label(&info.tenant) && [&info.region, &info.agent].into_iter().flatten().all(|text| is_label(text))

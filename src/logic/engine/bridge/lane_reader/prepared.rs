@@ -1,7 +1,8 @@
 //! Fast path for messages from another broker: a cache of routes with frame templates.
 //!
 //! A frame with the same extensions and subject as an earlier one has the same targets, so it is forwarded without
-//! being decoded.
+//! being decoded. A route records the [`Versions`] of the policy, the routing table and the edge, and is used only
+//! while they are unchanged. So the fast path cannot outlive the checks that the general path has made.
 
 use std::sync::Arc;
 
@@ -58,11 +59,17 @@ impl Lane {
         let relay = PlainRelay::split(bytes, &FrameLimits::open(shared.max_payload_bytes))?;
         let place = self.route_cache.place((relay.fixed, relay.middle))?;
         let route = self.route_cache.get(place)?;
-        let holds = route.decided_in == decided_in(incoming, tenant) && route.prepared.is_current(route.incarnation);
-        let known = self.senders.get_mut(&route.handle).filter(|known| relay.seq > known.last_seq)?;
+
+        let is_current =
+            route.decided_in == decided_in(incoming, tenant) && route.prepared.is_current(route.incarnation);
+        let known = self.senders.get_mut(&route.handle)?;
+        if relay.seq <= known.last_seq {
+            // The general path handles repeated and late sequence numbers.
+            return None;
+        }
         // Some MQTT sessions ignore a marked message.
         let is_marked = !relay.headers.is_empty() && route.here.is_some() && mark_of(relay.headers).is_some();
-        if !holds || !Prepared::takes(relay.payload) || is_marked {
+        if !is_current || !Prepared::takes(relay.payload) || is_marked {
             return None;
         }
 
@@ -116,12 +123,13 @@ impl Lane {
         if message.tenant.seal().is_on() || message.seal.is_some() {
             return;
         }
-        // So must each one that leaves a confined region, or is for one.
+        // Each frame from or for a confined region must be checked, too.
         let table = message.tenant.table();
         let mut ends = targets.iter().map(|target| target.broker).chain([source.sender.origin()]);
         if ends.any(|broker| table.routes().confined_region(broker).is_some()) {
             return;
         }
+
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
         let Some(relay) = PlainRelay::split(bytes, &limits) else { return };
         let Some(handle) = frame.ext.fields().sender else { return };

@@ -1,5 +1,9 @@
 //! Handles a message that arrives from another broker: delivers it to local subscribers, forwards it to further
 //! brokers, or both.
+//!
+//! This is the general path. It decodes and authorises every frame, and fills the cache of the fast path in
+//! [`super::prepared`]. A frame lists its target brokers. Each relay splits that list by next hop, so the targets
+//! behind one edge share a copy (explicit multicast).
 
 use std::sync::Arc;
 
@@ -46,7 +50,7 @@ pub(super) struct Addressed {
     step: Step,
 }
 
-/// What the general path has decided for one frame.
+/// Routing decision of the general path for one frame.
 #[derive(Clone, Copy)]
 pub(super) struct Decision<'d> {
     pub(super) source: &'d FrameSender,
@@ -107,7 +111,7 @@ fn message<'m>(
         hops: frame.hops + 1,
         redelivered: fields.redelivered,
         groups_only: fields.groups_only,
-        shown: fields.shown.filter(|_| class.is_reliable()),
+        shown: if class.is_reliable() { fields.shown } else { None },
         seal: fields.seal,
     }
 }
@@ -118,8 +122,8 @@ fn broker_named(tenant: &Tenant, name: &str) -> Option<BrokerIndex> {
 }
 
 impl Lane {
-    /// Continues a delivery.
-    pub(super) fn go_on(&mut self, delivery: Delivery, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
+    /// Continues a local delivery that an earlier turn has suspended.
+    pub(super) fn resume_delivery(&mut self, delivery: Delivery, turn: &mut LaneTurn<'_>) -> Result<(), BridgeFault> {
         let LaneTurn { incoming, tenant, now, .. } = *turn;
         let Delivery { frame: bytes, sender, incarnation, local } = delivery;
         let limits = FrameLimits::open(incoming.shared.max_payload_bytes);
@@ -155,6 +159,7 @@ impl Lane {
         batch.work.add(WORK_PUBLISH);
         let decided_in = decided_in(incoming, tenant);
         let counters = tenant.counters().class(self.class);
+
         let Some(raw) = self.checked_name(frame) else {
             counters.dropped(DropReason::Malformed, 1);
             return incoming.refuse();
@@ -171,7 +176,7 @@ impl Lane {
             && self.is_for(incoming.shared.own, frame)
             && self.find(tenant, raw, &mut batch.work).is_none()
         {
-            self.owed = Some(UnfinishedFrame::Frame(bytes.clone()));
+            self.unfinished = Some(UnfinishedFrame::Frame(bytes.clone()));
             return Ok(());
         }
 
@@ -187,6 +192,7 @@ impl Lane {
             tenant.note_unopened(self.class, reason, incoming.edge.peer(), now);
             return Ok(());
         }
+
         let seq = frame.seq.unwrap_or(0);
         let Some(source) = self.source(incoming, tenant, frame) else {
             counters.dropped(DropReason::BadTarget, 1);
@@ -205,7 +211,7 @@ impl Lane {
         if let Some(known) = fields.sender.and_then(|handle| self.senders.get_mut(&handle)) {
             known.last_seq = known.last_seq.max(seq);
         }
-        if self.owed.is_none() {
+        if self.unfinished.is_none() {
             let decision = Decision { source: &source, targets: &targets, decided_in };
             self.cache_route(incoming, bytes, frame, &message, decision);
         }
@@ -269,17 +275,11 @@ impl Lane {
         let batch = &mut turn.arrivals.batch;
         let routes = Arc::clone(message.tenant.table().routes());
         let targets = self.targets(incoming, frame, message, &routes)?;
-        if let Some(confined) = routes.confined()
-            && !super::confined::admit(
-                shared,
-                confined,
-                targets.iter().map(|target| target.broker),
-                message,
-                turn.now,
-                batch,
-            )
-        {
-            return Ok(targets);
+        if let Some(confined) = routes.confined() {
+            let brokers = targets.iter().map(|target| target.broker);
+            if !super::confined::admit(shared, confined, brokers, message, turn.now, batch) {
+                return Ok(targets);
+            }
         }
 
         batch.begin();
@@ -293,8 +293,10 @@ impl Lane {
                 onward.push(TargetGroups { groups, step: *step, ..TargetGroups::plain(*broker) });
             }
         }
+
         // Other brokers come first, because the delivery here may pause and continues without them.
         relay_to(shared, &routes, onward, message, turn.now, batch);
+
         let Some(here) = here else { return Ok(targets) };
         if message.seal.is_none() {
             self.accept(bytes, here, message, source, turn)?;
@@ -329,6 +331,7 @@ impl Lane {
         Ok(())
     }
 
+    /// Returns true if `broker` is among the targets of a frame.
     fn is_for(&self, broker: BrokerIndex, frame: &DataFrame<'_>) -> bool {
         let mut targets = frame.ext.fields().targets.into_iter().flat_map(|targets| targets.iter());
         targets.any(|target| self.broker(target.handle) == Some(broker))
@@ -380,7 +383,8 @@ impl Lane {
         self.cache.subscribers(tenant, self.class, raw, work).ok()
     }
 
-    /// Delivers the message of a frame to local sessions. If the turn ends before that, the rest is stored in `owed`.
+    /// Delivers the message of a frame to local sessions. If the turn ends before that, the rest is stored in
+    /// `unfinished`.
     fn deliver(
         &mut self,
         frame: &Bytes,
@@ -398,11 +402,11 @@ impl Lane {
         } else {
             self.find(message.tenant, message.destination.raw(), &mut batch.work)
         };
-        let Some(found) = found else { return self.owe(frame, message, local) };
+        let Some(found) = found else { return self.suspend_delivery(frame, message, local) };
         let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
         let pieces = sessions.iter().flat_map(DeliveryStep::plain);
         if !local.deliver(pieces, message, batch, |batch| reliable::goes_on(batch, shared, now)) {
-            return self.owe(frame, message, local);
+            return self.suspend_delivery(frame, message, local);
         }
 
         if answer::hand_over(shared, message, now, batch) {
@@ -420,13 +424,13 @@ impl Lane {
     }
 
     /// Stores a delivery that must continue in the next turn.
-    fn owe(&mut self, frame: &Bytes, message: &Message<'_>, local: LocalDelivery) {
+    fn suspend_delivery(&mut self, frame: &Bytes, message: &Message<'_>, local: LocalDelivery) {
         let delivery = Delivery {
             frame: frame.clone(),
             sender: Arc::clone(message.sender),
             incarnation: message.incarnation,
             local,
         };
-        self.owed = Some(UnfinishedFrame::Delivery(Box::new(delivery)));
+        self.unfinished = Some(UnfinishedFrame::Delivery(Box::new(delivery)));
     }
 }

@@ -46,6 +46,7 @@ impl Lane {
             pass_on(shared, tenant, self.class, ends, routed, now);
             return Ok(());
         }
+
         match Control::decode(routed.kind, &routed.body, CONTROL_BYTES_MAX) {
             Ok(Some(control)) if control == transit::notice() => {
                 shared.transit.note_inbound(tenant.key(), origin, now);

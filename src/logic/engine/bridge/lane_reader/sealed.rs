@@ -1,8 +1,8 @@
 //! Decrypts the *sealed* messages that are addressed to this broker. Their first broker has encrypted them, so that
 //! relays cannot read them.
 //!
-//! A frame that does not open is dropped and counted. The bridge stays, because any broker on the way may have changed
-//! the frame.
+//! A frame that cannot be decrypted is dropped and counted. The bridge stays open, because any broker on the path may
+//! have changed the frame.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
