@@ -3,6 +3,9 @@
 //! Each tenant has its own table. A published table is immutable. The control half builds the next one with structural
 //! sharing, so a new subscription copies one path and not the whole table. Filters without wildcards are found by one
 //! map look-up; the trie holds the rest.
+//!
+//! [`Table::search`] is the entry point. It has a budget of work, and pauses when the budget is spent. So a subject
+//! with very many subscribers cannot prolong its tenant's turn. The search can resume because the table is immutable.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -214,8 +217,11 @@ impl Table {
     pub fn own_subscription(&self, name: RawName<'_>, session: u64) -> (Option<&Arc<Subscription>>, u32) {
         let mut found = None;
         let nodes = self.search_own(name, session, |sub| {
-            found = Some(sub).filter(|sub| !sub.form().has_tenant());
-            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if sub.form().has_tenant() {
+                return ControlFlow::Continue(());
+            }
+            found = Some(sub);
+            ControlFlow::Break(())
         });
         (found, nodes)
     }
@@ -279,9 +285,11 @@ impl Table {
         if is_for_home(raw.as_str()) {
             return Ok(found.without_subscribers(self));
         }
-        let may_do = work.left().max(SEARCH_WORK_MIN);
-        let (found, left) = Search::new(self, (class, raw), section, found, may_do).run(raw.is_advisory(class));
-        work.add(may_do - left);
+
+        // The minimum budget lets a search make progress even if the turn is over.
+        let budget = work.left().max(SEARCH_WORK_MIN);
+        let (found, left) = Search::new(self, (class, raw), section, found, budget).run(raw.is_advisory(class));
+        work.add(budget - left);
         found
     }
 }
@@ -309,7 +317,8 @@ struct OwnSearch<F> {
 }
 
 impl<F> OwnSearch<F> {
-    fn look(&mut self) -> ControlFlow<()> {
+    /// Counts one visit. Breaks if the budget is spent.
+    fn spend(&mut self) -> ControlFlow<()> {
         let Some(left) = self.left.checked_sub(1) else { return ControlFlow::Break(()) };
         self.left = left;
         ControlFlow::Continue(())
@@ -318,12 +327,12 @@ impl<F> OwnSearch<F> {
 
 impl<'t, F: FnMut(&'t Arc<Subscription>) -> ControlFlow<()>> Visitor<'t> for OwnSearch<F> {
     fn node(&mut self) -> ControlFlow<()> {
-        self.look()
+        self.spend()
     }
 
     fn leaf(&mut self, leaf: &'t Leaf, _: bool) -> ControlFlow<()> {
         for sub in leaf.of_session(self.session) {
-            self.look()?;
+            self.spend()?;
             if !sub.is_over() {
                 (self.found)(sub)?;
             }

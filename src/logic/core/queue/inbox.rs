@@ -3,8 +3,8 @@
 //!
 //! A producer appends a whole batch under one lock. It wakes the target at most once, and only if the target waits. The
 //! target drains under the same lock. A batch that is appended after an empty drain always wakes the target, and wakers
-//! are called outside the lock. The size is bounded by the lanes. The inbox never waits for room: each lane has its own
-//! rule for overflow.
+//! are called outside the lock. The size is bounded by the lanes. The inbox never waits for capacity: each lane has its
+//! own rule for overflow.
 
 use std::task::{Context, Poll, Waker};
 
@@ -25,6 +25,7 @@ pub struct Inbox<L> {
 #[derive(Debug)]
 struct Inner<L> {
     lanes: L,
+    /// Waker of the drainer while it waits. It is stored under the lock that protects the lanes, so no wake-up is lost.
     waker: Option<Waker>,
     /// True if the drainer left frames behind on purpose and returns by itself, so that pushes need not wake it.
     paced: bool,

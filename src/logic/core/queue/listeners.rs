@@ -103,7 +103,7 @@ impl SessionListeners {
         }
     }
 
-    /// Takes back a message that has found no room in the mesh.
+    /// Requeues a notice for which the mesh had no capacity.
     pub fn put_back(&mut self, notice: Notice) {
         let (Notice::Listen(listener) | Notice::Leave(listener)) = notice;
         self.states.entry(listener.clone()).or_default().is_known = true;

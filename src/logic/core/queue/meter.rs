@@ -14,7 +14,7 @@ pub struct Meter {
     pub published_bytes: Counter,
     /// Publishes that policy or a rate limit has refused.
     pub refused: Counter,
-    /// Messages that were dropped after they had found room in the session's lanes.
+    /// Messages that were dropped after they were queued in the session's lanes.
     pub expired: Counter,
     /// Processor time of the session's turns, in nanoseconds.
     pub nanos: Counter,

@@ -26,7 +26,7 @@ pub enum Note {
         /// True if a limit is the reason, and no rule.
         is_limit: bool,
     },
-    /// A store has answered.
+    /// Response of a store.
     Answer {
         /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
         key: Box<str>,
@@ -40,7 +40,7 @@ pub enum Note {
         /// Result.
         queued: Enqueued,
     },
-    /// A store has answered, and the notes had no room for its large payload.
+    /// Response of a store whose large payload was discarded, because the queue was nearly full.
     Discarded {
         /// Reply subject after [`crate::mqtt::ANSWER_PREFIX`].
         key: Box<str>,
@@ -68,7 +68,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Adds a note. An answer or a takeover with contents is dropped if too many bytes wait; other notes are always
+    /// Adds a note. A response or a takeover with contents is dropped if too many bytes wait; other notes are always
     /// added. Each wait for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
         let is_crowded = self.bytes >= MQTT_PAGES_BYTES_MAX;

@@ -159,9 +159,10 @@ impl SessionPulls {
 
     /// Notes that the home has given up the pulls of an inbox. Returns false if none of them can be repeated.
     pub fn keep_for_repeat(&mut self, inbox: &str) -> bool {
-        let Some(entry) = self.inboxes.get_mut(inbox).filter(|entry| entry.expected.single.is_some()) else {
+        let Some(entry) = self.inboxes.get_mut(inbox) else { return false };
+        if entry.expected.single.is_none() {
             return false;
-        };
+        }
         entry.expected.era = None;
         self.has_given_up = true;
         true
@@ -205,7 +206,8 @@ impl SessionPulls {
     /// Returns the credit that is due while the session's `bulk` lane holds `queued_bytes`.
     #[must_use]
     pub fn credit(&self, queued_bytes: u64) -> Option<u64> {
-        Some(self.owed_bytes.saturating_sub(queued_bytes)).filter(|bytes| *bytes >= self.step_bytes)
+        let due_bytes = self.owed_bytes.saturating_sub(queued_bytes);
+        (due_bytes >= self.step_bytes).then_some(due_bytes)
     }
 
     /// Notes that credit is given. Returns the share of each broker: the oldest deliveries are those that have left the

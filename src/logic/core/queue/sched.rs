@@ -7,10 +7,15 @@
 //! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`. A [`Line`] shares a
 //! link among the lanes of several edges in the same way.
 //!
-//! Guarantees: FIFO within a lane, apart from urgent frames; every pushed byte is sent, reported as dropped, or still
-//! queued; every queue is bounded in memory; work-conserving; the cost of a slice grows only with the logarithm of the
-//! number of tenants, and an idle tenant costs nothing. The schedulers never read a clock, and never parse or copy a
-//! frame.
+//! The schedulers give these guarantees:
+//!
+//! - A lane is FIFO, apart from urgent frames.
+//! - Every pushed byte is sent, reported as dropped, or still queued.
+//! - Every queue has a memory limit.
+//! - Scheduling is work-conserving: the share of an idle tenant goes to the others.
+//! - The cost of a slice grows only with the logarithm of the number of tenants, and an idle tenant costs nothing.
+//!
+//! The schedulers never read a clock, and never parse a frame. The core algorithm is in `round.rs`.
 
 mod backpressure;
 mod class_round;
@@ -52,7 +57,7 @@ use crate::usage::Volume;
 pub struct Backlog {
     /// Queued bytes.
     pub bytes: usize,
-    /// True if the lane holds more than three quarters of what it may. The level of a full lane falls with each write.
+    /// True if the lane holds more than three quarters of its limit. The margin keeps a single write from clearing it.
     pub is_full: bool,
     /// Time at which the oldest frame was queued.
     pub since: Option<Time>,
@@ -69,7 +74,7 @@ pub struct Output {
     pub held_bytes: usize,
 }
 
-/// One encoded frame in a lane, or a short run of small ones that came together and live or go together.
+/// One encoded frame in a lane, or a short run of small frames that are queued, sent and dropped together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedFrame {
     /// The frame, or its first part.
@@ -78,16 +83,16 @@ pub struct QueuedFrame {
     pub tail: Option<Bytes>,
     /// Time at which it was queued. Set by the push.
     pub queued: Time,
-    /// Number of its push into the lanes of a session. It wraps around.
+    /// Sequence number of the push into a session's lanes. It wraps around.
     pub arrival: u32,
     /// Milliseconds after `queued` at which a `live` frame expires, if it has its own limit.
     pub ttl_ms: Option<u32>,
     /// True if later frames of the lane depend on it (an announcement of a handle). It never expires and is never
     /// dropped for another frame.
     pub pinned: bool,
-    /// Rule for its position. Only a pinned frame has another one than [`Placement::Fifo`].
+    /// Position in the lane. It is [`Placement::Fifo`] unless the frame is pinned.
     pub order: Placement,
-    /// True if its room was granted before. It is queued even if that room is used up since.
+    /// True if capacity was granted in advance. The frame is then queued even if the lane has filled up since.
     pub admitted: bool,
     /// Number of frames in the run.
     pub frames: u32,
@@ -216,7 +221,7 @@ pub struct DropRecord {
 pub struct Dequeued {
     /// The tenant, if it is not the session's own.
     pub tenant: Option<TenantKey>,
-    /// The class, or `None` for answers.
+    /// The class, or `None` for control frames.
     pub class: Option<Class>,
     /// Number of messages that end in it.
     pub messages: u64,
@@ -261,14 +266,15 @@ impl Drops {
     }
 
     fn take(&mut self, taken: Dequeued) {
-        match self.taken.last_mut().filter(|last| (last.tenant, last.class) == (taken.tenant, taken.class)) {
-            Some(last) => {
-                last.messages += taken.messages;
-                last.counted.add(taken.counted);
-                last.bytes += taken.bytes;
-            }
-            None => self.taken.push(taken),
+        if let Some(last) = self.taken.last_mut()
+            && (last.tenant, last.class) == (taken.tenant, taken.class)
+        {
+            last.messages += taken.messages;
+            last.counted.add(taken.counted);
+            last.bytes += taken.bytes;
+            return;
         }
+        self.taken.push(taken);
     }
 
     /// Returns the number of frames in all records.

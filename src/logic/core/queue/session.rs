@@ -49,11 +49,13 @@ pub struct SessionHandle {
     inbox: Inbox<SessionLanes>,
     /// Account of its tenant, which pays for its subscriptions.
     account: Option<Arc<Account>>,
-    /// True if the session waits for room to publish.
+    /// True if the session waits for capacity to publish.
     waits: AtomicBool,
+    /// Set by [`Self::retry`], and cleared by [`Self::take_retry`].
     retries: AtomicBool,
     /// Subscriptions that the broker has ended, and that the session has yet to remove.
     ended: Mutex<Vec<Arc<Subscription>>>,
+    /// Set after each push to `ended`, so that a poll needs no lock while the list is empty.
     has_ended: AtomicBool,
     notes: Mutex<Notes>,
     /// Set by its first pull or listener.
@@ -69,7 +71,7 @@ pub struct SessionHandle {
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
     hears_of_cuts: AtomicBool,
-    /// Number of messages for which its lanes had no room.
+    /// Number of messages for which its lanes had no capacity.
     pub lost: Counter,
 }
 
@@ -197,8 +199,8 @@ impl SessionHandle {
         self.echo
     }
 
-    /// Records that a subscription was refused or has reached its maximum. Sessions of other protocols than NATS get an
-    /// answer.
+    /// Records that a subscription was refused or has reached its maximum. Sessions of other protocols than NATS get a
+    /// response instead.
     pub(crate) fn end(&self, sub: Arc<Subscription>) {
         if matches!(self.dialect, Dialect::Nats { .. }) {
             self.ended.lock().push(sub);
@@ -209,6 +211,7 @@ impl SessionHandle {
     /// Returns the subscriptions that the broker has ended since the last call.
     #[must_use]
     pub fn take_ended(&self) -> Vec<Arc<Subscription>> {
+        // The load spares the usual case an atomic write.
         let has_ended = self.has_ended.load(Ordering::Acquire) && self.has_ended.swap(false, Ordering::AcqRel);
         if has_ended { std::mem::take(&mut *self.ended.lock()) } else { Vec::new() }
     }
@@ -230,12 +233,12 @@ impl SessionHandle {
         self.notes.lock().take()
     }
 
-    /// Records that the session waits for room to publish. Returns false if it was waiting already.
+    /// Records that the session waits for capacity to publish. Returns false if it was waiting already.
     pub fn wait(&self) -> bool {
         !self.waits.swap(true, Ordering::AcqRel)
     }
 
-    /// Wakes the session's task to try again, since there may be room.
+    /// Wakes the session's task to try again, since there may be capacity.
     pub fn retry(&self) {
         self.waits.store(false, Ordering::Release);
         self.retries.store(true, Ordering::Release);
@@ -396,7 +399,7 @@ impl Subscription {
     }
 
     /// Reserves its memory in the tenant's account until it is dropped. Returns false if the tenant or its client has
-    /// no room.
+    /// reached its limit.
     #[must_use]
     pub(crate) fn reserve(&mut self) -> bool {
         let Some(account) = &self.session.account else { return true };
@@ -425,8 +428,10 @@ impl Subscription {
 
     /// Returns the filter as the client sent it.
     pub fn filter(&self) -> Filter {
-        let own = || TenantPattern::One(self.session.principal.tenant().clone());
-        let tenants = self.tenants.as_ref().map_or_else(own, |tenants| TenantPattern::clone(tenants));
+        let tenants = match &self.tenants {
+            Some(tenants) => TenantPattern::clone(tenants),
+            None => TenantPattern::One(self.session.principal.tenant().clone()),
+        };
         Filter::of(tenants, self.classes, self.raw.clone(), self.form)
     }
 
@@ -463,7 +468,7 @@ impl Subscription {
         self.tag.first().is_some_and(|options| options % 4 == 0) && self.session.dialect == Dialect::Mqtt
     }
 
-    /// Returns true if a message of a reliable class waits for room in the session's lane.
+    /// Returns true if a message of a reliable class waits for capacity in the session's lane.
     #[inline]
     pub fn needs_room(&self) -> bool {
         !self.observer && !self.is_lossy()

@@ -30,7 +30,7 @@ pub enum Health {
     Good,
     /// A new message would wait behind a long queue.
     Congested,
-    /// There is no route, or an edge of it does not answer.
+    /// There is no route, or an edge of it does not respond.
     Silent,
 }
 
@@ -55,12 +55,13 @@ pub fn choose<'m>(
         return local.map(Member::Local);
     }
     let locals = if has_local { group.locals.len() as u64 } else { 0 };
-    let member = |place| match place {
+    let member = |owner| match owner {
         RotationOwner::Local(position) => local_at(group, position, &may).map(Member::Local),
         RotationOwner::Remote(broker) => Some(Member::Remote(broker)),
     };
 
-    let first = place_at(turn, locals, candidates.clone())?;
+    // The owner of the turn gets the message, unless it is a broker with an impaired path.
+    let first = owner_at(turn, locals, candidates.clone())?;
     let RotationOwner::Remote(broker) = first else { return member(first) };
     let impairment = if group.is_spread() { health(broker) } else { Health::Good };
     if impairment == Health::Good {
@@ -73,12 +74,17 @@ pub fn choose<'m>(
     };
     let others: SmallVec<[_; 4]> = candidates.take(GROUP_PROBES_MAX).filter(is_usable).collect();
     // A broker has its turns at regular intervals. Without the hash, they could all go to the same substitute.
-    let substitute = place_at(mix(turn), locals, others.iter().copied());
-    let farther = || {
-        let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);
-        farther.find(is_usable).map(|remote| RotationOwner::Remote(remote.broker))
-    };
-    member(substitute.or_else(farther).unwrap_or(first))
+    let substitute = owner_at(mix(turn), locals, others.iter().copied());
+    if let Some(substitute) = substitute {
+        return member(substitute);
+    }
+
+    // No candidate is usable. A farther broker takes the message, or else the impaired one keeps it.
+    let mut farther = group.remotes.iter().filter(|remote| !is_candidate(remote)).take(GROUP_PROBES_MAX);
+    match farther.find(is_usable) {
+        Some(remote) => Some(Member::Remote(remote.broker)),
+        None => member(first),
+    }
 }
 
 /// Picks a member on this broker for a message that another broker has sent here. `seed` is as for [`choose`].
@@ -98,7 +104,7 @@ enum RotationOwner {
 
 /// Returns the owner of a turn among `locals` local members and the members of `remotes`, or `None` if there are no
 /// members.
-fn place_at<'r>(
+fn owner_at<'r>(
     turn: u64,
     locals: u64,
     remotes: impl Iterator<Item = &'r RemoteMembers> + Clone,
@@ -129,6 +135,7 @@ fn local_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) 
     next.find(|sub| !sub.session().is_parked() && may(sub)).or(Some(chosen))
 }
 
+/// Returns the local member whose turn it is. If `may` rejects it, the turn rotates among the permitted members.
 fn allowed_at(group: &GroupMatch, turn: u64, may: impl Fn(&Subscription) -> bool) -> Option<&Arc<Subscription>> {
     let first = pick(&group.locals, turn)?;
     if may(first) {

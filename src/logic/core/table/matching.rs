@@ -1,5 +1,8 @@
 //! Looks a subject up in the routing table, and collects the sessions, queue groups and next hops that get its
 //! messages.
+//!
+//! [`Search`] visits each matching filter, and sorts its subscribers into a [`PartialMatch`]. At the end, it adds the
+//! brokers whose filters are not known here, groups the target brokers by next hop, and returns the [`Match`].
 
 use std::collections::BTreeSet;
 use std::hash::Hash;
@@ -45,7 +48,7 @@ pub struct Match {
     pub sessions: Vec<SessionTarget>,
     /// Queue groups. One member of each receives the message.
     pub groups: Vec<GroupMatch>,
-    group_places: Places<QueueGroup>,
+    group_index: ListIndex<QueueGroup>,
     /// Next hops towards brokers with plain subscribers.
     pub edges: Vec<EdgeTargets>,
     /// Unreachable brokers with plain subscribers. Messages of acknowledged classes are kept for them.
@@ -91,11 +94,10 @@ impl Match {
     /// Returns the members of a queue group.
     #[must_use]
     pub fn group(&self, name: &QueueGroup) -> Option<&GroupMatch> {
-        self.groups.get(self.group_places.find(&self.groups, name, |group| group.name == *name)?)
+        self.groups.get(self.group_index.find(&self.groups, name, |group| group.name == *name)?)
     }
 
-    /// Returns true if a broker that is cut off may have a stream for the name, because its subjects are not known
-    /// here.
+    /// Returns true if an unreachable broker may have a stream for the name, because its subjects are not known here.
     #[must_use]
     pub fn may_be_stored_far(&self) -> bool {
         self.far_streams == FarStreams::Unknown && !self.routes.cuts().is_empty()
@@ -149,7 +151,7 @@ impl Match {
                     self.groups.pop();
                 }
                 dropped
-            } else if let Some(places) = self.group_places.0.pop() {
+            } else if let Some(places) = self.group_index.0.pop() {
                 places.len()
             } else if self.withheld.as_mut().is_some_and(|withheld| withheld.free_group()) {
                 1
@@ -170,15 +172,15 @@ impl Match {
 /// Index of a list by key. A short list is searched directly. There are several small maps, because growing a large one
 /// takes longer than a turn.
 #[derive(Debug)]
-struct Places<K>(Vec<HashMap<K, usize>>);
+struct ListIndex<K>(Vec<HashMap<K, usize>>);
 
-impl<K> Default for Places<K> {
+impl<K> Default for ListIndex<K> {
     fn default() -> Self {
         Self(Vec::new())
     }
 }
 
-impl<K: Eq + Hash> Places<K> {
+impl<K: Eq + Hash> ListIndex<K> {
     /// Maximum length of a list that is searched directly.
     const FEW: usize = 8;
     /// Maximum number of items in one map.
@@ -222,8 +224,10 @@ pub struct PartialMatch {
     /// The result, as far as it is known.
     matched: Match,
     /// Index of the sessions by number and form of names.
-    session_places: Places<(u64, NameForm)>,
+    session_index: ListIndex<(u64, NameForm)>,
+    /// Target brokers with plain subscribers. The list may have duplicates until the search finishes.
     brokers: Vec<BrokerIndex>,
+    /// Those of `brokers` with a subscriber that is neither an observer nor lossy.
     responding: Vec<BrokerIndex>,
     /// Unreachable brokers with plain subscribers.
     unreached: BTreeSet<BrokerIndex>,
@@ -240,7 +244,7 @@ impl PartialMatch {
             after_local: None,
             after_remote: None,
             matched: Match::new(Arc::clone(routes)),
-            session_places: Places::default(),
+            session_index: ListIndex::default(),
             brokers: Vec::new(),
             responding: Vec::new(),
             unreached: BTreeSet::new(),
@@ -281,6 +285,7 @@ impl<'t> Visitor<'t> for Search<'t> {
                 }
             }
         }
+
         for interest in leaf.remotes_after(after_remote.as_ref()) {
             if !(skips_streams && (interest.broker == REMEMBERED || is_of_stream(interest.queue.as_ref()))) {
                 self.add_remote(interest);
@@ -346,12 +351,14 @@ impl<'t> Search<'t> {
             self.found.matched.queued = self.found.matched.queued.with(Interest(bits));
             return;
         }
+
         if !sub.classes().contains(self.class) {
             return;
         }
         if let Err(reason) = self.section.check_delivery(sub.session().principal(), self.raw) {
             return self.found.matched.withhold(sub, reason);
         }
+
         self.found.matched.responders |= !sub.is_observer();
         self.found.matched.subscriptions += 1;
         match sub.queue() {
@@ -378,6 +385,7 @@ impl<'t> Search<'t> {
         if !self.is_wanted(interest.broker) {
             return self.note_unreached(interest);
         }
+
         self.found.matched.responders |= !interest.observer;
         self.found.matched.subscriptions += 1;
         match &interest.queue {
@@ -441,13 +449,17 @@ impl<'t> Search<'t> {
                 known.extend(group.unreached_at.filter(|broker| !presumed.contains(broker)));
             }
         }
-        (copies > 0).then(|| Box::new(Unreached { copies, known, presumed }))
+        if copies == 0 {
+            return None;
+        }
+        Some(Box::new(Unreached { copies, known, presumed }))
     }
 
     fn finish(mut self) -> Match {
         let unreached = self.take_unreached();
         let Self { table, found, section, class, raw, .. } = self;
         let PartialMatch { mut matched, mut brokers, mut responding, .. } = found;
+
         // Unsynced brokers receive every message, and may have responders.
         let unsynced = table.unsynced().iter().filter(|broker| table.routes.hop(**broker).is_some());
         let mut unsynced: Vec<BrokerIndex> =
@@ -460,6 +472,7 @@ impl<'t> Search<'t> {
         if table.is_unopened() {
             matched.homes.push((None, HomeGroup::Serves));
         }
+
         // This comes before the unsynced brokers are added to `responding`. If the known subscribers of one are all
         // lossy, it must stay in `lossy`, so that it does not slow publishers.
         if !matched.lossy.is_empty() {
@@ -469,6 +482,7 @@ impl<'t> Search<'t> {
             matched.lossy.retain(|broker| responding.binary_search(broker).is_err());
             responding.extend(&matched.lossy);
         }
+
         if class.is_reliable() {
             let is_speculative =
                 |broker: &BrokerIndex| table.outdated().contains_key(broker) && !responding.contains(broker);
@@ -479,10 +493,13 @@ impl<'t> Search<'t> {
         }
         brokers.extend(&unsynced);
         responding.extend(unsynced);
+
         let routes = &table.routes;
         for group in &mut matched.groups {
             group.mark_candidates(routes);
         }
+
+        // A target broker without a responder has only observers.
         brokers.sort_unstable();
         brokers.dedup();
         responding.sort_unstable();
@@ -510,7 +527,7 @@ impl Match {
             generation: 0,
             sessions: Vec::new(),
             groups: Vec::new(),
-            group_places: Places(Vec::new()),
+            group_index: ListIndex(Vec::new()),
             edges: Vec::new(),
             missed: Vec::new(),
             unreached: None,
@@ -545,15 +562,17 @@ impl Match {
 
     /// Calls `add` to add members to a group.
     fn add_to(&mut self, name: &QueueGroup, add: impl FnOnce(&mut GroupMatch)) {
-        let known = self.group_places.find(&self.groups, name, |group| group.name == *name);
-        let place = known.unwrap_or_else(|| {
+        let known = self.group_index.find(&self.groups, name, |group| group.name == *name);
+        let place = if let Some(place) = known {
+            place
+        } else {
             self.groups.push(GroupMatch::new(name.clone()));
-            self.group_places.add_last(&self.groups, |group| group.name.clone());
+            self.group_index.add_last(&self.groups, |group| group.name.clone());
             if let Some(withheld) = &mut self.withheld {
                 withheld.serve(name);
             }
             self.groups.len() - 1
-        });
+        };
         if let Some(group) = self.groups.get_mut(place) {
             add(group);
         }
@@ -570,12 +589,12 @@ impl PartialMatch {
         let sessions = &mut self.matched.sessions;
         let key = |target: &SessionTarget| (target.session.id(), target.form);
         let wanted = (sub.session().id(), sub.form());
-        let known = self.session_places.find(sessions, &wanted, |target| key(target) == wanted);
+        let known = self.session_index.find(sessions, &wanted, |target| key(target) == wanted);
         if let Some(target) = known.and_then(|place| sessions.get_mut(place)) {
             return target.subs.push(Arc::clone(sub));
         }
         let subs = SmallVec::from_iter([Arc::clone(sub)]);
         sessions.push(SessionTarget { session: Arc::clone(sub.session()), form: sub.form(), subs });
-        self.session_places.add_last(sessions, key);
+        self.session_index.add_last(sessions, key);
     }
 }

@@ -1,7 +1,8 @@
 //! Persistent map with text keys, optimized for millions of short texts.
 //!
-//! It is a hash tree. Each leaf is a bucket of a few entries in one allocation, so there is little memory besides keys
-//! and values. A change copies one bucket and the branches above it. Shared versions are never modified.
+//! The map is a hash trie: each branch selects a child by the next two bits of the key's hash. Each leaf is a bucket of
+//! a few entries in one allocation, so there is little memory besides keys and values. A change copies one bucket and
+//! the branches above it (path copying). Shared versions are never modified.
 
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
@@ -115,8 +116,8 @@ impl<K: Key, V: Value> Tree<K, V> {
             Self::Branch(ways) => {
                 let Some(tree) = way(hash, depth).and_then(|way| Arc::make_mut(ways).get_mut(way)) else { return };
                 tree.update_at(depth + 1, hash, text, key, change);
-                let few = matches!(tree, Self::Empty | Self::Bucket(_));
-                if few {
+                // A branch can only merge if none of its children is a branch.
+                if matches!(tree, Self::Empty | Self::Bucket(_)) {
                     self.merge();
                 }
                 return;
@@ -129,6 +130,8 @@ impl<K: Key, V: Value> Tree<K, V> {
             }
             Self::Empty => {}
         }
+
+        // The key is not in the map.
         let mut value = V::default();
         change(&mut value);
         if !value.is_empty() {
@@ -157,6 +160,7 @@ impl<K: Key, V: Value> Tree<K, V> {
                 *self = Self::Bucket(more.collect());
             }
             Self::Bucket(entries) => {
+                // The bucket is full, so it splits into a branch.
                 let mut parts: [Vec<Entry<K, V>>; WAYS] = Default::default();
                 for entry in entries.iter().cloned().chain(std::iter::once(entry)) {
                     if let Some(part) = way(entry.hash, depth).and_then(|way| parts.get_mut(way)) {

@@ -1,5 +1,9 @@
 //! The routing table's index of subject filters: a persistent trie for those with wildcards, and a map for those
 //! without.
+//!
+//! Each level of the trie consumes one token. For example, `a.*.c` is stored under the child `a`, its `star` child, and
+//! the child `c`. An update copies only the shared nodes on its path (path copying), so readers of an older table see
+//! no change.
 
 use std::sync::Arc;
 
@@ -64,9 +68,13 @@ enum Child {
 
 #[derive(Clone, Debug, Default)]
 struct Node {
+    /// Subscribers of the filter that ends at this node.
     here: Leaf,
+    /// Subscribers of the filter that continues with `>`.
     tail: Leaf,
+    /// Filters that continue with `*`.
     star: Child,
+    /// Filters that continue with a literal token.
     children: Tree<Token, Child>,
 }
 
@@ -141,7 +149,9 @@ impl Node {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trie {
     literals: Tree<RawFilter, Leaf>,
+    /// Root of the trie of filters with wildcards.
     wild: Child,
+    /// Number of non-empty leaves in `literals` and `wild` together.
     len: usize,
 }
 
@@ -158,19 +168,19 @@ impl Trie {
 
     /// Changes the leaf of `filter`. An empty leaf is removed.
     pub(super) fn update(&mut self, filter: &RawFilter, mut change: impl FnMut(&mut Leaf)) {
-        let mut before = true;
-        let mut after = true;
+        let mut was_empty = true;
+        let mut is_empty = true;
         let mut counted = |leaf: &mut Leaf| {
-            before = leaf.is_empty();
+            was_empty = leaf.is_empty();
             change(leaf);
-            after = leaf.is_empty();
+            is_empty = leaf.is_empty();
         };
         if filter.is_literal() {
             self.literals.update(filter.text(), &|| filter.clone(), &mut counted);
         } else {
             self.wild.update(Some(filter.as_str()), &mut counted);
         }
-        match (before, after) {
+        match (was_empty, is_empty) {
             (true, false) => self.len += 1,
             (false, true) => self.len -= 1,
             _ => {}

@@ -14,7 +14,7 @@ use crate::time::Time;
 pub(super) struct Backpressure {
     /// Time at which the lane was last empty or read.
     served: Time,
-    /// Largest frame since the lane was last empty, in bytes. The lane needs room for another one like it.
+    /// Largest frame since the lane was last empty, in bytes. The lane needs capacity for another one like it.
     frame: usize,
     /// Time until which publishers wait. It is set when the lane is nearly full, and removed when it is half empty.
     until: Option<Time>,
@@ -42,7 +42,7 @@ impl Backpressure {
         }
     }
 
-    pub(super) fn is_asked(&self, now: Time) -> bool {
+    pub(super) fn is_active(&self, now: Time) -> bool {
         self.until.is_some_and(|until| now < until)
     }
 }
@@ -67,29 +67,29 @@ mod tests {
 
     #[test]
     fn publishers_wait_from_nearly_full_to_half_empty() {
-        assert!(!filled(5_000, START).is_asked(START));
+        assert!(!filled(5_000, START).is_active(START));
         let mut backpressure = filled(5_100, START);
-        assert!(backpressure.is_asked(START));
+        assert!(backpressure.is_active(START));
         backpressure.read(4_100, MAX, at(50));
-        assert!(backpressure.is_asked(at(50)));
+        assert!(backpressure.is_active(at(50)));
         backpressure.read(4_000, MAX, at(60));
-        assert!(!backpressure.is_asked(at(60)));
+        assert!(!backpressure.is_active(at(60)));
         backpressure.pushed(4_000, 1_100, MAX, at(70));
-        assert!(backpressure.is_asked(at(159)), "each time anew, while the lane is read");
+        assert!(backpressure.is_active(at(159)), "each time anew, while the lane is read");
     }
 
     #[test]
     fn publishers_wait_once_and_briefly_for_a_lane_that_is_not_read() {
         let mut backpressure = filled(5_100, START);
         let late = at(PUBLISHER_WAIT_MS_MAX);
-        assert!(backpressure.is_asked(Time(late.0 - 1)) && !backpressure.is_asked(late));
+        assert!(backpressure.is_active(Time(late.0 - 1)) && !backpressure.is_active(late));
         backpressure.pushed(7_900, 100, MAX, late);
         backpressure.read(4_100, MAX, late);
         backpressure.pushed(4_100, 1_000, MAX, late);
-        assert!(!backpressure.is_asked(late), "not before it is half empty");
+        assert!(!backpressure.is_active(late), "not before it is half empty");
         backpressure.read(3_900, MAX, late);
         backpressure.pushed(3_900, 1_200, MAX, late);
-        assert!(backpressure.is_asked(late));
+        assert!(backpressure.is_active(late));
     }
 
     #[test]
@@ -98,7 +98,7 @@ mod tests {
         backpressure.read(50, MAX, at(1));
         backpressure.pushed(50, 100, MAX, at(300));
         backpressure.pushed(150, 5_000, MAX, at(300));
-        assert!(!backpressure.is_asked(at(300)), "there was something to read for 299 ms");
+        assert!(!backpressure.is_active(at(300)), "there was something to read for 299 ms");
     }
 
     #[test]
@@ -106,13 +106,13 @@ mod tests {
         let mut backpressure = Backpressure::default();
         backpressure.pushed(0, 7_000, MAX, START);
         backpressure.read(2_000, MAX, at(1));
-        assert!(backpressure.is_asked(at(1)), "there is no room for another one");
+        assert!(backpressure.is_active(at(1)), "there is no room for another one");
         backpressure.read(900, MAX, at(2));
-        assert!(!backpressure.is_asked(at(2)));
+        assert!(!backpressure.is_active(at(2)));
         backpressure.pushed(0, 2 * MAX, MAX, at(3));
         backpressure.read(1, MAX, at(4));
-        assert!(backpressure.is_asked(at(4)), "an empty lane takes any one frame");
+        assert!(backpressure.is_active(at(4)), "an empty lane takes any one frame");
         backpressure.read(0, MAX, at(5));
-        assert!(!backpressure.is_asked(at(5)));
+        assert!(!backpressure.is_active(at(5)));
     }
 }

@@ -23,7 +23,9 @@ impl ClassRound {
     /// Notes that a class has a backlog.
     #[inline]
     pub(super) fn add(&mut self, class: Class) {
-        if !std::mem::replace(class.of_mut(&mut self.is_known), true) {
+        let is_known = class.of_mut(&mut self.is_known);
+        if !*is_known {
+            *is_known = true;
             self.outside.push(class);
         }
     }
@@ -36,12 +38,15 @@ impl ClassRound {
             let mut ready = self.outside.iter().filter(|class| is_ready(**class));
             let first = *ready.next()?;
             if ready.next().is_none() {
+                // Fast path: a single ready class has no competitor, so its turn has no limit.
                 self.was_alone = Some(first);
                 return Some(Credit { key: first, bytes: usize::MAX });
             }
+            // The class that was sending alone has had its turn, so it joins the round last.
             let was_alone = self.was_alone.take();
             self.outside.sort_by_key(|class| Some(*class) == was_alone);
         }
+
         for class in self.outside.iter().filter(|class| is_ready(**class)) {
             self.round.join_first(*class);
         }

@@ -66,7 +66,7 @@ pub(super) struct Pressure {
 pub(super) struct ClassSlice {
     pub(super) class: Class,
     pub(super) bytes: usize,
-    /// Number of messages that end in it.
+    /// Counts of the messages in the slice.
     pub(super) contents: super::lane::Contents,
     pub(super) begins_frame: bool,
     pub(super) ends_frame: bool,
@@ -171,6 +171,8 @@ impl ClassQueue {
         if frame.is_empty() {
             return Pushed::Queued;
         }
+
+        // A full `live` lane drops from its head, if that can free enough. Every other full lane drops at its tail.
         let mut lost = DroppedFrames::default();
         if !frame.admitted && (excess > 0 || !self.has_room(config, class, frame.len())) {
             let lane = self.lane(class);
@@ -180,7 +182,8 @@ impl ClassQueue {
             }
             lost = self.drop_until(config, class, frame.len(), lane.held().saturating_sub(excess));
         }
-        if is_short || class != Class::Live && self.lane(class).held() > config.lane_max(class) / 2 {
+
+        if is_short || (class != Class::Live && self.lane(class).held() > config.lane_max(class) / 2) {
             frame = frame.detached();
         }
         frame.queued = now;
@@ -224,8 +227,8 @@ impl ClassQueue {
         lane.takes_any() || lane.held() + len + QUEUED_FRAME_OVERHEAD_BYTES <= config.lane_max(class)
     }
 
-    /// Drops the oldest frames until the lane holds at most `held_max` and has room. The lane keeps its turn, since a
-    /// frame follows at once.
+    /// Drops the oldest frames until the lane holds at most `held_max` and has capacity for `len` bytes. The lane
+    /// keeps its turn, since a frame follows at once.
     fn drop_until(&mut self, config: &ClassConfig, class: Class, len: usize, held_max: usize) -> DroppedFrames {
         let mut lost = DroppedFrames::default();
         while self.lane(class).held() > held_max || !self.has_room(config, class, len) {
@@ -256,6 +259,7 @@ impl ClassQueue {
         if max_bytes == 0 {
             return None;
         }
+        // The loop repeats if all frames of the chosen lane have expired.
         loop {
             let leads = self.leads();
             let (class, budget) = if leads {
@@ -263,13 +267,17 @@ impl ClassQueue {
             } else {
                 self.next_class(config, max_bytes)?
             };
-            let cut = SliceLimits { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
+
+            let limits =
+                SliceLimits { begin_below: budget, end_at: if config.split_frames { budget } else { max_bytes } };
             let lane = self.lane_mut(class);
             let mut aged = DroppedFrames::default();
             let begins_frame = !lane.is_mid_frame();
-            let (bytes, contents) = lane.take(cut, class == Class::Live, now, out, &mut aged);
+            let (bytes, contents) = lane.take(limits, class == Class::Live, now, out, &mut aged);
             let ends_frame = !lane.is_mid_frame();
             drops.add(tenant, class, DropReason::Aged, aged);
+
+            // Bytes that are sent out of turn have their own budget, which bytes sent in turn replenish.
             if leads {
                 self.lead_bytes += bytes;
             } else {
@@ -313,11 +321,10 @@ impl ClassQueue {
     /// frame. It needs no credit for that: a line charges the bytes afterwards.
     #[inline]
     fn leads(&self) -> bool {
-        let is_other = |class: Class| class != Class::Ctrl && self.can_send(class);
         self.lane(Class::Ctrl).has_leading()
             && self.lead_bytes < LEAD_BYTES_MAX
             && !Class::Ctrl.of(&self.resting)
-            && Class::ALL.into_iter().any(is_other)
+            && Class::ALL.into_iter().any(|class| class != Class::Ctrl && self.can_send(class))
     }
 
     /// Returns the class that has its turn, and the size of its slice. If frames must not be split, a class with a

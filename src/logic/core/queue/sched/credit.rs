@@ -1,4 +1,4 @@
-//! Keeps the credit that the lanes of one edge hold on [lines](super::line), and decides when they request more.
+//! Credit-based flow control between the lanes of one edge and the [lines](super::line) that the edge passes.
 //!
 //! An edge can pass two lines: the uplink of this broker, and the downlink of its peer. A lane needs the credit of
 //! both. It requests credit for its backlog, up to a window, and forfeits the credit that its backlog no longer needs.
@@ -74,6 +74,7 @@ struct Account {
 impl Account {
     /// Adapts the account to the backlog of its lane. Returns the bytes to request now.
     fn settle(&mut self, window: CreditWindow, backlog_bytes: usize) -> usize {
+        // Credit beyond the backlog is forfeited, so an idle lane cannot save up for a burst.
         self.balance = self.balance.min(backlog_bytes.cast_signed());
         let covered = self.balance.saturating_add_unsigned(self.requested);
         let missing = backlog_bytes.min(window.bytes).saturating_sub_signed(covered);
@@ -118,10 +119,13 @@ impl Credits {
 
     /// Sets the window for one line, or `None` if the edge does not pass it. Returns true if all lanes must be settled.
     pub(super) fn set_window(&mut self, direction: Direction, window: Option<CreditWindow>) -> bool {
-        let before = std::mem::replace(direction.of_mut(&mut self.windows), window);
-        if before.is_some() == window.is_some() {
+        let had_window = direction.of(&self.windows).is_some();
+        *direction.of_mut(&mut self.windows) = window;
+        if had_window == window.is_some() {
             return false;
         }
+
+        // The edge has joined or left the line, so its accounts for that line start from zero.
         self.unsent.retain(|(of, ..), _| *of != direction);
         for accounts in self.accounts.values_mut() {
             *direction.of_mut(accounts) = Default::default();
@@ -176,7 +180,7 @@ impl Credits {
         self.unsent.retain(|(_, of, _), _| *of != tenant);
     }
 
-    /// Does the same for all tenants.
+    /// Forgets the credit and the requests of all tenants.
     pub(super) fn clear(&mut self) {
         self.accounts.clear();
         self.unsent.clear();

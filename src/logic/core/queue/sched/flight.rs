@@ -48,12 +48,12 @@ impl Flight {
         *self = Self { in_flight_bytes, written_bytes: unsent_bytes, unsent_bytes, ..Self::new(window) };
     }
 
-    /// Notes that QUIC has sent packets. They may be mere acknowledgements, so they take no room.
+    /// Notes that QUIC has sent packets. They may be mere acknowledgements, so they do not use the window.
     pub const fn on_sent(&mut self, bytes: u64) {
         self.unsent_bytes = self.unsent_bytes.saturating_sub(bytes);
     }
 
-    /// Takes room for at most `bytes`, and returns how many may be written now.
+    /// Reserves at most `bytes` of the window, and returns how many may be written now.
     pub fn take(&mut self, bytes: u64) -> u64 {
         let taken = bytes.min(self.room());
         self.written_bytes += taken;

@@ -55,7 +55,7 @@ mod turns;
 use memory::Share;
 use sums::Sums;
 
-/// Largest slice. It leaves room for the header of a slice that opens its lane.
+/// Largest slice. It leaves space for the header of a slice that opens its lane.
 const SLICE_BYTES_DEFAULT: usize = SLICE_BYTES_MAX - 2 - LABEL_BYTES_MAX;
 /// Slices per second of a busy slow edge: each lasts half a millisecond. Longer ones wait in the link ahead of other
 /// tenants' messages. A wake for every packet doubles the CPU time, and raises their latency, too.
@@ -103,15 +103,19 @@ pub struct Slice {
 #[derive(Debug, Default)]
 pub struct Hdwrr {
     config: HdwrrConfig,
+    /// Queues by tenant. Each tenant here is in `round`, unless [`Flow::is_out_of_round`] is true. The map is
+    /// empty whenever no bytes are queued.
     flows: HashMap<TenantKey, Box<Flow>>,
     round: Round<TenantKey>,
     /// Weights other than one.
     weights: HashMap<TenantKey, u32>,
     /// Caps and class weights of tenants, unless they are the default ones.
-    paces: HashMap<TenantKey, Box<TenantShaper>>,
+    tenant_shapers: HashMap<TenantKey, Box<TenantShaper>>,
     /// Tenants that rest because they are above a cap, by the end of their rest.
     resting: BTreeSet<(Time, TenantKey)>,
+    /// Rate limiter of the whole edge, if the edge has a stated rate.
     shaper: Option<Shaper>,
+    /// Credit of the lanes on the lines that the edge passes.
     credits: Credits,
     /// Pool to which queued bytes are charged, if any.
     pool: Option<Arc<Pool>>,
@@ -123,17 +127,19 @@ pub struct Hdwrr {
     /// Tenants that may take turns, or `None` for all if there is no gate.
     open: Option<HashSet<TenantKey>>,
     sums: Sums,
-    part_sum: u64,
+    /// Sum of the weights of all `flows`. Admission divides the edge's capacity by it.
+    weight_sum: u64,
 }
 
-/// Queues of one tenant. It has a place in the round, unless `is_off` is true.
+/// Queues of one tenant. It has a place in the round, unless `is_out_of_round` is true.
 #[derive(Debug, Default)]
 struct Flow {
     lanes: ClassQueue,
     /// Weight in the round, see [`part_of`].
-    part: u32,
+    weight: u32,
     /// Queued bytes at the last update.
     bytes: usize,
+    /// Queued bytes at the last update, including the overhead of each frame. Limits apply to this number.
     held: usize,
     /// Sent bytes of unfinished frames at the last update.
     begun: usize,
@@ -143,10 +149,12 @@ struct Flow {
     is_held: bool,
     /// End of the rest, if the tenant is above a cap. It is also in `resting` then.
     rests: Option<Time>,
+    /// True if the tenant's terms have a bandwidth cap. Other tenants need no look-up of their shaper for a slice.
     is_capped: bool,
+    /// Charge to the tenant's memory account. It is opened when the queue first outgrows light traffic.
     share: Option<Share>,
-    /// True if the tenant has lost its place because it took no turns.
-    is_off: bool,
+    /// True if the tenant has left the round. It then has queued bytes, but takes no turns.
+    is_out_of_round: bool,
     backpressure: Backpressure,
 }
 
@@ -182,11 +190,15 @@ impl Hdwrr {
     /// [`Self::wakes_at`]).
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<Bytes>, drops: &mut Drops) -> Option<Slice> {
         self.wake(now);
-        if self.shaper.as_mut().is_some_and(|shaper| shaper.wait_micros(1, now) > 0) {
+        if let Some(shaper) = &mut self.shaper
+            && shaper.wait_micros(1, now) > 0
+        {
             return None;
         }
+
         let packet_bytes = self.config.classes.packet_bytes.max(1);
         let slice_bytes_max = self.config.slice_bytes_max.max(packet_bytes);
+        // A turn yields no slice if the tenant is above a cap or its frames have expired. The next tenant then follows.
         while self.sums.active > 0 {
             let turn = self.next_tenant(slice_bytes_max)?;
             // At least one packet is taken. The part above the credit becomes a debt.
@@ -200,11 +212,12 @@ impl Hdwrr {
 
     /// Returns the tenant whose turn it is.
     fn next_tenant(&mut self, quantum: usize) -> Option<Credit<TenantKey>> {
-        let weight_of = |tenant| self.flows.get(&tenant).filter(|flow| flow.is_active()).map(|flow| flow.part);
+        let weight_of = |tenant| self.flows.get(&tenant).filter(|flow| flow.is_active()).map(|flow| flow.weight);
+        // `weight_of` borrows the flows, so tenants that leave the round are handled afterwards.
         let mut left = SmallVec::<[TenantKey; 4]>::new();
         let turn = self.round.next(quantum, weight_of, |tenant| left.push(tenant));
         for tenant in left {
-            self.lose_place(tenant);
+            self.leave_round(tenant);
         }
         turn
     }
@@ -221,11 +234,12 @@ impl Hdwrr {
     ) -> Option<Slice> {
         let flow = self.flows.get_mut(&tenant)?;
         if flow.is_capped
-            && let Some(until) = self.paces.get(&tenant).and_then(|pace| pace.apply_caps(&mut flow.lanes, now))
+            && let Some(until) = self.tenant_shapers.get(&tenant).and_then(|pace| pace.apply_caps(&mut flow.lanes, now))
         {
             self.rest(tenant, until);
             return None;
         }
+
         let Some(slice) = flow.lanes.pop_slice(&self.config.classes, budget, Some(tenant), now, out, drops) else {
             self.update(tenant);
             return None;
@@ -234,8 +248,10 @@ impl Hdwrr {
         if class == Class::Live {
             flow.backpressure.read(flow.lanes.lane(class).held(), self.config.classes.lane_max(class), now);
         }
+
+        // The slice is charged at every level: the tenant's caps, the lines, the round and the edge's rate.
         if flow.is_capped {
-            charge_caps(&mut self.paces, tenant, class, bytes, now);
+            charge_caps(&mut self.tenant_shapers, tenant, class, bytes, now);
         }
         if self.credits.are_needed() {
             self.credits.spend(LaneCredit { tenant, class, bytes });
@@ -245,6 +261,7 @@ impl Hdwrr {
         self.round.charge(tenant, bytes + headers);
         self.charge(bytes, now);
         self.update(tenant);
+
         let Contents { messages, message_bytes, .. } = contents;
         Some(Slice { tenant, class, bytes, message_bytes, messages, begins_frame })
     }
@@ -256,8 +273,11 @@ impl Hdwrr {
             return None;
         }
         let shaper = self.shaper.as_mut()?;
-        let turn = (shaper.rate() / SLICES_PER_SECOND).max(1);
-        (shaper.wait_micros(1, now) > 0).then(|| now.plus_micros(shaper.wait_micros(turn, now)))
+        let turn_bytes = (shaper.rate() / SLICES_PER_SECOND).max(1);
+        if shaper.wait_micros(1, now) == 0 {
+            return None;
+        }
+        Some(now.plus_micros(shaper.wait_micros(turn_bytes, now)))
     }
 
     /// Charges bytes that were sent outside of the lanes (control, headers) to the shaped rate.
@@ -322,10 +342,10 @@ impl Hdwrr {
         }
         self.round.forgive_debts();
         for key in tenant.both() {
-            let part = self.part(key);
+            let round_weight = self.round_weight(key);
             if let Some(flow) = self.flows.get_mut(&key) {
-                self.part_sum = self.part_sum - u64::from(flow.part) + u64::from(part);
-                flow.part = part;
+                self.weight_sum = self.weight_sum - u64::from(flow.weight) + u64::from(round_weight);
+                flow.weight = round_weight;
             }
         }
     }
@@ -370,7 +390,7 @@ impl Hdwrr {
     /// Returns true while publishers of a tenant must wait for its `live` lane here.
     #[must_use]
     pub fn slows_publishers(&self, tenant: TenantKey, now: Time) -> bool {
-        self.flows.get(&tenant).is_some_and(|flow| flow.backpressure.is_asked(now))
+        self.flows.get(&tenant).is_some_and(|flow| flow.backpressure.is_active(now))
     }
 
     /// Returns the time at which the first frame in a lane was queued. It may be partly sent.
@@ -396,7 +416,7 @@ impl Hdwrr {
         self.weights.get(&tenant.own()).copied().unwrap_or(1)
     }
 
-    fn part(&self, tenant: TenantKey) -> u32 {
+    fn round_weight(&self, tenant: TenantKey) -> u32 {
         part_of(tenant, self.weight(tenant))
     }
 
@@ -404,11 +424,11 @@ impl Hdwrr {
     fn add_flow(&mut self, tenant: TenantKey) {
         let mut flow = self.spare.pop().unwrap_or_default();
         flow.is_held = self.open.as_ref().is_some_and(|open| !open.contains(&tenant.own()));
-        flow.is_off = false;
-        let pace = self.paces.get(&tenant).map(|pace| pace.terms());
-        flow.agree(pace);
-        flow.part = self.part(tenant);
-        self.part_sum += u64::from(flow.part);
+        flow.is_out_of_round = false;
+        let pace = self.tenant_shapers.get(&tenant).map(|pace| pace.terms());
+        flow.set_terms(pace);
+        flow.weight = self.round_weight(tenant);
+        self.weight_sum += u64::from(flow.weight);
         self.flows.insert(tenant, flow);
         self.round.join_first(tenant);
     }
@@ -429,10 +449,11 @@ impl Hdwrr {
         }
         self.sums.active = self.sums.active + usize::from(flow.is_active()) - usize::from(was_active);
 
-        if flow.is_off && flow.is_active() {
-            flow.is_off = false;
+        // A tenant outside the round rejoins when it can send again, and is removed when its lanes are empty.
+        if flow.is_out_of_round && flow.is_active() {
+            flow.is_out_of_round = false;
             self.round.join_last(tenant);
-        } else if flow.is_off && flow.bytes == 0 {
+        } else if flow.is_out_of_round && flow.bytes == 0 {
             self.remove(tenant);
         }
         if self.sums.bytes == 0 {
@@ -441,9 +462,9 @@ impl Hdwrr {
     }
 
     /// Handles a tenant that has left the round. It keeps its queues if they have frames.
-    fn lose_place(&mut self, tenant: TenantKey) {
+    fn leave_round(&mut self, tenant: TenantKey) {
         match self.flows.get_mut(&tenant) {
-            Some(flow) if flow.bytes > 0 => flow.is_off = true,
+            Some(flow) if flow.bytes > 0 => flow.is_out_of_round = true,
             _ => self.remove(tenant),
         }
     }
@@ -455,7 +476,7 @@ impl Hdwrr {
             }
             flow.share = None;
             flow.waive_credit();
-            self.part_sum -= u64::from(flow.part);
+            self.weight_sum -= u64::from(flow.weight);
             if self.spare.len() < SPARE_LANES_MAX {
                 self.spare.push(flow);
             }
@@ -482,11 +503,11 @@ impl Hdwrr {
         );
         assert_eq!(self.sums.bytes, lanes().map(ClassQueue::bytes).sum::<usize>());
         assert_eq!(self.sums.held, lanes().map(ClassQueue::held).sum::<usize>());
-        let off = self.flows.values().filter(|flow| flow.is_off).count();
+        let off = self.flows.values().filter(|flow| flow.is_out_of_round).count();
         assert_eq!(self.flows.len(), self.round.len() + off);
-        assert_eq!(self.part_sum, self.flows.values().map(|flow| u64::from(flow.part)).sum::<u64>());
+        assert_eq!(self.weight_sum, self.flows.values().map(|flow| u64::from(flow.weight)).sum::<u64>());
         assert_eq!(self.sums.begun, lanes().map(ClassQueue::begun_bytes).sum::<usize>());
-        assert!(self.flows.values().all(|flow| !flow.is_off || (flow.bytes > 0 && !flow.takes_turns())));
+        assert!(self.flows.values().all(|flow| !flow.is_out_of_round || (flow.bytes > 0 && !flow.takes_turns())));
         assert!(self.sums.bytes > 0 || self.flows.is_empty());
         let resting = self.flows.iter().filter_map(|(tenant, flow)| Some((flow.rests?, *tenant)));
         assert_eq!(self.resting, resting.collect());
@@ -495,17 +516,17 @@ impl Hdwrr {
 
 /// Charges a slice to the caps of its queue. Granted messages count towards the caps of the whole tenant, too.
 fn charge_caps(
-    paces: &mut HashMap<TenantKey, Box<TenantShaper>>,
+    tenant_shapers: &mut HashMap<TenantKey, Box<TenantShaper>>,
     tenant: TenantKey,
     class: Class,
     bytes: usize,
     now: Time,
 ) {
-    if let Some(pace) = paces.get_mut(&tenant) {
+    if let Some(pace) = tenant_shapers.get_mut(&tenant) {
         pace.charge(class, bytes, now);
     }
     if tenant.is_granted()
-        && let Some(pace) = paces.get_mut(&tenant.own())
+        && let Some(pace) = tenant_shapers.get_mut(&tenant.own())
     {
         pace.charge(class, bytes, now);
     }

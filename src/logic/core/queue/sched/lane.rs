@@ -11,7 +11,7 @@ use crate::limits::{ANSWERS_TOGETHER_BYTES_MAX, LANE_KEEP_FRAMES, LIVE_AGE_MS_MA
 use crate::time::Time;
 use crate::usage::Volume;
 
-/// The messages in some bytes of a lane. Pinned frames are none.
+/// Counts of the messages in a slice. Pinned frames do not count as messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     /// Number of the messages that end in them.
@@ -62,6 +62,7 @@ pub(super) struct SliceLimits {
 /// left stay in the order of arrival, and a drop of the oldest costs O(1) amortised.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
+    /// Unsent rest of the frame in which the last slice ended. It leaves before all other frames.
     partial: Option<QueuedFrame>,
     /// Bytes of `partial` that are sent. The receiver holds them until the frame is complete.
     partial_sent: usize,
@@ -69,7 +70,9 @@ pub(super) struct Lane {
     frames: VecDeque<QueuedFrame>,
     /// Made for the first urgent frame or barrier. Only the `ctrl` lanes of edges have any.
     urgent: Option<Box<Urgent>>,
+    /// Unsent bytes of all frames, including `partial` and the urgent ones.
     bytes: usize,
+    /// Part of [`Self::held`] in pinned frames. It never includes `partial`.
     pinned_held: usize,
 }
 
@@ -82,8 +85,8 @@ impl Lane {
         self.bytes
     }
 
-    /// Returns true if the lane holds only pinned frames. It then has room for a frame of any size, so that no message
-    /// is too large for a lane.
+    /// Returns true if the lane holds only pinned frames. It then accepts a frame of any size, so that no message is
+    /// too large for a lane.
     pub(super) fn takes_any(&self) -> bool {
         self.held() == self.pinned_held
     }
@@ -101,8 +104,8 @@ impl Lane {
     /// Returns true if a frame of [`Placement::Leading`] waits, or is partly sent.
     #[inline]
     pub(super) fn has_leading(&self) -> bool {
-        let is_begun = || self.partial.as_ref().is_some_and(|frame| frame.order == Placement::Leading);
-        self.urgent.as_ref().is_some_and(|urgent| urgent.has_leading() || is_begun())
+        let Some(urgent) = &self.urgent else { return false };
+        urgent.has_leading() || self.partial.as_ref().is_some_and(|frame| frame.order == Placement::Leading)
     }
 
     fn urgent_frames(&self) -> impl Iterator<Item = &QueuedFrame> {
@@ -160,11 +163,15 @@ impl Lane {
         }
     }
 
-    /// Appends an answer to the last frame if that consists of short answers, too. Thousands of separate ones would
-    /// take far more memory than their bytes. Returns false if it does not fit.
+    /// Coalesces a response with the last frame if that frame consists of short responses, too. Thousands of separate
+    /// frames would take far more memory than their bytes. Returns false if the response does not fit.
     pub(super) fn extend_answers(&mut self, answer: &[u8]) -> bool {
-        let fits = |frame: &&mut QueuedFrame| frame.pinned && frame.len() + answer.len() <= ANSWERS_TOGETHER_BYTES_MAX;
-        let Some(last) = self.frames.back_mut().filter(fits) else { return false };
+        let Some(last) = self.frames.back_mut() else { return false };
+        if !last.pinned || last.len() + answer.len() > ANSWERS_TOGETHER_BYTES_MAX {
+            return false;
+        }
+
+        // The buffer is extended in place, unless it is shared.
         let answers = std::mem::take(&mut last.bytes).try_into_mut();
         let mut answers = answers.unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         answers.extend_from_slice(answer);
@@ -200,16 +207,16 @@ impl Lane {
         self.urgent = None;
         self.ahead.clear();
         self.frames.clear();
-        self.give_back();
+        self.shrink();
         lost
     }
 
-    /// Moves one slice to `out`. Returns its length and the number of messages that end in it. If `ages`, expired
+    /// Moves one slice to `out`. Returns its length and the number of messages that end in it. If `expires`, expired
     /// frames are added to `aged` instead.
     pub(super) fn take(
         &mut self,
-        cut: SliceLimits,
-        ages: bool,
+        limits: SliceLimits,
+        expires: bool,
         now: Time,
         out: &mut Vec<Bytes>,
         aged: &mut DroppedFrames,
@@ -217,40 +224,51 @@ impl Lane {
         let mut taken = 0;
         let mut contents = Contents::default();
         let mut begun = self.begun_bytes();
-        while let Some(mut frame) = self.next_frame(taken < cut.begin_below, ages, now, aged) {
-            let bytes = frame.split_to(cut.end_at.saturating_sub(taken), out);
+        while let Some(mut frame) = self.next_frame(taken < limits.begin_below, expires, now, aged) {
+            let bytes = frame.split_to(limits.end_at.saturating_sub(taken), out);
             taken += bytes;
-            contents.message_bytes += if frame.pinned { 0 } else { bytes };
+            if !frame.pinned {
+                contents.message_bytes += bytes;
+            }
             if !frame.is_empty() {
+                // The slice ends inside this frame.
                 self.partial = Some(frame);
                 self.partial_sent = begun + bytes;
                 break;
             }
+
+            // A message is counted in the slice that carries its last byte.
             begun = 0;
-            contents.messages += if frame.pinned { 0 } else { u64::from(frame.frames) };
+            if !frame.pinned {
+                contents.messages += u64::from(frame.frames);
+            }
             if frame.is_counted {
                 contents.counted.add(Volume { messages: frame.frames.into(), bytes: frame.payload_bytes.into() });
             }
         }
         self.bytes -= taken;
         if self.bytes == 0 {
-            self.give_back();
+            self.shrink();
         }
         (taken, contents)
     }
 
-    /// Removes the first frame as a whole. If `ages`, expired frames are added to `aged` instead.
-    pub(super) fn pop(&mut self, ages: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
-        let frame = self.next_frame(true, ages, now, aged);
-        self.bytes -= frame.as_ref().map_or(0, QueuedFrame::len);
+    /// Removes the first frame as a whole. If `expires`, expired frames are added to `aged` instead.
+    pub(super) fn pop(&mut self, expires: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
+        let frame = self.next_frame(true, expires, now, aged);
+        if let Some(frame) = &frame {
+            self.bytes -= frame.len();
+        }
         if self.bytes == 0 {
-            self.give_back();
+            self.shrink();
         }
         frame
     }
 
+    /// Removes the partly sent frame or, if `begin` is true, the next frame that has not expired. The caller subtracts
+    /// the bytes that it takes from `self.bytes`.
     #[inline]
-    fn next_frame(&mut self, begin: bool, ages: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
+    fn next_frame(&mut self, begin: bool, expires: bool, now: Time, aged: &mut DroppedFrames) -> Option<QueuedFrame> {
         if let Some(frame) = self.partial.take() {
             return Some(frame);
         }
@@ -262,7 +280,7 @@ impl Lane {
                 self.pinned_held -= frame.held();
                 return Some(frame);
             }
-            if !(ages && frame.is_old(now)) {
+            if !(expires && frame.is_expired(now)) {
                 return Some(frame);
             }
             self.bytes -= frame.len();
@@ -281,7 +299,8 @@ impl Lane {
         self.ahead.pop_front().or_else(|| self.frames.pop_front())
     }
 
-    fn give_back(&mut self) {
+    /// Frees the spare capacity that a burst has left in the queues.
+    fn shrink(&mut self) {
         if let Some(urgent) = &mut self.urgent {
             urgent.shrink_to(LANE_KEEP_FRAMES);
         }
@@ -299,7 +318,7 @@ impl QueuedFrame {
         self.len() + QUEUED_FRAME_OVERHEAD_BYTES
     }
 
-    fn is_old(&self, now: Time) -> bool {
+    fn is_expired(&self, now: Time) -> bool {
         let age_ms_max = self.ttl_ms.map_or(LIVE_AGE_MS_MAX, |ttl| LIVE_AGE_MS_MAX.min(u64::from(ttl)));
         now.micros_since(self.queued) > age_ms_max.saturating_mul(1000)
     }

@@ -187,7 +187,11 @@ impl Line {
         if self.wanted.is_empty() {
             return None;
         }
-        Some(now.plus_micros(self.shaper.as_mut().map_or(0, |shaper| shaper.wait_micros(1, now))))
+        let wait_micros = match &mut self.shaper {
+            Some(shaper) => shaper.wait_micros(1, now),
+            None => 0,
+        };
+        Some(now.plus_micros(wait_micros))
     }
 
     /// Returns the next grant with its edge, or `None` until [`Self::ready_at`].
@@ -195,6 +199,8 @@ impl Line {
         if self.ready_at(now)? > now {
             return None;
         }
+
+        // The three levels choose in order: the tenant, its class, and the edge.
         let quantum = self.rate().map_or(WANTED_BYTES_MAX, quantum_bytes);
         let tenant = self.next_tenant(wire_bytes(quantum), &weights_of)?;
         let requests = self.tenants.get_mut(&tenant)?;
@@ -204,6 +210,7 @@ impl Line {
         let edges = class.of_mut(&mut requests.edges);
         let edge = edges.pop_front()?;
 
+        // A lane that wants more than one quantum goes to the back of its class's rotation.
         let wanted = self.wanted.remove(&(tenant, class, edge))?;
         let bytes = wanted.min(quantum);
         if wanted > bytes {
@@ -227,8 +234,10 @@ impl Line {
 
     fn next_tenant(&mut self, quantum: usize, weights_of: impl Fn(TenantKey) -> Weights) -> Option<TenantKey> {
         let weight_of = |tenant| {
-            let is_waiting = self.tenants.get(&tenant).is_some_and(|requests| !requests.is_empty());
-            is_waiting.then(|| part_of(tenant, weights_of(tenant).tenant))
+            if self.tenants.get(&tenant)?.is_empty() {
+                return None;
+            }
+            Some(part_of(tenant, weights_of(tenant).tenant))
         };
         let mut left = SmallVec::<[TenantKey; 4]>::new();
         let turn = self.round.next(quantum, weight_of, |tenant| left.push(tenant));

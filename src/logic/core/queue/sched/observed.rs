@@ -31,7 +31,7 @@ pub(super) type TurnOwner = Option<TenantKey>;
 #[derive(Debug, Default)]
 struct ObservedTenant {
     queue: ClassQueue,
-    /// Bytes served, starting from the clock at its first frame.
+    /// Start tag of the tenant's next turn: the virtual time at its first frame, plus the bytes served since.
     served: u64,
 }
 
@@ -39,15 +39,16 @@ struct ObservedTenant {
 #[derive(Debug, Default)]
 pub(super) struct ObservedLanes {
     queues: HashMap<TenantKey, ObservedTenant>,
+    /// One entry for each tenant in `queues`, sorted by [`ObservedTenant::served`].
     order: BTreeSet<(u64, TenantKey)>,
     /// Bytes served of the session's own tenant, in the same count.
     own_served: u64,
-    /// Count of the tenant that was served last, before that turn.
-    clock: u64,
+    /// Start tag of the latest turn. New tenants begin here, so idle time earns no credit.
+    virtual_time: u64,
     /// Bytes held, with the bookkeeping of frames.
     held: usize,
     /// Tenant of a partly sent frame.
-    inside: TurnOwner,
+    mid_frame_tenant: TurnOwner,
 }
 
 impl ObservedLanes {
@@ -59,8 +60,8 @@ impl ObservedLanes {
         self.held
     }
 
-    /// Queues a frame of `tenant` by the rule of its class. All observed tenants together have as much room as the
-    /// session's own.
+    /// Queues a frame of `tenant` by the rule of its class. All observed tenants together have the same capacity as
+    /// the session's own tenant.
     pub(super) fn push(
         &mut self,
         config: &ClassConfig,
@@ -74,8 +75,8 @@ impl ObservedLanes {
         let lane_bytes_max = config.lane_bytes_max.map(|bytes| (bytes / count).max(OBSERVED_LANE_BYTES_MIN.min(bytes)));
         let config = ClassConfig { lane_bytes_max, ..config.clone() };
         let observed = self.queues.entry(tenant).or_insert_with(|| {
-            self.order.insert((self.clock, tenant));
-            ObservedTenant { queue: ClassQueue::default(), served: self.clock }
+            self.order.insert((self.virtual_time, tenant));
+            ObservedTenant { queue: ClassQueue::default(), served: self.virtual_time }
         });
         let before = observed.queue.held();
         let pushed = if is_short {
@@ -84,24 +85,28 @@ impl ObservedLanes {
             observed.queue.push(&config, class, frame, Pressure { excess: 0, is_short: false }, now)
         };
         self.held = self.held + observed.queue.held() - before;
-        self.look_after(tenant);
+        self.remove_if_empty(tenant);
         pushed
     }
 
     /// Returns the next tenant. One with a partly sent frame continues.
     pub(super) fn next(&self, own_is_empty: bool) -> TurnOwner {
         let (served, tenant) = *self.order.first()?;
-        self.inside.or_else(|| (own_is_empty || served < self.own_served.max(self.clock)).then_some(tenant))
+        if self.mid_frame_tenant.is_some() {
+            return self.mid_frame_tenant;
+        }
+        // The session's own tenant wins a tie.
+        if own_is_empty || served < self.own_served.max(self.virtual_time) { Some(tenant) } else { None }
     }
 
     pub(super) const fn is_mid_frame(&self) -> bool {
-        self.inside.is_some()
+        self.mid_frame_tenant.is_some()
     }
 
     /// Notes that `bytes` of the session's own tenant were sent.
     pub(super) fn served_own(&mut self, bytes: usize) {
-        self.clock = self.own_served.max(self.clock);
-        self.own_served = self.clock + bytes as u64;
+        self.virtual_time = self.own_served.max(self.virtual_time);
+        self.own_served = self.virtual_time + bytes as u64;
     }
 
     pub(super) fn pop_slice(
@@ -118,12 +123,14 @@ impl ObservedLanes {
         let turn_bytes = turn_bytes(observed.queue.unfinished_bytes());
         let slice = observed.queue.pop_slice(config, max_bytes.min(turn_bytes), Some(tenant), now, out, drops);
         self.held = self.held + observed.queue.held() - before;
+
+        // The start tag is the sort key, so the tenant is reinserted with its new tag.
         self.order.remove(&(observed.served, tenant));
-        self.clock = self.clock.max(observed.served);
+        self.virtual_time = self.virtual_time.max(observed.served);
         observed.served += slice.map_or(0, |slice| slice.bytes as u64);
-        self.inside = slice.filter(|slice| !slice.ends_frame).map(|_| tenant);
+        self.mid_frame_tenant = if slice.is_some_and(|slice| !slice.ends_frame) { Some(tenant) } else { None };
         self.order.insert((observed.served, tenant));
-        self.look_after(tenant);
+        self.remove_if_empty(tenant);
         slice
     }
 
@@ -139,7 +146,7 @@ impl ObservedLanes {
             let before = observed.queue.held();
             observed.queue.shed(part, Some(tenant), drops);
             self.held = self.held + observed.queue.held() - before;
-            self.look_after(tenant);
+            self.remove_if_empty(tenant);
         }
     }
 
@@ -158,8 +165,10 @@ impl ObservedLanes {
     }
 
     /// Forgets a tenant without queued frames.
-    fn look_after(&mut self, tenant: TenantKey) {
-        if let Some(observed) = self.queues.get(&tenant).filter(|observed| observed.queue.is_empty()) {
+    fn remove_if_empty(&mut self, tenant: TenantKey) {
+        if let Some(observed) = self.queues.get(&tenant)
+            && observed.queue.is_empty()
+        {
             self.order.remove(&(observed.served, tenant));
             self.queues.remove(&tenant);
         }

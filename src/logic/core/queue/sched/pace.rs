@@ -41,13 +41,19 @@ impl TenantShaper {
 
     /// Sets the resting classes in the lanes. Returns the end of the whole tenant's rest, or `None` if it may send now.
     pub(super) fn apply_caps(&self, lanes: &mut ClassQueue, now: Time) -> Option<Time> {
-        let over = |cap: &Option<Cap>| cap.as_ref().map_or(Time(0), |cap| cap.rests_until);
-        let of_classes = self.classes.each_ref().map(over);
+        let of_classes = self.classes.each_ref().map(|cap| rests_until(cap.as_ref()));
         lanes.set_resting(of_classes.map(|until| until > now));
+
+        // The tenant may send when its overall cap allows it, and so does the cap of one class that has frames to send.
         let soonest = Class::ALL.iter().zip(of_classes).filter(|(class, _)| lanes.can_send(**class));
-        let until = over(&self.all).max(soonest.map(|(_, until)| until).min().unwrap_or_default());
+        let until = rests_until(self.all.as_ref()).max(soonest.map(|(_, until)| until).min().unwrap_or_default());
         (until > now).then_some(until)
     }
+}
+
+/// Returns the time from which a cap allows sending. An absent cap always allows it.
+fn rests_until(cap: Option<&Cap>) -> Time {
+    cap.map_or(Time(0), |cap| cap.rests_until)
 }
 
 #[derive(Debug)]

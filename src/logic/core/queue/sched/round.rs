@@ -126,6 +126,8 @@ impl<K: Copy + Ord> Round<K> {
             self.current = None;
             self.park(member.key, member.position);
         }
+
+        // The previous turn is over. The next one goes to the first waiting member that is ready.
         loop {
             if self.waiting.is_empty() {
                 self.begin_round(quantum, &weight_of, &mut on_leave);
@@ -159,10 +161,13 @@ impl<K: Copy + Ord> Round<K> {
     }
 
     /// Removes all members, and passes each to `on_leave`. Keeps the memory for `kept_members`.
-    pub(super) fn clear(&mut self, kept_members: usize, on_leave: impl FnMut(K)) {
+    pub(super) fn clear(&mut self, kept_members: usize, mut on_leave: impl FnMut(K)) {
         let current = self.current.take().map(|(member, _)| member);
         let parked = self.parked.drain().map(|Reverse(member)| member);
-        current.into_iter().chain(self.waiting.drain(..)).chain(parked).map(|member| member.key).for_each(on_leave);
+        for member in current.into_iter().chain(self.waiting.drain(..)).chain(parked) {
+            on_leave(member.key);
+        }
+
         self.waiting.shrink_to(kept_members);
         self.parked.shrink_to(kept_members);
         self.newcomers = 0;
@@ -171,10 +176,14 @@ impl<K: Copy + Ord> Round<K> {
 
     /// Begins a round that lasts until the first ready member has earned a quantum. Nobody waits if no member is ready.
     fn begin_round(&mut self, quantum: usize, weight_of: impl Fn(K) -> Option<u32>, mut on_leave: impl FnMut(K)) {
-        if std::mem::take(&mut self.forgives) {
+        if self.forgives {
+            self.forgives = false;
             let position = self.ends;
             self.parked = self.parked.drain().map(|Reverse(member)| Reverse(Member { position, ..member })).collect();
         }
+
+        // Members leave the heap in the order of their positions, and each one can only move the end closer. So all
+        // members that stay parked are at or beyond the end.
         self.quantum = quantum.max(1);
         let mut ends = Position::MAX;
         while let Some(&Reverse(member)) = self.parked.peek()
@@ -188,6 +197,7 @@ impl<K: Copy + Ord> Round<K> {
             ends = ends.min(member.position + distance(self.quantum, step_of(weight)));
             self.waiting.push_back(member);
         }
+
         match self.waiting.front() {
             Some(first) => (self.begins, self.ends) = (first.position, ends),
             None => self.ends = 0,
@@ -200,6 +210,7 @@ impl<K: Copy + Ord> Round<K> {
         self.parked.push(Reverse(Member { position: position.max(self.ends), ticket: self.tickets, key }));
     }
 
+    /// Converts a member's distance from the end of the round into bytes.
     fn credit_of(&self, member: Member<K>, step: u64) -> Credit<K> {
         let left = u64::try_from(self.ends.saturating_sub(member.position)).unwrap_or(u64::MAX);
         Credit { key: member.key, bytes: usize::try_from(left.div_ceil(step)).unwrap_or(usize::MAX) }

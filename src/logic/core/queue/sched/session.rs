@@ -32,13 +32,16 @@ pub struct ControlOverflow;
 #[derive(Debug)]
 pub struct SessionLanes {
     control: VecDeque<Bytes>,
+    /// Bytes in `control`, including the overhead of each frame.
     control_held: usize,
+    /// True if the first frame in `control` is partly sent.
     control_split: bool,
+    /// True once a control frame was refused. It is never reset.
     overflowed: bool,
-    /// Time since which a reliable lane has been full, or answers have exceeded the session's part, without any frame
+    /// Time since which a reliable lane has been full, or responses have exceeded the session's part, without any frame
     /// of either being sent.
     full_since: Option<Time>,
-    /// Time since which there are too many answers and the client has read nothing.
+    /// Time since which there are too many responses and the client has read nothing.
     owes_since: Option<Time>,
     /// The session's own tenant, and its lanes.
     own: Option<TenantKey>,
@@ -56,7 +59,7 @@ pub struct SessionLanes {
     is_tight: bool,
     /// True if the last push dropped or refused a frame for lack of memory.
     is_short: bool,
-    /// Messages that were dropped for answers and not reported yet.
+    /// Messages that were dropped for responses and not reported yet.
     displaced: Drops,
     /// Messages that have left the lanes, and their bytes.
     sent_messages: u64,
@@ -123,7 +126,7 @@ impl SessionLanes {
         self.room
     }
 
-    /// Returns what has left the lanes, and what waits in them.
+    /// Returns the totals of sent and queued output.
     pub fn output(&self) -> Output {
         Output { messages: self.sent_messages, bytes: self.sent_bytes, held_bytes: self.held() }
     }
@@ -205,18 +208,22 @@ impl SessionLanes {
         Ok(())
     }
 
-    /// Returns true while so many answers are queued that the caller should read nothing more from the client: half of
-    /// the limit, which is low while the tenant exceeds its memory limit.
+    /// Returns true while so many responses are queued that the caller should read nothing more from the client: half
+    /// of the limit, which is low while the tenant exceeds its memory limit.
     pub fn owes_answers(&mut self, now: Time) -> bool {
         self.begin();
         let behind_messages: usize = Class::ALL.iter().map(|class| self.classes.lane(*class).pinned_held()).sum();
         let owes = self.control_held + behind_messages > self.room.min(SESSION_CONTROL_QUEUE_BYTES_MAX) / 2;
-        self.owes_since = self.owes_since.filter(|_| owes).or(owes.then_some(now));
+        if !owes {
+            self.owes_since = None;
+        } else if self.owes_since.is_none() {
+            self.owes_since = Some(now);
+        }
         owes
     }
 
-    /// Queues an answer behind the messages in the lane of `class`, for protocols in which the order of answers and
-    /// messages matters. If the lane has no room for the answer, it goes ahead of all messages. The next [`Self::fill`]
+    /// Queues a response behind the messages in the lane of `class`, for protocols in which the order of responses and
+    /// messages matters. If the lane is full, the response goes ahead of all messages. The next [`Self::fill`]
     /// or [`Self::clear_classes`] reports messages that were dropped for it.
     ///
     /// # Errors
@@ -249,10 +256,10 @@ impl SessionLanes {
     }
 
     /// Queues a frame in the lane of its class. A full `live` lane drops its oldest frames, and other full lanes refuse
-    /// the new one. A refused frame is dropped. Reliable messages must ask for room before, see [`Self::ask`]. Copies
-    /// for observers need not.
+    /// the new one. A refused frame is dropped. The caller must check the capacity for a reliable message first, see
+    /// [`Self::ask`]. Copies for observers need no check.
     pub fn push(&mut self, class: Class, frame: QueuedFrame, now: Time) -> Pushed {
-        // A stuck session is about to be closed, so it gets no room beyond its limits.
+        // A stuck session is about to be closed, so it gets no capacity beyond its limits.
         let mut frame = if frame.admitted && self.is_stuck(now) { frame.admitted(false) } else { frame };
         self.last_arrival = self.last_arrival.wrapping_add(1);
         frame.arrival = self.last_arrival;
@@ -260,8 +267,10 @@ impl SessionLanes {
             let max = self.live_max();
             self.backpressure.pushed(self.classes.lane(class).held(), frame.held(), max, now);
         }
+
+        // The tenant's memory limit applies in addition to the limit of the lane.
         let may_be_short = self.room != usize::MAX && !frame.admitted;
-        // An answer in a lane has as much room as other answers.
+        // A response in a lane has the same minimum capacity as one in the control queue.
         let room = if frame.pinned { self.room.max(SESSION_CONTROL_QUEUE_BYTES_MIN) } else { self.room };
         self.is_short = may_be_short && self.held() + frame.held() > room;
         if self.is_short {
@@ -277,7 +286,7 @@ impl SessionLanes {
         if self.own.is_none_or(|own| own == tenant) {
             return self.push(class, frame, now);
         }
-        // Room is never reserved for observers.
+        // Capacity is never reserved for observers.
         let frame = frame.admitted(false);
         self.is_short = self.room != usize::MAX && self.held() + frame.held() > self.room;
         self.observed.push(&self.config, tenant, class, frame, self.is_short, now)
@@ -286,7 +295,7 @@ impl SessionLanes {
     /// Returns true while publishers of the session's own tenant must wait for its `live` lane.
     #[must_use]
     pub fn slows_publishers(&self, now: Time) -> bool {
-        self.backpressure.is_asked(now)
+        self.backpressure.is_active(now)
     }
 
     /// Returns the bytes that the `live` lane may hold.
@@ -294,9 +303,9 @@ impl SessionLanes {
         self.config.lane_max(Class::Live).min(self.room)
     }
 
-    /// Asks a reliable lane for room for `bytes`, with the bookkeeping of frames, beyond `reserved` bytes that are
-    /// still to come. Returns the free room. Less than requested counts as a refused frame, see [`Self::is_stuck`]. A
-    /// stuck session reports unlimited room, so that no publisher waits for it.
+    /// Returns the free capacity of a reliable lane, after `reserved` bytes that are still to come. Sizes include the
+    /// overhead of each frame. A result below `bytes` counts as a refused frame, see [`Self::is_stuck`]. A stuck
+    /// session reports unlimited capacity, so that no publisher waits for it.
     pub fn ask(&mut self, class: Class, bytes: usize, reserved: usize, now: Time) -> usize {
         if self.is_stuck(now) {
             return usize::MAX;
@@ -304,6 +313,8 @@ impl SessionLanes {
         let lane = self.classes.lane(class);
         let taken = reserved + if lane.takes_any() { 0 } else { lane.held() };
         let free = if taken == 0 { usize::MAX } else { self.config.lane_max(class).saturating_sub(taken) };
+
+        // The tenant's memory limit may be tighter than the limit of the lane.
         self.begin();
         let free = match self.room {
             usize::MAX => free,
@@ -321,8 +332,8 @@ impl SessionLanes {
         class.is_reliable() && self.classes.lane(class).bytes() > 0
     }
 
-    /// Returns true if a reliable lane was full, or too many answers were unread, for too long. The session must then
-    /// be closed: it is losing reliable messages, or its client writes without reading.
+    /// Returns true if a reliable lane was full, or too many responses were unread, for too long. The session must
+    /// then be closed: it is losing reliable messages, or its client writes without reading.
     #[must_use]
     pub fn is_stuck(&self, now: Time) -> bool {
         let is_over = |since: &Time| now >= since.plus_millis(SLOW_CONSUMER_MS_MAX);
@@ -348,6 +359,8 @@ impl SessionLanes {
         let mut filled = 0;
         while filled < max_bytes && out.len() < max_parts {
             let left = max_bytes - filled;
+
+            // Control frames have priority, but must not interrupt a partly sent message.
             let is_between_frames = !self.is_mid_frame() && !self.observed.is_mid_frame();
             if is_between_frames && !self.control.is_empty() {
                 let bytes = self.take_control(left, out);
@@ -356,12 +369,15 @@ impl SessionLanes {
                 filled += bytes;
                 continue;
             }
+
             let Some((tenant, slice)) = self.take_slice(left, now, out, drops) else { break };
             let Contents { messages, counted, .. } = slice.contents;
             drops.take(Dequeued { tenant, class: Some(slice.class), messages, counted, bytes: slice.bytes });
             filled += slice.bytes;
             self.sent_messages += messages;
             self.sent_bytes += slice.bytes as u64;
+
+            // Only progress in the session's own lanes ends backpressure, or resets the slow-consumer timer.
             match slice.class {
                 _ if tenant.is_some() => {}
                 Class::Live => self.backpressure.read(self.classes.lane(Class::Live).held(), self.live_max(), now),
@@ -430,7 +446,10 @@ impl SessionLanes {
 
     /// Returns the bytes that remain of the frame in which the last write ended; zero between frames.
     pub fn unfinished_bytes(&self) -> usize {
-        let control = self.control.front().filter(|_| self.control_split).map_or(0, Bytes::len);
+        let control = match self.control.front() {
+            Some(frame) if self.control_split => frame.len(),
+            _ => 0,
+        };
         control + self.classes.unfinished_bytes() + self.observed.unfinished_bytes()
     }
 

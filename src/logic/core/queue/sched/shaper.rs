@@ -60,6 +60,8 @@ impl Shaper {
         if micros < INTERVAL_MICROS {
             return;
         }
+
+        // The next interval repays the excess with a lower rate. At most one more interval's worth is carried over.
         let payable_max = in_micros(self.rate - self.rate / KEPT_ONE_IN, micros);
         let paid = self.excess_bytes.min(payable_max);
         self.excess_bytes = (self.excess_bytes - paid).min(payable_max);

@@ -5,7 +5,7 @@
 //! lane's bytes. A cumulative acknowledgement replaces an older one that still waits, so a fast flow cannot fill a slow
 //! return path.
 //!
-//! A *leading* frame announces subscribers. No later message of its tenant should overtake it, in any class: the answer
+//! A *leading* frame announces subscribers. No later message of its tenant should overtake it, in any class: the reply
 //! to that message could otherwise miss these subscribers.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ pub enum Placement {
     Urgent,
     /// The frame is urgent, and also leaves before the tenant's later messages.
     Leading,
-    /// No frame changes sides with it, because it defines handles for later frames.
+    /// No frame is reordered across this one, because it defines handles for later frames.
     Barrier,
 }
 
@@ -63,6 +63,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub(super) struct Urgent {
     entries: VecDeque<Entry>,
+    /// Counts of the lane's barriers. An entry may leave once all barriers that were pushed before it are sent.
     barriers_pushed: u64,
     barriers_sent: u64,
     /// Bytes that have overtaken the lane's next ordinary frame.
@@ -118,9 +119,13 @@ impl Urgent {
         if is_ready && (is_barrier || !has_had_share) {
             let frame = self.entries.pop_front()?.frame;
             self.leading -= usize::from(frame.order == Placement::Leading);
-            self.overtaken_bytes += next.map_or(0, |_| frame.len());
+            if next.is_some() {
+                self.overtaken_bytes += frame.len();
+            }
             return Some(frame);
         }
+
+        // The ordinary frame leaves now, so the urgent frames get a new share.
         self.overtaken_bytes = 0;
         self.barriers_sent += u64::from(is_barrier);
         None

@@ -40,7 +40,7 @@ mod stalls;
 use cap::Cap;
 use headroom::Headroom;
 use least_rtt::LeastRtt;
-use peaks::{Greatest, NeededBurst};
+use peaks::{NeededBurst, WindowedMax};
 use round::RoundSample;
 use stalls::Stalls;
 
@@ -80,8 +80,8 @@ pub struct SendWindow {
     limit_bytes: u64,
     /// Configured rate of the edge in bytes per second, if any.
     configured: Option<u64>,
-    rate: Greatest,
-    burst: Greatest,
+    rate: WindowedMax,
+    burst: WindowedMax,
     needed: NeededBurst,
     rtt: Option<LeastRtt>,
     round: Option<RoundSample>,
@@ -213,13 +213,15 @@ impl SendWindow {
         self.stalls.is_lossy()
     }
 
-    /// Applies acknowledgements.
+    /// Applies acknowledgements: updates the estimates of the path, ends the round if it is due, and moves the window.
     pub fn on_delivered(&mut self, delivered: Delivered, now: Time) {
         let rtt_micros = delivered.rtt_micros.max(1);
         let rtt = self.rtt.get_or_insert(LeastRtt::new(rtt_micros, now));
         rtt.add(rtt_micros, delivered.limited, now);
         let is_measuring = rtt.is_measuring();
         self.on_burst(delivered.bytes, now);
+
+        // A measurement of the round trip shrinks the window on purpose, so such a round understates the path's rate.
         match &mut self.round {
             Some(round) => round.add(Delivered { limited: delivered.limited || is_measuring, ..delivered }),
             None => self.round = Some(RoundSample::new(now)),
@@ -228,6 +230,7 @@ impl SendWindow {
             self.round = Some(RoundSample::new(now));
             self.on_round(&round, now);
         }
+
         self.follow_target(delivered);
         self.cap.on_round_trip(rtt_micros, now);
         self.cap.on_acknowledged(delivered.bytes, self.packet_bytes, self.uncapped_bytes());
@@ -244,6 +247,7 @@ impl SendWindow {
         self.bytes = self.target().clamp(least, most);
     }
 
+    /// Updates the rate and the headroom from a finished round. The module comment explains each case.
     fn on_round(&mut self, round: &RoundSample, now: Time) {
         let rate = round.rate(now);
         self.foreign_micros = self.foreign_micros.min(self.mean_delay_micros(round));
@@ -255,6 +259,8 @@ impl SendWindow {
         if self.is_in_lossy_tunnel() {
             return self.follow_tunnel(round, now);
         }
+
+        // Congestion: heavy loss, a router's mark, or a long queue.
         if round.is_overrun(self.packet_bytes) {
             self.headroom.on_overrun(path_micros);
             self.backoff = None;
@@ -265,15 +271,19 @@ impl SendWindow {
             self.slow_down(rate, now);
             return self.judge_backoff(round, now);
         }
+
+        // Jitter or a short queue can also shrink the window, and may belong to the path.
         if !round.is_limited && (self.is_starved_by_jitter(round) || self.is_worn_down(round)) {
             self.judge_backoff(round, now);
         } else {
             self.backoff = None;
         }
+
+        // A round with idle time (application-limited, in BBR's terms) can only raise the rate.
         if round.is_limited && rate <= self.rate.value() {
             return;
         }
-        self.rate.add(rate, now, self.remembered());
+        self.rate.add(rate, now, self.max_period_micros());
         if round.is_limited {
             return;
         }
@@ -281,8 +291,10 @@ impl SendWindow {
             self.unqueued_rate = 0;
         }
         self.unqueued_rate = self.unqueued_rate.max(self.rate.value());
+
+        // The start lasts while the rate grows by a quarter. Afterwards, the headroom probes for more.
         if self.full_rounds >= FULL_ROUNDS {
-            self.needed.add(rate, now, self.remembered());
+            self.needed.add(rate, now, self.max_period_micros());
             self.headroom.fit(round, path_micros);
         } else if self.rate.value() >= self.full_rate.saturating_add(self.full_rate / 4) {
             self.full_rate = self.rate.value();
@@ -298,7 +310,7 @@ impl SendWindow {
         self.full_rounds = FULL_ROUNDS;
         self.was_congested = true;
         if !round.is_limited {
-            self.rate.add(round.rate(now), now, self.remembered());
+            self.rate.add(round.rate(now), now, self.max_period_micros());
         }
     }
 
@@ -341,7 +353,7 @@ impl SendWindow {
         }
         let expected = in_micros(self.rate(), now.micros_since(self.burst_since));
         let ahead = self.burst_bytes.saturating_sub(expected).min(self.window());
-        self.burst.add(ahead, now, self.remembered());
+        self.burst.add(ahead, now, self.max_period_micros());
     }
 
     /// Returns the window that suits the path.
@@ -407,7 +419,8 @@ impl SendWindow {
         queue_micros > (path_micros / 4).max(LONG_QUEUE_MICROS_MIN)
     }
 
-    fn remembered(&self) -> u64 {
+    /// Returns the period of the windowed maxima of the rate and the burst.
+    fn max_period_micros(&self) -> u64 {
         self.path_micros().saturating_mul(REMEMBERED_ROUND_TRIPS).max(REMEMBERED_MICROS_MIN)
     }
 

@@ -1,5 +1,9 @@
 //! Searches the trie for all filters that match a subject. The search can pause at any node, and continue there in the
 //! same table.
+//!
+//! The search is depth-first. At each node it visits the matching leaf, then the child for the subject's next token,
+//! then the child for `*`. So one bit for each token identifies a node. A [`Bookmark`] stores these bits instead of
+//! references, and a resumed search follows them down from the root.
 
 use std::ops::ControlFlow;
 
@@ -24,13 +28,13 @@ pub(in crate::table) enum Bookmark {
     #[default]
     Literal,
     /// At a node of the trie.
-    Node(Way),
+    Node(NodePath),
 }
 
 /// Path to a node: the number of tokens of the name, and a bit for each token that was matched by `*`. A name has at
 /// most 128 tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::table) struct Way {
+pub(in crate::table) struct NodePath {
     tokens: u32,
     stars: u128,
 }
@@ -39,8 +43,8 @@ struct Search<'v, V> {
     visitor: &'v mut V,
     /// Tokens matched by `*` on the current path. Bits beyond the current node are undefined.
     stars: u128,
-    /// Path to the place where the search has paused, until that is reached again.
-    back: Option<Way>,
+    /// Path to the node at which the search has paused. It is cleared when the search reaches that node again.
+    resume_at: Option<NodePath>,
     /// True if filters that begin with a wildcard are skipped.
     named: bool,
 }
@@ -55,30 +59,34 @@ impl Trie {
         bookmark: Bookmark,
         visitor: &mut V,
     ) -> ControlFlow<Bookmark> {
-        let back = match bookmark {
-            Bookmark::Node(way) => Some(way),
+        let resume_at = match bookmark {
+            Bookmark::Node(path) => Some(path),
             Bookmark::Literal => {
-                let literal = self.literals.get(name.as_str().as_bytes());
-                if literal.is_some_and(|leaf| visitor.leaf(leaf, false).is_break()) {
+                if let Some(leaf) = self.literals.get(name.as_str().as_bytes())
+                    && visitor.leaf(leaf, false).is_break()
+                {
                     return ControlFlow::Break(Bookmark::Literal);
                 }
                 None
             }
         };
-        let mut search = Search { visitor, stars: 0, back, named };
+        let mut search = Search { visitor, stars: 0, resume_at, named };
         search.child(&self.wild, Some(name.as_str()), 0)
     }
 }
 
 impl<'t, V: Visitor<'t>> Search<'_, V> {
+    /// Searches the subtree at depth `tokens`. `rest` is the unmatched part of the subject, or `None` at its end.
     fn child(&mut self, child: &'t Child, rest: Option<&str>, tokens: u32) -> ControlFlow<Bookmark> {
         if child.is_empty() {
             return ControlFlow::Continue(());
         }
         let is_named_start = self.named && tokens == 0;
-        let back = self.back.filter(|way| way.tokens > tokens);
-        if back.is_none() {
-            self.back = None;
+
+        // Nodes above the bookmark were visited before the pause, so a resumed search only passes through them.
+        let resume_at = self.resume_at.filter(|path| path.tokens > tokens);
+        if resume_at.is_none() {
+            self.resume_at = None;
             let leaf = match (child, rest) {
                 (Child::Here(leaf), None) | (Child::Tail(leaf), Some(_)) => Some(leaf),
                 (Child::Node(node), None) => Some(&node.here),
@@ -87,21 +95,28 @@ impl<'t, V: Visitor<'t>> Search<'_, V> {
             };
             let leaf = leaf.filter(|leaf| !leaf.is_empty() && !is_named_start);
             let has_leading_star = tokens > 0 && self.stars & 1 != 0;
-            if self.visitor.node().is_break()
-                || leaf.is_some_and(|leaf| self.visitor.leaf(leaf, has_leading_star).is_break())
+            let mut flow = self.visitor.node();
+            if flow.is_continue()
+                && let Some(leaf) = leaf
             {
-                return ControlFlow::Break(Bookmark::Node(Way { tokens, stars: self.stars }));
+                flow = self.visitor.leaf(leaf, has_leading_star);
+            }
+            if flow.is_break() {
+                return ControlFlow::Break(Bookmark::Node(NodePath { tokens, stars: self.stars }));
             }
         }
+
         let (Child::Node(node), Some(rest)) = (child, rest) else { return ControlFlow::Continue(()) };
         let (token, rest) = split_token(rest);
         let star = 1 << tokens;
-        if back.is_none_or(|way| way.stars & star == 0) {
+        // If the bookmark is below the `*` child, the literal child was finished before the pause.
+        if resume_at.is_none_or(|path| path.stars & star == 0) {
             self.stars &= !star;
             if let Some(word) = node.children.get(token.as_bytes()) {
                 self.child(word, rest, tokens + 1)?;
             }
         }
+
         if is_named_start || node.star.is_empty() {
             return ControlFlow::Continue(());
         }

@@ -1,4 +1,4 @@
-//! Decides which frames enter the queues of an edge. A flood must never keep another tenant's frames out.
+//! Admission control for the queues of an edge. A flood must never keep another tenant's frames out.
 //!
 //! The limit for all lanes is a threshold, which the tenants with a place share by weight. A frame enters if, before it
 //! is counted, one of these conditions holds:
@@ -10,7 +10,7 @@
 //! So the size of a frame does not matter, and no frame is dropped for another tenant. Otherwise a `live` frame
 //! displaces as many bytes of its own lane, and the other classes refuse the frame.
 //!
-//! The tenant's memory account bounds the frames beyond the threshold. The peer's memory for unfinished frames bounds
+//! The tenant's memory account limits the frames beyond the threshold. The peer's memory for unfinished frames limits
 //! the large ones too, because the peer would close the bridge.
 
 use super::super::classes::Pressure;
@@ -51,7 +51,7 @@ impl Hdwrr {
 
     /// Returns true if `held` bytes are at least the tenant's part of the threshold.
     pub(super) fn reaches_part(&self, flow: &Flow, held: usize) -> bool {
-        held as u128 * u128::from(self.part_sum) >= self.config.held_bytes_max as u128 * u128::from(flow.part)
+        held as u128 * u128::from(self.weight_sum) >= self.config.held_bytes_max as u128 * u128::from(flow.weight)
     }
 
     fn push_to_flow(
@@ -82,6 +82,8 @@ impl Hdwrr {
         if class.is_reliable() && may_enter && frame.len() > SMALL_BYTES && lane_held < config.lane_max(class) {
             frame.admitted = true;
         }
+
+        // A frame that may not enter must displace its own size from its lane. Only a `live` lane allows that.
         let excess = if may_enter { 0 } else { frame.held() };
         let pressure = Pressure { excess, is_short: self.sums.held > self.config.held_bytes_max / 2 };
         flow.lanes.push(config, class, frame, pressure, now)

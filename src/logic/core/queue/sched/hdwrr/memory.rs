@@ -33,16 +33,21 @@ impl Share {
             self.credit = left;
             return false;
         }
-        let room = self.charge.account().room().max(least);
-        let left = room.checked_sub(held + bytes);
-        self.credit = left.map_or(0, |left| left.min(MEMORY_STEP_BYTES));
-        left.is_none()
+
+        // The local credit is used up, so the shared account decides.
+        let capacity = self.charge.account().room().max(least);
+        let Some(left) = capacity.checked_sub(held + bytes) else {
+            self.credit = 0;
+            return true;
+        };
+        self.credit = left.min(MEMORY_STEP_BYTES);
+        false
     }
 }
 
 impl Flow {
-    /// Returns true if the tenant's account has no memory for a frame. Records and answers of brokers have as much room
-    /// as answers to clients.
+    /// Returns true if the tenant's account has no memory for a frame. Pinned frames, such as records and responses of
+    /// brokers, have the same minimum capacity as responses to clients.
     pub(super) fn is_short_of(&mut self, frame: &QueuedFrame, tenant: TenantKey, pool: Option<&Arc<Pool>>) -> bool {
         if self.held + frame.held() <= MEMORY_STEP_BYTES {
             return false;

@@ -11,7 +11,7 @@ use crate::time::Time;
 
 impl Flow {
     /// Adopts the tenant's terms, or the default ones for `None`.
-    pub(super) fn agree(&mut self, terms: Option<&EdgeTerms>) {
+    pub(super) fn set_terms(&mut self, terms: Option<&EdgeTerms>) {
         self.is_capped = terms.is_some_and(EdgeTerms::is_capped);
         let weights =
             terms.map(|terms| terms.class_weights).filter(|weights| *weights != EdgeTerms::DEFAULT.class_weights);
@@ -33,12 +33,12 @@ impl Hdwrr {
 
     fn set_terms_of(&mut self, tenant: TenantKey, terms: EdgeTerms, now: Time) {
         if terms == EdgeTerms::DEFAULT {
-            self.paces.remove(&tenant);
+            self.tenant_shapers.remove(&tenant);
         } else {
-            self.paces.entry(tenant).or_default().set(terms, now);
+            self.tenant_shapers.entry(tenant).or_default().set(terms, now);
         }
         if let Some(flow) = self.flows.get_mut(&tenant) {
-            flow.agree(Some(&terms));
+            flow.set_terms(Some(&terms));
             // Its next turn shows if it must rest all the same.
             self.end_rest(tenant);
         }
@@ -47,7 +47,7 @@ impl Hdwrr {
     /// Returns a tenant's terms.
     #[must_use]
     pub fn terms(&self, tenant: TenantKey) -> EdgeTerms {
-        self.paces.get(&tenant).map_or(EdgeTerms::DEFAULT, |pace| *pace.terms())
+        self.tenant_shapers.get(&tenant).map_or(EdgeTerms::DEFAULT, |pace| *pace.terms())
     }
 
     /// Returns true if a lane waits because its class or its tenant is above a cap.
@@ -67,9 +67,11 @@ impl Hdwrr {
         self.resting.first().map(|(until, _)| *until)
     }
 
-    /// Ends the rest of all tenants whose time has come.
+    /// Resumes all tenants whose rest has expired.
     pub fn wake(&mut self, now: Time) {
-        while let Some((_, tenant)) = self.resting.first().copied().filter(|(until, _)| *until <= now) {
+        while let Some(&(until, tenant)) = self.resting.first()
+            && until <= now
+        {
             self.end_rest(tenant);
         }
     }
@@ -82,8 +84,10 @@ impl Hdwrr {
 
     /// Ends the rest of a tenant if a new frame may be sent earlier. Its next turn shows how much earlier.
     pub(super) fn end_early_rest(&mut self, tenant: TenantKey, now: Time) {
-        let (Some(flow), Some(pace)) = (self.flows.get_mut(&tenant), self.paces.get(&tenant)) else { return };
-        if flow.rests.is_some_and(|until| pace.apply_caps(&mut flow.lanes, now).is_none_or(|earlier| earlier < until)) {
+        let (Some(flow), Some(pace)) = (self.flows.get_mut(&tenant), self.tenant_shapers.get(&tenant)) else { return };
+        let Some(until) = flow.rests else { return };
+        let new_until = pace.apply_caps(&mut flow.lanes, now);
+        if new_until.is_none_or(|new_until| new_until < until) {
             self.end_rest(tenant);
         }
     }

@@ -13,7 +13,7 @@ use crate::time::Time;
 const PACKET_PARTS: u64 = 32;
 /// Number of losses among the latest 32 packets that sets the cap.
 const LOSSES_MIN: u32 = 5;
-/// Largest window that gets a cap, in packets. A larger one has room to shrink by the ordinary rules.
+/// Largest window that gets a cap, in packets. A larger one can still shrink by the ordinary rules.
 const WINDOW_PACKETS_MAX: u64 = 32;
 /// Half of the time over which the least round trip shows a queue, in microseconds.
 const PERIOD_MICROS: u64 = 1_000_000;
@@ -87,6 +87,7 @@ impl Cap {
     /// Sets or halves the cap for lost bytes, if the path has a queue.
     pub(super) fn on_lost(&mut self, bytes: u64, packet_bytes: u64, window_bytes: u64) {
         let packets = take_packets(&mut self.lost_bytes, bytes, packet_bytes);
+        // Each lost packet shifts a set bit into the history.
         self.losses = self.losses.unbounded_shl(packets) | !u32::MAX.unbounded_shl(packets);
         if packets == 0 || !self.has_queue() || self.now < self.halves_at {
             return;

@@ -7,15 +7,17 @@ use crate::time::Time;
 /// Number of periods with full additions for bursts before smaller ones are tried.
 const BURST_PERIODS: u8 = 8;
 
-/// Greatest recent value, of the last one to two periods. Periods without values do not count.
+/// Windowed maximum over the last one to two periods. Periods without values do not count.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Greatest {
+pub(super) struct WindowedMax {
+    /// Maximum of the previous period.
     before: u64,
+    /// Maximum of the current period, which began at `since`.
     now: u64,
     since: Time,
 }
 
-impl Greatest {
+impl WindowedMax {
     pub(super) fn add(&mut self, value: u64, now: Time, period_micros: u64) {
         if now.micros_since(self.since) > period_micros {
             *self = Self { before: self.now, now: 0, since: now };
@@ -46,7 +48,7 @@ pub(super) struct NeededBurst {
     keep: u8,
     /// Greatest rate of those periods and since.
     known: u64,
-    period: Greatest,
+    period: WindowedMax,
 }
 
 impl NeededBurst {

@@ -3,9 +3,9 @@
 
 /// Shortest delay that counts as a stall, in microseconds. Shorter ones come from busy machines and delayed
 /// acknowledgements.
-const HOLD_UP_MICROS_MIN: u64 = 30_000;
+const STALL_MICROS_MIN: u64 = 30_000;
 /// Rounds without a stall that make up for one with it.
-const ROUNDS_PER_HOLD_UP: u16 = 24;
+const ROUNDS_PER_STALL: u16 = 24;
 /// Rounds that are not judged, because the sender's own queue from the start or from a lossy time is still draining.
 const SETTLING_ROUNDS: u16 = 12;
 /// Rounds for which a link counts as lossy. Its large window hides whether the losses have ended.
@@ -39,12 +39,12 @@ impl Stalls {
 
     /// Applies a round. `spread_micros` is the distance between its shortest and longest round trip.
     pub(super) fn add(&mut self, spread_micros: u64, least_rtt_micros: u64) {
-        let is_held_up = spread_micros > (least_rtt_micros / 4 * 3).max(HOLD_UP_MICROS_MIN);
+        let is_held_up = spread_micros > (least_rtt_micros / 4 * 3).max(STALL_MICROS_MIN);
         *self = match *self {
             Self::Settling { rounds_left: 0 } => Self::Watching { owed: 0 },
             Self::Settling { rounds_left } => Self::Settling { rounds_left: rounds_left - 1 },
             Self::Watching { owed } if !is_held_up => Self::Watching { owed: owed.saturating_sub(1) },
-            Self::Watching { owed } if owed <= ROUNDS_PER_HOLD_UP => Self::Watching { owed: owed + ROUNDS_PER_HOLD_UP },
+            Self::Watching { owed } if owed <= ROUNDS_PER_STALL => Self::Watching { owed: owed + ROUNDS_PER_STALL },
             Self::Watching { .. } => Self::Lossy { rounds_left: LOSSY_ROUNDS },
             Self::Lossy { rounds_left: 0 } => Self::default(),
             Self::Lossy { rounds_left } => Self::Lossy { rounds_left: rounds_left - 1 },
