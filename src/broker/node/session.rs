@@ -3,6 +3,17 @@
 //!
 //! One task per session reads and writes, so a client that does not read delays only itself. The task continues to read
 //! while a write waits. Messages for the client wait in the session's bounded queues (*lanes*).
+//!
+//! The state machine (a [`Machine`]) does no I/O (sans-I/O), and this module is its event loop. Each iteration waits
+//! for one event from the [`Pump`] or the [`Alarms`], passes new input to the machine, and carries out the [`Effects`]
+//! that the machine returns.
+//!
+//! Two rules keep a fast client from harming others:
+//!
+//! - **Backpressure.** While a publish waits for capacity or for its rate limit, the task does not read. The input
+//!   stays in the socket, and the transport's flow control slows the client down.
+//! - **Cooperative scheduling.** The task yields after a full batch or after [`TURN_WORK`] units of work, even if more
+//!   input is ready.
 
 mod alarms;
 mod device;
@@ -47,7 +58,7 @@ use crate::trust::PeerChain;
 use crate::turns;
 
 /// Maximum time to close a session that was refused.
-const CLOSING: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of a session whose client does not read, in milliseconds.
 const BLOCKED_CHECK_MS: u64 = 1_000;
 
@@ -70,7 +81,7 @@ enum End<P: std::fmt::Display + std::fmt::Debug> {
     Ours(Deny),
 }
 
-/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `place` is the slot of
+/// Runs one session until either side ends it. The time limit for its hello starts at `began`. `slot` is the slot of
 /// its handshake. The transport uses `transport_bytes` of additional memory. The state of the session is boxed.
 /// Otherwise each future that passes it on would reserve memory for it during the whole session.
 pub(crate) fn run<S, M>(
@@ -78,7 +89,7 @@ pub(crate) fn run<S, M>(
     stream: S,
     machine: M,
     chain: PeerChain,
-    place: Box<HandshakeSlot>,
+    slot: Box<HandshakeSlot>,
     began: Time,
     transport_bytes: usize,
 ) -> impl Future<Output = ()> + Send
@@ -86,28 +97,32 @@ where
     S: Transport,
     M: Machine,
 {
-    let session = Session::new(context, stream, machine, chain, place.remote(), began);
-    carry(session, place, began, SESSION_RESERVED_BYTES + transport_bytes)
+    let session = Session::new(context, stream, machine, chain, slot.remote(), began);
+    run_to_end(session, slot, began, SESSION_RESERVED_BYTES + transport_bytes)
 }
 
-async fn carry<S, M>(mut session: Box<Session<S, M>>, place: Box<HandshakeSlot>, began: Time, bytes: usize)
+async fn run_to_end<S, M>(mut session: Box<Session<S, M>>, slot: Box<HandshakeSlot>, began: Time, bytes: usize)
 where
     S: Transport,
     M: Machine,
 {
     let presence = match session.admit(bytes) {
         Ok(presence) => presence,
-        Err(reason) => return session.refuse(&place, reason, |_, _| ()).await,
+        Err(reason) => return session.refuse(&slot, reason, |_, _| ()).await,
     };
-    // The session now has a place of its own, so another handshake may begin.
-    drop(place);
+    // The session now has a slot of its own, so another handshake may begin.
+    drop(slot);
+
     let listing = Listing::new(&session.context, presence.tenant.key(), session.machine.id());
     let end = session.serve(began).await;
+
     // Log the messages that are lost in closing only if the client had stopped reading. Otherwise they are few.
     let was_blocked = session.pump.is_blocked();
     let dropped = session.dropped();
     session.close(&end).await;
     let dropped = if was_blocked { session.dropped() } else { dropped };
+
+    // The caches can be large, so the task frees them over several turns.
     while session.machine.forget(&mut Work::default()) {
         turns::pause().await;
     }
@@ -125,27 +140,32 @@ fn reply<S: Transport>(handle: Option<&Arc<SessionHandle>>, pump: &mut Pump<S>, 
     }
 }
 
+/// State of the event loop of one connection. `S` is the transport, and `M` is the state machine of the protocol.
 struct Session<S, M> {
     pump: Pump<S>,
     machine: M,
     effects: Effects,
     buffer: ReadBuffer,
+    /// Charge for large input in `buffer`. It is `None` until the session is admitted.
     reading: Option<Reading>,
+    /// Start of the client's silence. Backpressure resets it too, because the broker does not read during that time.
     last_input: Time,
+    /// Number of probes since `last_input`. It never exceeds [`SESSION_PINGS_MAX`].
     pings: u32,
-    /// Time of the next check without an event.
-    looks_at: Time,
+    /// Time of the next periodic check.
+    check_at: Time,
     /// Time at which the session must end, after the shutdown has begun.
     shutdown_at: Option<Time>,
     chain: PeerChain,
-    /// Time of the next attempt, while the session waits for room or for its rate. Until then, no input is read.
-    waits: Option<Time>,
+    /// Time of the next attempt, while the session waits for capacity or for its rate limit. While it is set, the
+    /// task reads no input.
+    retry_at: Option<Time>,
     /// Time of the next work for the session's pulls.
     tends_at: Option<Time>,
     /// Units of work since the task last let other tasks run.
-    spent: u32,
-    /// Pauses after batches for which no target had room.
-    rest: BatchPause,
+    work_units: u32,
+    /// Exponential backoff after batches for which no target had capacity.
+    backoff: BatchPause,
     /// Number of lost messages in the last advisory about slow reading; `None` before the advisory about the
     /// connection.
     reported_losses: Option<u64>,
@@ -169,12 +189,12 @@ where
             reading: None,
             last_input: context.clock.now(),
             pings: 0,
-            looks_at: began,
+            check_at: began,
             shutdown_at: None,
-            waits: None,
+            retry_at: None,
             tends_at: None,
-            spent: 0,
-            rest: BatchPause::default(),
+            work_units: 0,
+            backoff: BatchPause::default(),
             chain,
             reported_losses: None,
             presence_bytes: 0,
@@ -193,6 +213,8 @@ where
             tracing::info!(session = self.machine.id(), remote = %self.remote, tenant = %principal.tenant(),
                 role = %principal.role(), "mTLS identity bound from certificate: {principal}");
         }
+
+        // A refused client gets the greeting too, so the result of the admission is checked only afterwards.
         let mut greeting = BytesMut::new();
         self.machine.greet(&mut greeting);
         self.pump.write(greeting.freeze());
@@ -204,12 +226,12 @@ where
         let owner = Owner::Client(self.machine.principal().owner_hash());
         self.reading = Some(Reading::new(Arc::clone(presence.tenant.memory()), owner));
         let account = Account::new(Arc::clone(&self.context.shared), Arc::clone(&presence.tenant));
-        self.pump.count_in(account, Arc::clone(presence.tenant.memory()));
+        self.pump.charge_to(account, Arc::clone(presence.tenant.memory()));
         Ok(presence)
     }
 
     /// Tells a client why it gets no session. Before that, `learn` shows the client's first bytes to the machine.
-    async fn refuse(&mut self, place: &HandshakeSlot, reason: Deny, learn: fn(&mut M, &[u8])) {
+    async fn refuse(&mut self, slot: &HandshakeSlot, reason: Deny, learn: fn(&mut M, &[u8])) {
         self.context.counters.connections_refused.add(1);
         let end = End::Ours(reason);
         // The session holds a file descriptor until it is closed, so it still counts as a handshake.
@@ -217,7 +239,7 @@ where
             self.pump.await_client(|first| learn(&mut self.machine, first)).await;
             self.close(&end).await;
         };
-        let _ = place.step(CLOSING, refuse).await;
+        let _ = slot.step(REFUSAL_TIMEOUT, refuse).await;
         self.log_end(&end, None);
     }
 
@@ -231,16 +253,17 @@ where
         }
     }
 
+    /// Runs the event loop, and returns the reason why the session must end.
     async fn serve(&mut self, began: Time) -> End<M::End> {
         let hello_until = began.plus_millis(self.machine.handshake_timeout_ms());
-        self.looks_at = hello_until.min(self.next_look(self.context.clock.now()));
-        let mut alarms = Alarms::new(self.context.clock, self.context.changes.subscribe(), self.looks_at);
+        self.check_at = hello_until.min(self.next_check(self.context.clock.now()));
+        let mut alarms = Alarms::new(self.context.clock, self.context.changes.subscribe(), self.check_at);
         loop {
             let handle = self.machine.handle().map(Arc::clone);
             let due =
-                [self.shutdown_at, self.waits, self.tends_at].into_iter().flatten().fold(self.looks_at, Time::min);
+                [self.shutdown_at, self.retry_at, self.tends_at].into_iter().flatten().fold(self.check_at, Time::min);
             alarms.wake_at(due);
-            let activity = match self.waits {
+            let activity = match self.retry_at {
                 Some(_) => Activity::Waiting,
                 None if self.effects.more => Activity::Working,
                 None => Activity::Reading,
@@ -264,7 +287,7 @@ where
 
             self.tend(now);
             self.advise(now);
-            if handle.is_some_and(|handle| self.is_given_up(&handle, now)) {
+            if handle.is_some_and(|handle| self.check_slow_consumer(&handle, now)) {
                 return End::NotReading;
             }
         }
@@ -278,7 +301,7 @@ where
     ) -> Poll<std::io::Result<Event>> {
         let polled = self.pump.poll_next(cx, handle, &mut self.buffer, activity, self.context.clock);
         if polled.is_pending() {
-            self.spent = 0;
+            self.work_units = 0;
         }
         polled
     }
@@ -294,19 +317,19 @@ where
             Event::Closed => Err(End::Closed),
             Event::Changed => {
                 self.on_change(now).await?;
-                self.looks_at = self.looks_at.min(self.next_look(now));
+                self.check_at = self.check_at.min(self.next_check(now));
                 Ok(())
             }
             Event::Retry if self.machine.handle().is_some_and(|handle| handle.is_disconnected()) => {
                 Err(End::Ours(Deny::Disconnected))
             }
-            Event::Retry if self.waits.is_some() => self.on_read(now).await,
+            Event::Retry if self.retry_at.is_some() => self.process_input(now).await,
             Event::Timer => {
-                if self.waits.is_some() {
-                    self.on_read(now).await?;
+                if self.retry_at.is_some() {
+                    self.process_input(now).await?;
                 }
-                self.look(began, now)?;
-                self.looks_at = self.next_look(now);
+                self.check_timers(began, now)?;
+                self.check_at = self.next_check(now);
                 Ok(())
             }
             Event::Retry | Event::Blocked => Ok(()),
@@ -322,9 +345,9 @@ where
     }
 
     /// Counts the messages that the session's lanes have dropped. Returns true if the client has not read for too long.
-    fn is_given_up(&mut self, handle: &SessionHandle, now: Time) -> bool {
+    fn check_slow_consumer(&mut self, handle: &SessionHandle, now: Time) -> bool {
         let is_blocked = self.pump.is_blocked();
-        let gives_up = handle.inbox().with(|lanes| {
+        let is_too_slow = handle.inbox().with(|lanes| {
             if is_blocked {
                 lanes.shed(now, self.pump.drops());
             }
@@ -333,49 +356,57 @@ where
         count_drops(&self.context, handle, self.pump.drops());
         if is_blocked {
             // No other event may wake this task while the client does not read.
-            self.looks_at = self.looks_at.min(now.plus_millis(BLOCKED_CHECK_MS));
+            self.check_at = self.check_at.min(now.plus_millis(BLOCKED_CHECK_MS));
         }
-        gives_up
+        is_too_slow
     }
 
+    /// Reacts to a new bundle or configuration, or to the beginning of the shutdown.
     async fn on_change(&mut self, now: Time) -> Result<(), End<M::End>> {
         if self.context.stop.is_cancelled() {
             return Err(End::Ours(Deny::ShuttingDown));
         }
         if self.context.lame_duck.is_cancelled() && self.shutdown_at.is_none() {
-            self.leave(now);
+            self.announce_shutdown(now);
         }
-        self.retain()?;
+        self.check_admission()?;
         self.pump.set_busy_poll(self.context.config().busy_poll_us);
         // Limits may have changed, too.
-        if self.waits.is_some() { self.on_read(now).await } else { Ok(()) }
+        if self.retry_at.is_some() { self.process_input(now).await } else { Ok(()) }
     }
 
     /// Processes the input for one turn. `full` is true if the client has sent more.
     async fn take_turn(&mut self, full: bool, now: Time) -> Result<(), End<M::End>> {
-        self.on_read(now).await?;
+        self.process_input(now).await?;
         if !self.effects.more {
-            let rest = self.rest.after(self.effects.batch.take_lost());
-            if self.waits.is_none()
-                && let Some(millis) = rest
+            // The batch is complete. If it was lost, the session backs off before it reads the next one.
+            let pause_ms = self.backoff.after(self.effects.batch.take_lost());
+            if self.retry_at.is_none()
+                && let Some(millis) = pause_ms
             {
-                self.waits = Some(now.plus_millis(millis));
+                self.retry_at = Some(now.plus_millis(millis));
             }
         }
-        if full || self.effects.more || self.spent >= TURN_WORK {
-            self.spent = 0;
+
+        if full || self.effects.more || self.work_units >= TURN_WORK {
+            self.work_units = 0;
             turns::pause().await;
         }
         Ok(())
     }
 
-    async fn on_read(&mut self, now: Time) -> Result<(), End<M::End>> {
+    /// Passes the buffered input to the machine, and carries out the effects.
+    ///
+    /// The machine stops before a publish while earlier commands, such as subscriptions, are pending. The loop
+    /// therefore calls it again after those commands have taken effect.
+    async fn process_input(&mut self, now: Time) -> Result<(), End<M::End>> {
         loop {
             let used = self.machine.on_bytes(self.buffer.bytes(), now, &mut self.effects);
             let had_commands = !self.effects.commands.is_empty();
+
             // Operations before a protocol error still take effect.
             self.carry_out(now).await;
-            self.spent = self.spent.saturating_add(self.effects.batch.work.units());
+            self.work_units = self.work_units.saturating_add(self.effects.batch.work.units());
             self.buffer.consume(*used.as_ref().unwrap_or(&0), self.effects.needs);
             used.map_err(End::Protocol)?;
             if had_commands {
@@ -384,8 +415,8 @@ where
             }
 
             let until = self.effects.until.unwrap_or(now.plus_millis(RELIABLE_TICK_MS));
-            self.waits = self.effects.waits.then_some(until);
-            if self.waits.is_some() {
+            self.retry_at = self.effects.waits.then_some(until);
+            if self.retry_at.is_some() {
                 // The client may be silent because the broker does not read.
                 self.last_input = now;
                 self.pings = 0;
@@ -398,24 +429,25 @@ where
                 break;
             }
         }
-        self.take_room(now)
+        self.reserve_read_memory(now)
     }
 
     /// Charges the memory of a large message while it is read. Reserves memory for the whole message, or waits for it.
-    fn take_room(&mut self, now: Time) -> Result<(), End<M::End>> {
+    fn reserve_read_memory(&mut self, now: Time) -> Result<(), End<M::End>> {
         let Some(reading) = &mut self.reading else { return Ok(()) };
-        // A session that waits reads nothing, so it needs no room for the rest of its message yet.
-        let lacks = if self.waits.is_none() { self.buffer.lacks() } else { None };
-        let wanted = lacks.unwrap_or_else(|| self.buffer.held());
-        if self.waits.is_some() || wanted <= reading.held() {
+        // A session that waits reads nothing, so it needs no memory for the rest of its message yet.
+        let memory_needed = if self.retry_at.is_none() { self.buffer.memory_needed() } else { None };
+        let wanted = memory_needed.unwrap_or_else(|| self.buffer.held());
+        if self.retry_at.is_some() || wanted <= reading.held() {
             reading.keep(wanted);
             return Ok(());
         }
+
         match reading.ask(wanted, now) {
-            ReadGrant::Given if lacks.is_some() => self.buffer.move_to(wanted),
+            ReadGrant::Given if memory_needed.is_some() => self.buffer.move_to(wanted),
             ReadGrant::Given => {}
             ReadGrant::Later => {
-                self.waits = Some(now.plus_millis(RELIABLE_TICK_MS));
+                self.retry_at = Some(now.plus_millis(RELIABLE_TICK_MS));
                 // The client may be silent because the broker does not read.
                 self.last_input = now;
                 self.pings = 0;
@@ -432,6 +464,7 @@ where
         Ok(())
     }
 
+    /// Carries out the effects that the machine has collected.
     async fn carry_out(&mut self, now: Time) {
         let Self { pump, machine, effects, context, remote, .. } = self;
         let source = Caller { principal: machine.principal(), session: machine.id(), remote: *remote };
@@ -460,10 +493,12 @@ where
 
     /// Returns the number of messages for the client that were dropped, if there are any.
     fn dropped(&self) -> Option<u64> {
-        Some(self.machine.handle()?.dropped()).filter(|dropped| *dropped > 0)
+        let dropped = self.machine.handle()?.dropped();
+        if dropped > 0 { Some(dropped) } else { None }
     }
 
-    fn leave(&mut self, now: Time) {
+    /// Chooses the time at which the session ends, and tells the client how long it has to move to another broker.
+    fn announce_shutdown(&mut self, now: Time) {
         let grace_ms = spread(self.context.config().lame_duck_ms, self.machine.id());
         self.shutdown_at = Some(now.plus_millis(grace_ms));
         let grace = u32::try_from(grace_ms).unwrap_or(u32::MAX);
@@ -473,7 +508,7 @@ where
     }
 
     /// Does the work that depends on time only: deadline of the hello, probes, expiry of the certificate, and shutdown.
-    fn look(&mut self, began: Time, now: Time) -> Result<(), End<M::End>> {
+    fn check_timers(&mut self, began: Time, now: Time) -> Result<(), End<M::End>> {
         if self.shutdown_at.is_some_and(|at| now >= at) {
             return Err(End::Ours(Deny::ShuttingDown));
         }
@@ -481,7 +516,8 @@ where
             let timeout_ms = self.machine.handshake_timeout_ms();
             return if now >= began.plus_millis(timeout_ms) { Err(End::NoHello(timeout_ms)) } else { Ok(()) };
         }
-        self.retain()?;
+        self.check_admission()?;
+
         if now >= probe_due(self.last_input, self.pings) {
             if self.pings >= SESSION_PINGS_MAX {
                 return Err(End::Silent);
@@ -496,7 +532,8 @@ where
         Ok(())
     }
 
-    fn retain(&self) -> Result<(), End<M::End>> {
+    /// Checks that the client would still be admitted now.
+    fn check_admission(&self) -> Result<(), End<M::End>> {
         let principal = self.machine.principal();
         let standing = standing::check(&self.context, &self.chain, principal);
         if matches!(standing, Err(Deny::CertExpired | Deny::CertNotYetValid)) {
@@ -505,7 +542,8 @@ where
         standing.map_err(End::Ours)
     }
 
-    fn next_look(&self, now: Time) -> Time {
+    /// Returns the time of the next periodic check: after one probe interval, or when the admission expires.
+    fn next_check(&self, now: Time) -> Time {
         now.plus_millis(SESSION_PING_MS).min(standing::ends_at(&self.context, self.machine.principal(), now))
     }
 
@@ -542,6 +580,7 @@ where
         last.freeze()
     }
 
+    /// Removes the session's subscriptions, writes the last frames, and counts the messages that remain unsent.
     async fn close(&mut self, end: &End<M::End>) {
         let last = self.last_frame(end);
         let handle = self.machine.handle().map(Arc::clone);
@@ -551,7 +590,9 @@ where
             handle.inbox().close();
             self.end_pulls().await;
         }
+
         self.pump.finish(handle.as_deref(), last, self.context.clock).await;
+
         if let Some(handle) = &handle {
             // Messages that were still queued for the client are lost.
             handle.inbox().with(|lanes| lanes.clear_classes(self.pump.drops()));
@@ -592,7 +633,10 @@ fn count_drops(context: &Context, handle: &SessionHandle, drops: &mut Drops) {
         } else {
             handle.meter().expired.add(record.frames);
         }
-        let tenant = record.tenant.map_or(own.as_ref(), |key| tenants.by_key(key));
+        let tenant = match record.tenant {
+            Some(key) => tenants.by_key(key),
+            None => own.as_ref(),
+        };
         if let Some(tenant) = tenant {
             tenant.counters().class(record.class).dropped(record.reason, record.frames);
         }

@@ -4,6 +4,13 @@
 //! [`Policy::authorize`] decides every operation from the principal, the name and the bundle. The first matching rule
 //! wins; without one, the operation is refused. Routing takes only a [`Permit`], which cannot be cloned or made
 //! elsewhere. So code that skips the check does not compile.
+//!
+//! A permit is thus a *capability*, and the policy is *default deny*. The trait [`Operation`] is sealed, so no other
+//! module can add an operation with a decision of its own. A [`Policy`] is replaced as a whole, and each permit records
+//! the epoch of the policy that made it. A session may cache a decision for as long as that epoch is current.
+//!
+//! A refusal must not leak facts about other tenants. An ordinary client without a grant gets the same refusal whether
+//! or not the other tenant exists.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -188,8 +195,8 @@ impl<O> Permit<O> {
 pub struct Policy {
     epoch: u64,
     tenants: Arc<Tenants>,
-    /// Tenants that have granted something, by the receiver.
-    givers: HashMap<TenantId, BTreeSet<TenantId>>,
+    /// Reverse index of the grants: for each tenant, the tenants that have granted it something.
+    grantors: HashMap<TenantId, BTreeSet<TenantId>>,
     naming: Naming,
     sinks: Vec<Sink>,
     /// Region of this broker.
@@ -200,13 +207,13 @@ impl Policy {
     /// Returns a policy for these tenants.
     #[must_use]
     pub fn new(epoch: u64, tenants: Arc<Tenants>) -> Self {
-        let mut givers: HashMap<TenantId, BTreeSet<TenantId>> = HashMap::new();
+        let mut grantors: HashMap<TenantId, BTreeSet<TenantId>> = HashMap::new();
         for tenant in tenants.iter() {
             for grant in &tenant.section().grants {
-                givers.entry(grant.tenant.clone()).or_default().insert(tenant.id().clone());
+                grantors.entry(grant.tenant.clone()).or_default().insert(tenant.id().clone());
             }
         }
-        Self { epoch, tenants, givers, naming: Naming::default(), sinks: Vec::new(), region: None }
+        Self { epoch, tenants, grantors, naming: Naming::default(), sinks: Vec::new(), region: None }
     }
 
     /// Sets the names that clients may write.
@@ -215,7 +222,7 @@ impl Policy {
         Self { naming, ..self }
     }
 
-    /// Sets the rights on names of other tenants that this broker adds to the grants of the bundle.
+    /// Sets the permissions on names of other tenants that this broker adds to the grants of the bundle.
     #[must_use]
     pub fn sinks(self, sinks: Vec<Sink>) -> Self {
         Self { sinks, ..self }
@@ -249,7 +256,7 @@ impl Policy {
     ) -> Result<Translated<'t>, Deny> {
         let token = class.map_or("*", Class::as_str);
         let translated = self.naming.translate(text, token)?;
-        match self.of_other_tenant(principal, class, text) {
+        match self.qualify_foreign_name(principal, class, text) {
             Some(name) if translated.form != Some(NameForm::Raw) && self.permits(principal, class, &name) => {
                 self.naming.mapped(name, NameForm::Flat)
             }
@@ -257,17 +264,24 @@ impl Policy {
         }
     }
 
-    /// Returns the qualified form of a flat name `<tenant>` or `<tenant>.…`, if the caller could have a right on names
-    /// of this other tenant. The result does not depend on whether the tenant exists.
-    fn of_other_tenant(&self, principal: &Principal, class: Option<Class>, text: &[u8]) -> Option<String> {
-        let name = std::str::from_utf8(text).ok().filter(|_| self.naming.knows_flat_names())?;
+    /// Returns the qualified form of a flat name `<tenant>` or `<tenant>.…`, if the caller could have a permission on
+    /// names of this other tenant. The result does not depend on whether the tenant exists.
+    fn qualify_foreign_name(&self, principal: &Principal, class: Option<Class>, text: &[u8]) -> Option<String> {
+        let name = std::str::from_utf8(text).ok()?;
+        if !self.naming.knows_flat_names() {
+            return None;
+        }
+
         let tenant = name.split('.').next()?;
         let own = principal.tenant();
         let may_cross = principal.role() == Role::Superuser
-            || self.givers.get(own).is_some_and(|givers| givers.contains(tenant))
+            || self.grantors.get(own).is_some_and(|grantors| grantors.contains(tenant))
             || self.sinks.iter().any(|sink| sink.allows(own.as_str(), class.is_some()));
         let is_other = tenant != own.as_str() && TenantId::check(tenant).is_ok();
-        (may_cross && is_other).then(|| format!("T.{tenant}.{}.{name}", class.map_or("*", Class::as_str)))
+        if !may_cross || !is_other {
+            return None;
+        }
+        Some(format!("T.{tenant}.{}.{name}", class.map_or("*", Class::as_str)))
     }
 
     /// Returns true if a client may publish to a name or, without a class, subscribe to a filter.
@@ -312,7 +326,7 @@ impl Policy {
     }
 
     /// Checks the reply subject of a message that `rule` allows into `tenant`. It must be a raw name. A responder will
-    /// publish there, so the sender itself must have the right to do so. Its own reply inboxes need no allow rule.
+    /// publish there, so the sender itself must have permission to do so. Its own reply inboxes need no allow rule.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -336,6 +350,7 @@ impl Policy {
         if is_of_copy(reply.as_str()) && *rule != Rule::Internal {
             return Err(Deny::HomeOnly);
         }
+
         let section = tenant.section();
         match rule {
             // As for the name itself, the rules of a tenant and of flat names hold for role `Tenant` only.
@@ -352,9 +367,9 @@ impl Policy {
                 section.check_rules(principal, true, |f| f.matches(name))?;
                 check_site_form(&section, principal, reply)
             }
-            // No grant covers these names, however wide its filter is. The responder's answer would be a request to its
-            // home.
-            Rule::Grant(_) if is_only_own(reply) => Err(Deny::CrossTenant),
+            // No grant covers these names, however wide its filter is. The response would be a request to the
+            // responder's home.
+            Rule::Grant(_) if is_ungrantable(reply) => Err(Deny::CrossTenant),
             Rule::Grant(_) => {
                 let granted = self.granted(principal, tenant.id().as_str(), Names::Write(class, reply));
                 granted.map(|_| ()).ok_or(Deny::CrossTenant)
@@ -407,32 +422,46 @@ impl Policy {
                 }
                 Rule::Own
             }
-            // The answer does not reveal whether a foreign tenant exists.
+            // The refusal does not reveal whether a foreign tenant exists.
             Role::Tenant | Role::Unchecked => {
-                let granted = self.granted(principal, id, names).map(Rule::Grant);
-                let rule = granted.or_else(|| off(Guard::CrossTenant).then_some(Rule::Own)).ok_or(Deny::CrossTenant)?;
-                tenant.map_err(|_| Deny::CrossTenant)?;
+                let rule = match self.granted(principal, id, names) {
+                    Some(name) => Rule::Grant(name),
+                    None if off(Guard::CrossTenant) => Rule::Own,
+                    None => return Err(Deny::CrossTenant),
+                };
+                if tenant.is_err() {
+                    return Err(Deny::CrossTenant);
+                }
                 rule
             }
         };
-        // Checked last, so that only callers with a right learn that the tenant is sealed.
+
+        // The seal is checked last, so that only callers with a permission learn that the tenant is sealed.
         let tenant = tenant?;
-        if names.is_write() { tenant.seal().check_write() } else { tenant.seal().check_read() }?;
+        if names.is_write() {
+            tenant.seal().check_write()?;
+        } else {
+            tenant.seal().check_read()?;
+        }
         Ok((Scope::One(Arc::clone(tenant)), rule))
     }
 
     /// Returns the name of a grant in the bundle, or of a sink of this broker, that gives a principal these names of
-    /// the tenant `id`. Without a right, the time that this takes does not depend on whether the tenant exists.
+    /// the tenant `id`. Without a permission, the running time does not depend on whether the tenant exists.
     fn granted(&self, principal: &Principal, id: &str, names: Names<'_>) -> Option<Box<str>> {
         let caller = principal.tenant();
         let write = names.is_write();
-        let giver = self.givers.get(caller).filter(|givers| givers.contains(id)).and_then(|_| self.tenants.by_id(id));
-        if let Some(giver) = giver
-            && let Some(grant) = giver.section().grant(caller, write, |filter| names.are_in(filter.into()))
+
+        // The caller's own index is consulted first, so that a tenant without a grant for it is never looked up.
+        if self.grantors.get(caller).is_some_and(|grantors| grantors.contains(id))
+            && let Some(grantor) = self.tenants.by_id(id)
+            && let Some(grant) = grantor.section().grant(caller, write, |filter| names.are_in(filter.into()))
         {
             return Some(Box::from(grant.name.as_str()));
         }
+
         let mut sinks = self.sinks.iter().filter(|sink| sink.allows(caller.as_str(), write)).peekable();
+        // Return before the texts are allocated if no sink applies to the caller.
         sinks.peek()?;
         let texts = names.texts(id, self.naming.knows_flat_names());
         let fits = |sink: &&Sink, text: &String| if write { sink.names(text) } else { sink.covers(text) };
@@ -466,7 +495,7 @@ impl<'n> Names<'n> {
         matches!(self, Self::Read(_, filter) if is_session_name(filter.as_str()))
     }
 
-    /// Returns true if a client subscribes to an inbox that its library has made up, and may get its own answers there.
+    /// Returns true if a client subscribes to an inbox that its library has made up, and may get its responses there.
     fn are_for_answers(self, section: &Section, principal: &Principal) -> bool {
         matches!(self, Self::Read(_, filter) if section.may_await_answers(principal, filter))
     }
@@ -522,27 +551,40 @@ impl Operation for Write<'_> {
             return Err(if own { Deny::AdvisoryWrite } else { Deny::CrossTenant });
         }
         let may_inquire = principal.role() == Role::Superuser && is_inquiry(destination.raw().as_str());
-        if !own && is_only_own(destination.raw()) && !may_inquire {
+        if !own && is_ungrantable(destination.raw()) && !may_inquire {
             return Err(Deny::CrossTenant);
         }
         let raw = destination.raw();
         if is_of_broker(raw) || (is_of_copy(raw.as_str()) && principal.role() != Role::Internal) {
             return Err(Deny::HomeOnly);
         }
+
+        // Rules are matched against the home's form of a name, whichever store the name addresses.
         let at_home = Addressed::parse(raw.as_str()).map(|addressed| addressed.home_form());
-        let name = at_home.as_ref().map_or(Ok(raw), |name| RawName::parse(name.as_bytes()))?;
+        let name = match &at_home {
+            Some(name) => RawName::parse(name.as_bytes())?,
+            None => raw,
+        };
         // An inquiry names its broker, and needs no allow rule.
         if at_home.is_some() && is_inquiry(name.as_str()) {
             return Err(Deny::HomeOnly);
         }
+
         let names = Names::Write(class, ruled(name)?);
         let decision = policy.decide(principal, destination.tenant(), destination.is_qualified(), names)?;
         let (scope, rule) = &decision;
-        if let (Scope::One(tenant), Role::Tenant, Some(_)) = (scope, principal.role(), at_home) {
+        if let Scope::One(tenant) = scope
+            && principal.role() == Role::Tenant
+            && at_home.is_some()
+        {
             check_site_form(&tenant.section(), principal, raw)?;
         }
-        let may_delay = *rule == Rule::Shared && class.is_reliable();
-        if may_delay { Err(Deny::SharedClass) } else { Ok(decision) }
+
+        // The reliable classes have backpressure, so on a shared name one tenant could delay another.
+        if *rule == Rule::Shared && class.is_reliable() {
+            return Err(Deny::SharedClass);
+        }
+        Ok(decision)
     }
 
     fn works_in(&self, region: Region<'_>, principal: &Principal) -> bool {
@@ -551,7 +593,7 @@ impl Operation for Write<'_> {
 }
 
 /// Returns true if no grant covers a name: those for the tenant's home, and retained messages.
-fn is_only_own(name: RawName<'_>) -> bool {
+fn is_ungrantable(name: RawName<'_>) -> bool {
     is_for_home(name.as_str()) || name.as_str().starts_with(RETAINED_PREFIX)
 }
 
@@ -579,7 +621,7 @@ impl Operation for Read {
             return Err(Deny::HomeOnly);
         }
         let ruled = ruled_filter(filter.raw());
-        // A grant on a name gives no right on its retained message.
+        // A grant on a name gives no permission on its retained message.
         let raw = if id == principal.tenant() { &*ruled } else { filter.raw() };
         policy.decide(principal, id.as_str(), filter.form().has_tenant(), Names::Read(filter.classes(), raw))
     }
@@ -634,7 +676,7 @@ pub struct DenyLine<'a> {
 }
 
 impl DenyLine<'_> {
-    /// Returns the line, unless the tenant has caused too many. The tenant remembers it for the operators' page.
+    /// Returns the line, unless the tenant has caused too many. The tenant remembers it for the dashboard.
     #[must_use]
     pub fn within_limit(&self, tenant: &Tenant, now: Time) -> Option<String> {
         if Outcome::of_denial(self.reason) != Outcome::Expected {
@@ -661,12 +703,12 @@ impl fmt::Display for DenyLine<'_> {
             self.principal,
             self.reason.text(self.principal.tenant().as_str())
         )?;
-        match self.principal.unusable_name().filter(|_| self.reason == Deny::NotInAllowList) {
-            Some(name) => {
-                write!(f, "; its CN '{}' is no valid name, so {{agent}} matches nothing for it", name.escape_debug())
-            }
-            None => Ok(()),
+        if let Some(name) = self.principal.unusable_name()
+            && self.reason == Deny::NotInAllowList
+        {
+            write!(f, "; its CN '{}' is no valid name, so {{agent}} matches nothing for it", name.escape_debug())?;
         }
+        Ok(())
     }
 }
 

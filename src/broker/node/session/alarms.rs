@@ -1,7 +1,8 @@
 //! The rare events of a session: a timer reports its deadline, and a channel reports a reload or the shutdown.
 //!
 //! A session's task is polled several times for each message. Timer and channel have their own waker, so these polls
-//! touch neither.
+//! touch neither. That waker raises a flag and wakes the task, and a poll checks the two sources only if the flag is
+//! raised. The task registers its waker before it tests the flag, so no wake-up is lost.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -59,7 +60,9 @@ impl Alarms {
 
     /// Sets the timer for this time, unless it fires earlier anyway.
     pub(super) fn wake_by(&mut self, deadline: Time) {
-        self.wake_at(self.deadline.map_or(deadline, |earlier| earlier.min(deadline)));
+        if self.deadline.is_none_or(|current| deadline < current) {
+            self.wake_at(deadline);
+        }
     }
 
     /// Polls for [`Event::Timer`] or [`Event::Changed`]. After the former, the caller must set the timer again.

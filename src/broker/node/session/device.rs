@@ -32,25 +32,25 @@ use crate::limits::TURN_WRITES_MAX;
 use crate::trust::PeerChain;
 use crate::turns;
 
-/// Runs one connection, and then the rest of its session. `place` is the slot of its handshake.
+/// Runs one connection, and then the rest of its session. `slot` is the slot of its handshake.
 pub(super) fn run<S: Transport>(
     context: Context,
     stream: S,
     machine: MqttSession,
     chain: PeerChain,
-    place: Box<HandshakeSlot>,
+    slot: Box<HandshakeSlot>,
 ) -> impl Future<Output = ()> + Send {
     let began = context.clock.now();
-    let session = Session::new(context, stream, machine, chain, place.remote(), began);
-    carry(Device { session, began, listed: None, owes_since: None, writes: 0 }, place)
+    let session = Session::new(context, stream, machine, chain, slot.remote(), began);
+    run_to_end(Device { session, began, listed: None, backlog_since: None, writes: 0 }, slot)
 }
 
-async fn carry<S: Transport>(mut device: Device<S>, place: Box<HandshakeSlot>) {
+async fn run_to_end<S: Transport>(mut device: Device<S>, slot: Box<HandshakeSlot>) {
     let presence = match device.session.admit(SESSION_RESERVED_BYTES) {
         Ok(presence) => presence,
-        Err(reason) => return Box::pin(device.session.refuse(&place, reason, MqttSession::learn_level)).await,
+        Err(reason) => return Box::pin(device.session.refuse(&slot, reason, MqttSession::learn_level)).await,
     };
-    drop(place);
+    drop(slot);
     let end = device.serve(&presence).await;
     let (close, remainder) = device.part(&end, presence);
     // A new connection may wait for this session, so a client that does not read its last packet must not delay it.
@@ -62,8 +62,8 @@ struct Device<S> {
     began: Time,
     /// Entry in reports, once the client is connected. Only then is it known which session it has.
     listed: Option<Listed>,
-    /// Time since which no input is read, because the client does not read its answers.
-    owes_since: Option<Time>,
+    /// Time since which no input is read, because the client does not read its responses.
+    backlog_since: Option<Time>,
     /// Number of the machine's steps since the task last let other tasks run.
     writes: usize,
 }
@@ -74,7 +74,7 @@ type Wakeup = (Option<io::Result<Event>>, bool);
 impl<S: Transport> Device<S> {
     async fn serve(&mut self, presence: &Presence) -> End<MqttEnd> {
         let clock = self.session.context.clock;
-        self.session.looks_at = self.session.next_look(self.began);
+        self.session.check_at = self.session.next_check(self.began);
         let mut alarms = Alarms::new(clock, self.session.context.changes.subscribe(), self.due());
         loop {
             // Each packet postpones the keep-alive. A timer that fires early costs less than one that is moved so
@@ -97,8 +97,9 @@ impl<S: Transport> Device<S> {
     /// Returns the next time at which something must happen without an event.
     fn due(&self) -> Time {
         let session = &self.session;
-        let times = [session.shutdown_at, session.waits, session.machine.wakes_at(), self.silent_at(), self.stuck_at()];
-        times.into_iter().flatten().fold(session.looks_at, Time::min)
+        let times =
+            [session.shutdown_at, session.retry_at, session.machine.wakes_at(), self.silent_at(), self.stuck_at()];
+        times.into_iter().flatten().fold(session.check_at, Time::min)
     }
 
     /// Returns the time by which the client must have connected, or have sent another packet.
@@ -108,18 +109,20 @@ impl<S: Transport> Device<S> {
             return Some(self.began.plus_millis(machine.handshake_timeout_ms()));
         }
         // The time in which the broker does not read is not the client's silence.
-        let is_reading = self.session.waits.is_none() && self.owes_since.is_none();
-        Some(self.session.last_input.plus_millis(machine.silence_ms().filter(|_| is_reading)?))
+        let is_reading = self.session.retry_at.is_none() && self.backlog_since.is_none();
+        let silence_ms = machine.silence_ms()?;
+        if is_reading { Some(self.session.last_input.plus_millis(silence_ms)) } else { None }
     }
 
+    /// Returns the time by which a client with a backlog of responses must have read them.
     fn stuck_at(&self) -> Option<Time> {
-        Some(self.owes_since?.plus_millis(SLOW_CONSUMER_MS_MAX))
+        Some(self.backlog_since?.plus_millis(SLOW_CONSUMER_MS_MAX))
     }
 
     /// Polls both directions each time, so that a client that sends without a pause still gets its messages.
     fn poll_round(&mut self, cx: &mut TaskContext<'_>) -> Poll<Wakeup> {
-        let Session { pump, buffer, machine, effects, waits, context, .. } = &mut *self.session;
-        let activity = match waits {
+        let Session { pump, buffer, machine, effects, retry_at, context, .. } = &mut *self.session;
+        let activity = match retry_at {
             Some(_) => Activity::Waiting,
             None if effects.more => Activity::Working,
             None => Activity::Reading,
@@ -128,11 +131,11 @@ impl<S: Transport> Device<S> {
         let has_work = machine.poll_work(cx, !pump.is_blocked()).is_ready();
         match event {
             Poll::Ready(event) => Poll::Ready((Some(event), has_work)),
-            Poll::Pending if has_work || pump.owes_packets() != self.owes_since.is_some() => {
+            Poll::Pending if has_work || pump.has_packet_backlog() != self.backlog_since.is_some() => {
                 Poll::Ready((None, has_work))
             }
             Poll::Pending => {
-                (self.session.spent, self.writes) = (0, 0);
+                (self.session.work_units, self.writes) = (0, 0);
                 Poll::Pending
             }
         }
@@ -141,7 +144,7 @@ impl<S: Transport> Device<S> {
     async fn on_round(&mut self, (event, has_work): Wakeup, now: Time) -> Result<(), End<MqttEnd>> {
         let is_timer = matches!(event, Some(Ok(Event::Timer)));
         match event {
-            Some(Ok(Event::Timer)) => self.look(now)?,
+            Some(Ok(Event::Timer)) => self.check_timers(now)?,
             Some(Ok(event)) => self.session.on_event(event, self.began, now).await?,
             // Many clients close the connection without a TLS close message.
             Some(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => return Err(End::Closed),
@@ -151,42 +154,43 @@ impl<S: Transport> Device<S> {
         if has_work || (is_timer && self.session.machine.wakes_at().is_some_and(|at| now >= at)) {
             self.work(now).await?;
         }
-        if self.session.waits.is_some() && (has_work || is_timer) {
-            self.session.on_read(now).await?;
+        if self.session.retry_at.is_some() && (has_work || is_timer) {
+            self.session.process_input(now).await?;
         }
 
-        if self.session.pump.owes_packets() {
-            self.owes_since.get_or_insert(now);
-        } else if self.owes_since.take().is_some() {
+        if self.session.pump.has_packet_backlog() {
+            self.backlog_since.get_or_insert(now);
+        } else if self.backlog_since.take().is_some() {
+            // Reading resumes, so the keep-alive interval starts again.
             self.session.last_input = now;
         }
         Ok(())
     }
 
-    /// Lets the machine do one step of its own: answers that are due, and as many messages as the stream takes.
+    /// Lets the machine do one step of its own: responses that are due, and as many messages as the stream takes.
     async fn work(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
         let session = &mut *self.session;
-        let room_bytes = session.pump.room_bytes();
-        let worked = session.machine.work(room_bytes, now, &mut session.effects);
+        let capacity_bytes = session.pump.capacity_bytes();
+        let worked = session.machine.work(capacity_bytes, now, &mut session.effects);
         let packets = std::mem::take(&mut session.effects.replies).freeze();
-        if room_bytes > 0 && packets.len() >= room_bytes {
+        if capacity_bytes > 0 && packets.len() >= capacity_bytes {
             session.pump.enlarge(true, &mut session.buffer);
         }
         session.pump.write_packets(packets);
         session.carry_out(now).await;
         worked.map_err(End::Protocol)?;
 
-        session.spent = session.spent.saturating_add(session.effects.batch.work.units());
+        session.work_units = session.work_units.saturating_add(session.effects.batch.work.units());
         self.writes += 1;
-        if session.spent >= TURN_WORK || self.writes > TURN_WRITES_MAX {
-            (session.spent, self.writes) = (0, 0);
+        if session.work_units >= TURN_WORK || self.writes > TURN_WRITES_MAX {
+            (session.work_units, self.writes) = (0, 0);
             turns::pause().await;
         }
         Ok(())
     }
 
     /// Does the work that depends on time only: shutdown, deadlines of the client, and expiry of its certificate.
-    fn look(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
+    fn check_timers(&mut self, now: Time) -> Result<(), End<MqttEnd>> {
         let is_over = |time: Option<Time>| time.is_some_and(|time| now >= time);
         if is_over(self.session.shutdown_at) {
             return Err(End::Ours(Deny::ShuttingDown));
@@ -203,9 +207,9 @@ impl<S: Transport> Device<S> {
             });
         }
         let session = &mut *self.session;
-        if now >= session.looks_at {
-            session.retain()?;
-            session.looks_at = session.next_look(now);
+        if now >= session.check_at {
+            session.check_admission()?;
+            session.check_at = session.next_check(now);
             if now >= session.last_input.plus_millis(SESSION_PING_MS) {
                 // A silent client returns its large buffers to its tenant.
                 session.pump.enlarge(false, &mut session.buffer);
@@ -217,7 +221,10 @@ impl<S: Transport> Device<S> {
     /// Lists the session and sends its advisories, once the client is connected.
     fn advise(&mut self, presence: &Presence, now: Time) {
         let session = &mut *self.session;
-        let Some(handle) = session.machine.handle().filter(|_| session.machine.is_connected()) else { return };
+        let Some(handle) = session.machine.handle() else { return };
+        if !session.machine.is_connected() {
+            return;
+        }
         if self.listed.is_none() {
             self.listed = Some(Listed::new(&session.context, presence.tenant.key(), handle, session.presence_bytes));
         }

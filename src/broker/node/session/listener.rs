@@ -1,4 +1,4 @@
-//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots (*places*)
+//! Listeners for clients: TLS over TCP, and QUIC. A client holds one of a limited number of handshake slots
 //! until its session is admitted or refused.
 
 pub(crate) mod carrier;
@@ -44,7 +44,7 @@ const TCP_UNSENT_BYTES: u32 = 64 * 1024;
 const MQTT_CONNECT: u8 = 0x10;
 
 /// Time that a QUIC client has to read the last frames of its session.
-const LAST_FRAMES: Duration = Duration::from_millis(100);
+const LAST_FRAMES_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Origin of TCP connections.
 enum ConnectionSource {
@@ -62,7 +62,7 @@ impl ConnectionSource {
     }
 }
 
-/// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a place, in a task of
+/// Accepts connections until the shutdown begins. Runs `handshake` for each connection that gets a slot, in a task of
 /// its own.
 async fn accept<H, F>(context: Context, source: ConnectionSource, handshakes: Handshakes, handshake: H)
 where
@@ -71,7 +71,7 @@ where
 {
     let handshakes = handshakes.charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
     while let Some((stream, remote)) = source.next(&context).await {
-        let Some(place) = handshakes.enter(remote, context.ports.descriptors.places().handshakes).await else {
+        let Some(slot) = handshakes.enter(remote, context.ports.descriptors.places().handshakes).await else {
             context.counters.connections_refused.add(1);
             continue;
         };
@@ -80,7 +80,7 @@ where
         // The socket must hold few bytes: they leave without priorities, and hide the speed at which the client reads.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(TCP_UNSENT_BYTES);
-        let session = context.turns.run(handshake(context.clone(), stream, place));
+        let session = context.turns.run(handshake(context.clone(), stream, slot));
         context.tasks.spawn(Handoff::new(session));
     }
 }
@@ -88,10 +88,10 @@ where
 /// Server side of one TLS connection over TCP. It is boxed because it is moved several times.
 type TlsStream = Box<tokio_rustls::server::TlsStream<ReadAhead<TcpStream>>>;
 
-/// Returns the result of [`HandshakeSlot::step`]. Counts a failure and returns `None`.
+/// Returns the result of [`HandshakeSlot::step`]. If the step has failed, counts that and returns `None`.
 fn completed<T, E: std::fmt::Display>(
     context: &Context,
-    place: &HandshakeSlot,
+    slot: &HandshakeSlot,
     step: Result<Result<T, E>, Unfinished>,
 ) -> Option<T> {
     let failure = match step {
@@ -100,20 +100,26 @@ fn completed<T, E: std::fmt::Display>(
         Err(unfinished) => unfinished.to_string(),
     };
     context.counters.handshakes_failed.add(1);
-    tracing::debug!(remote = %place.remote(), "handshake failed: {failure}");
+    tracing::debug!(remote = %slot.remote(), "handshake failed: {failure}");
     None
 }
 
 /// Returns the principal of a new client. Counts and logs a refusal.
-fn identify(context: &Context, place: &HandshakeSlot, chain: &PeerChain) -> Result<Arc<Principal>, Deny> {
-    let identified = context.trust().identify_client(chain.certificates(), unix_now());
-    identified.map(Arc::new).inspect_err(|reason| refused(context, place, *reason))
+fn identify(context: &Context, slot: &HandshakeSlot, chain: &PeerChain) -> Result<Arc<Principal>, Deny> {
+    match context.trust().identify_client(chain.certificates(), unix_now()) {
+        Ok(principal) => Ok(Arc::new(principal)),
+        Err(reason) => {
+            refused(context, slot, reason);
+            Err(reason)
+        }
+    }
 }
 
-fn refused(context: &Context, place: &HandshakeSlot, reason: Deny) {
+/// Counts and logs a refused handshake.
+fn refused(context: &Context, slot: &HandshakeSlot, reason: Deny) {
     context.counters.handshakes_failed.add(1);
     if context.logs_unknown_peer() {
-        tracing::warn!(remote = %place.remote(), reason = reason.code(), "connection refused: {}", reason.template());
+        tracing::warn!(remote = %slot.remote(), reason = reason.code(), "connection refused: {}", reason.template());
     }
 }
 
@@ -123,17 +129,17 @@ async fn tls_handshake(
     context: &Context,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
-    place: &HandshakeSlot,
+    slot: &HandshakeSlot,
     timeout: Duration,
     alpn: Option<&[u8]>,
 ) -> Option<(TlsStream, PeerChain, Arc<Principal>)> {
     let handshake = async {
         let mut first = [0];
         stream.peek(&mut first).await?;
-        place.on_data();
+        slot.on_data();
         // An MQTT client shows no reason to its user.
         if first == [MQTT_CONNECT] && context.logs_unknown_peer() {
-            tracing::warn!(remote = %place.remote(), "connection refused: an MQTT client needs TLS and a certificate");
+            tracing::warn!(remote = %slot.remote(), "connection refused: an MQTT client needs TLS and a certificate");
         }
         acceptor.accept(ReadAhead::new(stream)).await.inspect_err(|error| {
             // The verifier counts the certificates that it refuses. It is not called if there is no certificate.
@@ -141,10 +147,10 @@ async fn tls_handshake(
             if matches!(inner, Some(rustls::Error::NoCertificatesPresented)) {
                 context.trust().refusals().record(Deny::NoCertificate, "client", "-");
             }
-            context.trust().refusals().log_incompatible(error, place.remote());
+            context.trust().refusals().log_incompatible(error, slot.remote());
         })
     };
-    let stream = Box::new(completed(context, place, place.step(timeout, handshake).await)?);
+    let stream = Box::new(completed(context, slot, slot.step(timeout, handshake).await)?);
 
     let (_, tls) = stream.get_ref();
     let chain = PeerChain::new(tls.peer_certificates().unwrap_or_default());
@@ -153,10 +159,10 @@ async fn tls_handshake(
     // A NATS session of `glocal proxy` has the role of a native one. Only the ports of native sessions offer its ALPN.
     let settled = if settled == Some(ALPN_NATS) { Some(ALPN_NATIVE) } else { settled };
     if let Err(reason) = require_alpn(settled, alpn) {
-        refused(context, place, reason);
+        refused(context, slot, reason);
         return None;
     }
-    let principal = identify(context, place, &chain).ok()?;
+    let principal = identify(context, slot, &chain).ok()?;
     Some((stream, chain, principal))
 }
 
@@ -168,49 +174,49 @@ pub(crate) async fn serve_tcp(
     handshakes: Handshakes,
 ) {
     let acceptor = TlsAcceptor::from(tls);
-    let handshake = |context, stream, place| handshake_tcp(context, acceptor.clone(), stream, place);
+    let handshake = |context, stream, slot| handshake_tcp(context, acceptor.clone(), stream, slot);
     let of_port = accept(context.clone(), ConnectionSource::Port(listener), handshakes.clone(), handshake);
     tokio::join!(of_port, accept(context, ConnectionSource::Arrivals, handshakes, handshake));
 }
 
-async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
+async fn handshake_tcp(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     let began = context.clock.now();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_NATIVE)).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_NATIVE)).await;
     let Some((stream, chain, principal)) = client else { return };
     if stream.get_ref().1.alpn_protocol() == Some(ALPN_NATS) {
         // Boxed, so that the task of a native session does not grow.
-        return Box::pin(nats::serve_proxy(context, stream, chain, principal, place)).await;
+        return Box::pin(nats::serve_proxy(context, stream, chain, principal, slot)).await;
     }
-    let machine = native(&context, principal, &place);
-    session::run(context, stream, machine, chain, place, began, 0).await;
+    let machine = native(&context, principal, &slot);
+    session::run(context, stream, machine, chain, slot, began, 0).await;
 }
 
 /// Creates the machine of a native session.
-fn native(context: &Context, principal: Arc<Principal>, place: &HandshakeSlot) -> NativeSession {
-    NativeSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(place.remote()))
+fn native(context: &Context, principal: Arc<Principal>, slot: &HandshakeSlot) -> NativeSession {
+    NativeSession::new(Arc::clone(&context.shared), principal, rand_u64(), Some(slot.remote()))
 }
 
 /// Accepts clients over QUIC until the shutdown begins. One bidirectional stream replaces the TCP connection.
 pub(crate) async fn serve_quic(context: Context, endpoint: quinn::Endpoint, handshakes: Handshakes) {
     let next = || quic::accepted(&context, &endpoint, &handshakes, HANDSHAKES_MAX, &context.lame_duck);
-    while let Some((incoming, place)) = next().await {
-        context.tasks.spawn(context.turns.run(session_quic(context.clone(), incoming, place)));
+    while let Some((incoming, slot)) = next().await {
+        context.tasks.spawn(context.turns.run(session_quic(context.clone(), incoming, slot)));
     }
 }
 
 /// Runs a session over QUIC. Its connection is freed at the end, so a closed session costs nothing.
-async fn session_quic(context: Context, incoming: quinn::Incoming, place: Box<HandshakeSlot>) {
+async fn session_quic(context: Context, incoming: quinn::Incoming, slot: Box<HandshakeSlot>) {
     let began = context.clock.now();
     let driver = Driver::new();
-    let Some(client) = quic_handshake(&context, &driver, incoming, &place).await else {
-        return quic::free_refused(driver, place).await;
+    let Some(client) = quic_handshake(&context, &driver, incoming, &slot).await else {
+        return quic::free_refused(driver, slot).await;
     };
     let QuicClient { connection, stream, chain, principal } = client;
-    let _windows = widen(&context, &connection, &principal);
-    let machine = native(&context, principal, &place);
-    session::run(context, stream, machine, chain, place, began, QUIC_SESSION_RESERVED_BYTES).await;
-    let _ = tokio::time::timeout(LAST_FRAMES, connection.closed()).await;
+    let _windows = enlarge_windows(&context, &connection, &principal);
+    let machine = native(&context, principal, &slot);
+    session::run(context, stream, machine, chain, slot, began, QUIC_SESSION_RESERVED_BYTES).await;
+    let _ = tokio::time::timeout(LAST_FRAMES_TIMEOUT, connection.closed()).await;
     connection.close(quinn::VarInt::from_u32(0), b"");
 }
 
@@ -227,23 +233,28 @@ async fn quic_handshake(
     context: &Context,
     driver: &Driver,
     incoming: quinn::Incoming,
-    place: &HandshakeSlot,
+    slot: &HandshakeSlot,
 ) -> Option<QuicClient> {
     let opened = async {
         let connection = driver.accept(incoming, None).await?;
         let stream = connection.accept_bi().await?;
         Ok::<_, quinn::ConnectionError>((connection, stream))
     };
-    let opened = place.step(Duration::from_millis(HANDSHAKE_MS_MAX), opened).await;
-    let (connection, (send, receive)) = completed(context, place, opened)?;
+    let opened = slot.step(Duration::from_millis(HANDSHAKE_MS_MAX), opened).await;
+    let (connection, (send, receive)) = completed(context, slot, opened)?;
     let chain = PeerChain::of_quic(&connection);
-    let refuse = |reason: &Deny| connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
-    let principal = identify(context, place, &chain).inspect_err(refuse).ok()?;
+    let principal = match identify(context, slot, &chain) {
+        Ok(principal) => principal,
+        Err(reason) => {
+            connection.close(quinn::VarInt::from_u32(1), reason.code().as_bytes());
+            return None;
+        }
+    };
     Some(QuicClient { connection, stream: tokio::io::join(receive, send), chain, principal })
 }
 
 /// Enlarges the windows of a session, if its tenant has spare memory. Returns the reserved memory.
-fn widen(context: &Context, connection: &quinn::Connection, principal: &Principal) -> Option<Reserved> {
+fn enlarge_windows(context: &Context, connection: &quinn::Connection, principal: &Principal) -> Option<Reserved> {
     let tenant = context.shared.tenant(principal.tenant().as_str())?;
     let mut memory = Reserved::new(Arc::clone(tenant.memory()));
     let receive = NATIVE_WINDOW_BYTES;

@@ -28,7 +28,7 @@ pub(super) struct Presence {
 
 impl Presence {
     /// Registers a session that uses `bytes` of memory. Refuses it if the tenant is sealed elsewhere, has too many
-    /// sessions or too little memory, if the client's name holds too much of it, or if the last places of the node are
+    /// sessions or too little memory, if the client's name holds too much of it, or if the last slots of the node are
     /// reserved for other tenants.
     pub(super) fn new(context: &Context, principal: &Principal, bytes: usize) -> Result<Self, Deny> {
         let tenant = context.shared.tenant(principal.tenant().as_str()).ok_or(Deny::UnknownTenant)?;
@@ -39,10 +39,13 @@ impl Presence {
             tenant.note_refused(principal, reason, is_within_share, context.clock.now());
             reason
         };
-        let count = |reason: &Deny| tenant.counters().deny(Access::Read, *reason);
-        tenant.seal().check_read().inspect_err(count)?;
-        context.trust().check_pause(principal.tenant()).inspect_err(count)?;
-        context.trust().check_region(principal).inspect_err(count)?;
+
+        if let Err(reason) = check_served_here(context, &tenant, principal) {
+            tenant.counters().deny(Access::Read, reason);
+            return Err(reason);
+        }
+
+        // The claim and the reservation are guards, so a later refusal releases them.
         let claim = NameClaim::new(tenant.memory(), principal.name_hash(), bytes);
         let claim = claim.ok_or_else(|| refused(Deny::Memory, true))?;
         let mut memory = Reserved::new(Arc::clone(tenant.memory()));
@@ -53,17 +56,20 @@ impl Presence {
             let is_at_sessions_max = (1..=tenant.session_count()).contains(&tenant.section().sessions_max);
             return Err(refused(Deny::Limit, is_at_sessions_max));
         }
+
         context.clients.connections.enter(name);
         context.counters.sessions.add();
         let buffers = context.shared.tenants().memory().set_aside(SESSION_BUFFER_BYTES);
         Ok(Self { context: context.clone(), tenant, name, _memory: memory, _claim: claim, _buffers: buffers })
     }
 
-    /// Remembers and logs a client whose certificate ends soon.
+    /// Remembers and logs a client whose certificate expires soon.
     pub(super) fn note_certificate(&self, principal: &Principal) {
         let context = &self.context;
         let ending = context.trust().ending().note(principal, unix_now());
-        if let Some(ends) = ending.filter(|_| context.logs_connection(principal)) {
+        if let Some(ends) = ending
+            && context.logs_connection(principal)
+        {
             tracing::warn!("a client's certificate ends soon, at {ends}: {principal}");
         }
     }
@@ -75,6 +81,14 @@ impl Drop for Presence {
         self.context.clients.connections.leave(self.name);
         self.tenant.leave();
     }
+}
+
+/// Checks the tenant's seal, its pause and the client's region, any of which can keep a client from this broker.
+fn check_served_here(context: &Context, tenant: &Tenant, principal: &Principal) -> Result<(), Deny> {
+    tenant.seal().check_read()?;
+    context.trust().check_pause(principal.tenant())?;
+    context.trust().check_region(principal)?;
+    Ok(())
 }
 
 /// Lists a session in reports, once its handshake is complete. Its connection has reserved `bytes`. Its [`Listing`]

@@ -1,4 +1,11 @@
 //! Reads and writes the byte stream of one client connection in one task. Neither direction waits for the other.
+//!
+//! Output is pulled, not pushed. The pump takes one write's worth of frames from the session's lanes, and takes more
+//! only when the stream has accepted them. A slow client's backlog therefore stays in the lanes, which have priorities
+//! and limits. The frames go out in vectored writes.
+//!
+//! Responses are the exception to the independence of the directions. A client that sends requests but never reads
+//! could make them pile up. So the pump stops reading while the stream is blocked and too many responses are queued.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -22,15 +29,15 @@ use super::read_buffer::{Filled, LARGE_READ_BYTES, ReadBuffer};
 use crate::context::clients::polling::{BusyPolls, Polling};
 use crate::limits::TURN_WRITES_MAX;
 
-/// Memory of queued packets from which a blocked connection reads no more, in bytes: a hundred answers or more.
-const MQTT_OWED_BYTES_MAX: usize = 16 * 1024;
+/// Size of the packet backlog above which a blocked connection stops reading, in bytes: a hundred responses or more.
+const MQTT_BACKLOG_BYTES_MAX: usize = 16 * 1024;
 
 /// Maximum number of bytes in one write to a client that reads much.
 const LARGE_WRITE_BYTES: usize = 64 * 1024;
 /// Maximum number of bytes in one write to other clients: one TLS record.
 const WRITE_BYTES: usize = 16 * 1024;
-/// Divisor of a session's room: one write takes at most that part. TLS holds as much again.
-const WRITE_ROOM_PARTS: usize = 4;
+/// Divisor of the lanes' capacity: one write takes at most that fraction. TLS holds as much again.
+const WRITE_CAPACITY_DIVISOR: usize = 4;
 /// Additional memory for large buffers. Written data exists twice: as plain text, and encrypted.
 const LARGE_BYTES: usize = LARGE_READ_BYTES + 2 * LARGE_WRITE_BYTES;
 /// Maximum number of parts in one write.
@@ -43,7 +50,7 @@ const FINISH_MS: u64 = 1_000;
 /// Number of a refused client's first bytes that are read: enough for the protocol level of MQTT.
 const FIRST_READ_BYTES: usize = 16;
 /// Maximum time to wait for the first bytes of a client that is refused.
-const FIRST_BYTES: Duration = Duration::from_millis(500);
+const FIRST_BYTES_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after which a client counts as silent when its session has ended.
 const LINGER: Duration = Duration::from_millis(50);
 /// Number of bytes to read at once from such a client.
@@ -65,7 +72,7 @@ pub(super) enum Event {
     Changed,
     /// The stream has stopped accepting data.
     Blocked,
-    /// An operation that waits for room may be tried again, or the session's pulls need work.
+    /// An operation that waits for capacity may be tried again, or the session's pulls need work.
     Retry,
     /// The session may continue its work.
     More,
@@ -76,7 +83,7 @@ pub(super) enum Event {
 pub(super) enum Activity {
     /// The session reads input.
     Reading,
-    /// The session does not read, because an operation waits for room.
+    /// The session does not read, because an operation waits for capacity.
     Waiting,
     /// The session does not read, because it has work left for its next turn.
     Working,
@@ -86,7 +93,9 @@ pub(super) enum Activity {
 #[derive(Debug)]
 pub(super) struct Pump<S> {
     stream: S,
+    /// Output that the stream has not accepted yet, in order. `poll_write` refills it only when it is empty.
     out: VecDeque<Bytes>,
+    /// Scratch space for parts on their way from the lanes to `out`. It is empty between calls.
     parts: Vec<Bytes>,
     /// Maximum number of bytes in one write, as the stream was last told.
     write_bytes: usize,
@@ -101,7 +110,7 @@ pub(super) struct Pump<S> {
     /// True if the stream accepts no data, and [`Event::Blocked`] was returned.
     blocked: bool,
     /// Memory of the packets that were queued behind blocked output, in bytes.
-    owed_bytes: usize,
+    backlog_bytes: usize,
     /// Error to return after the bytes before it.
     failed: Option<io::Error>,
     /// True if the last read has left no input in the buffers of the stream.
@@ -146,7 +155,7 @@ impl<S: Transport> Pump<S> {
             account: None,
             unflushed: 0,
             blocked: false,
-            owed_bytes: 0,
+            backlog_bytes: 0,
             failed: None,
             is_drained: false,
             polling: Polling::new(busy_polls),
@@ -156,7 +165,7 @@ impl<S: Transport> Pump<S> {
     }
 
     /// Sets the account that counts written and lost messages, and the tenant's memory for buffers.
-    pub(super) fn count_in(&mut self, account: Account, memory: Arc<Memory>) {
+    pub(super) fn charge_to(&mut self, account: Account, memory: Arc<Memory>) {
         self.account = Some(account);
         self.writing = Some(Charge::new(Arc::clone(&memory)));
         self.spare = Some(Reserved::new(memory));
@@ -221,18 +230,18 @@ impl<S: Transport> Pump<S> {
     pub(super) fn write_packets(&mut self, packets: Bytes) {
         if self.out.is_empty() {
             self.taken.held = 0;
-            self.owed_bytes = 0;
+            self.backlog_bytes = 0;
         }
         self.taken.held += packets.len();
         if self.blocked {
-            self.owed_bytes += packets.len() + QUEUED_FRAME_OVERHEAD_BYTES;
+            self.backlog_bytes += packets.len() + QUEUED_FRAME_OVERHEAD_BYTES;
         }
         self.write(packets);
     }
 
-    /// Returns the number of bytes that such a machine may write next, and lets the stream take as many. It is 0 while
-    /// the stream is blocked.
-    pub(super) fn room_bytes(&mut self) -> usize {
+    /// Returns the number of bytes that the MQTT machine may write next, and lets the stream take as many. It is 0
+    /// while the stream is blocked.
+    pub(super) fn capacity_bytes(&mut self) -> usize {
         let most = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
         if most != self.write_bytes {
             self.write_bytes = most;
@@ -241,9 +250,9 @@ impl<S: Transport> Pump<S> {
         if self.blocked { 0 } else { most }
     }
 
-    /// Returns true if so many answers of such a machine wait for a blocked stream that no more input is read.
-    pub(super) const fn owes_packets(&self) -> bool {
-        self.blocked && self.owed_bytes > MQTT_OWED_BYTES_MAX
+    /// Returns true if reading must stop, because too many packets of [`Self::write_packets`] wait for the stream.
+    pub(super) const fn has_packet_backlog(&self) -> bool {
+        self.blocked && self.backlog_bytes > MQTT_BACKLOG_BYTES_MAX
     }
 
     /// Writes pending output, and polls for the next event.
@@ -259,6 +268,8 @@ impl<S: Transport> Pump<S> {
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Ready(Ok(())) | Poll::Pending => {}
         }
+
+        // Output that is left after `poll_write` means that the stream has stopped accepting data.
         let was_blocked = self.blocked;
         self.blocked = !self.out.is_empty();
         if self.blocked || was_blocked {
@@ -271,14 +282,9 @@ impl<S: Transport> Pump<S> {
             return Poll::Ready(Ok(Event::Retry));
         }
 
-        let owes_answers = |handle: &SessionHandle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now()));
         let read = match activity {
-            // The task wakes when the client has read some of these answers.
-            Activity::Reading | Activity::Working
-                if self.blocked && (self.owes_packets() || handle.is_some_and(owes_answers)) =>
-            {
-                self.wait(buffer)
-            }
+            // The task wakes when the client has read some of these responses.
+            Activity::Reading | Activity::Working if self.has_response_backlog(handle, clock) => self.wait(buffer),
             Activity::Reading => self.poll_read(cx, buffer),
             Activity::Waiting => self.wait(buffer),
             Activity::Working => return Poll::Ready(Ok(Event::More)),
@@ -288,6 +294,16 @@ impl<S: Transport> Pump<S> {
             Poll::Pending => self.polling.on_nothing(cx, clock),
         }
         read
+    }
+
+    /// Returns true if the stream is blocked, and so many responses wait for it that reading must stop.
+    #[inline]
+    fn has_response_backlog(&self, handle: Option<&SessionHandle>, clock: Clock) -> bool {
+        if !self.blocked {
+            return false;
+        }
+        self.has_packet_backlog()
+            || handle.is_some_and(|handle| handle.inbox().with(|lanes| lanes.owes_answers(clock.now())))
     }
 
     /// Reads nothing. Meanwhile a small buffer takes no more memory than its bytes.
@@ -306,6 +322,7 @@ impl<S: Transport> Pump<S> {
             buffer.on_no_input();
             return Poll::Pending;
         }
+
         let filled = buffer.poll_fill(cx, &mut self.stream);
         self.is_drained = matches!(filled, Poll::Pending | Poll::Ready(Filled { full: false, error: None, .. }));
         let Filled { read, full, error } = std::task::ready!(filled);
@@ -315,6 +332,7 @@ impl<S: Transport> Pump<S> {
                 None => Ok(Event::Closed),
             });
         }
+
         // The bytes before an error are processed first.
         self.failed = error;
         if full {
@@ -342,13 +360,14 @@ impl<S: Transport> Pump<S> {
                     return self.poll_flush(cx);
                 }
                 writes += 1;
+
                 let Some(handle) = handle else { return self.poll_flush(cx) };
                 let full_bytes = if self.is_large { LARGE_WRITE_BYTES } else { WRITE_BYTES };
                 let parts = &mut self.parts;
                 let drops = &mut self.drops;
                 let filled = handle.inbox().poll_drain(cx, |lanes| {
-                    // Data that cannot be written yet occupies memory, so take less if there is little room.
-                    let most = full_bytes.min(lanes.room() / WRITE_ROOM_PARTS);
+                    // Data that cannot be written yet occupies memory, so take less if capacity is low.
+                    let most = full_bytes.min(lanes.room() / WRITE_CAPACITY_DIVISOR);
                     let unfinished = lanes.unfinished_bytes();
                     let bytes = lanes.fill_parts(most, WRITE_PARTS, clock.now(), parts, drops);
                     (bytes > 0).then_some((most, unfinished, bytes))
@@ -375,7 +394,9 @@ impl<S: Transport> Pump<S> {
             }
             self.unflushed += written;
             self.consume(written);
+
             if self.out.is_empty() {
+                // A burst of many parts must not leave large allocations in an idle session.
                 if self.out.capacity() > KEEP_PARTS {
                     self.out = VecDeque::new();
                     self.parts = Vec::new();
@@ -394,6 +415,7 @@ impl<S: Transport> Pump<S> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, &slices)
     }
 
+    /// Flushes the stream. Returns `Pending` on success too, as [`Self::poll_write`] requires.
     fn poll_flush(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         if self.unflushed > 0 {
             std::task::ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
@@ -402,6 +424,7 @@ impl<S: Transport> Pump<S> {
         Poll::Pending
     }
 
+    /// Removes the first `written` bytes from the pending output.
     fn consume(&mut self, mut written: usize) {
         while written > 0
             && let Some(front) = self.out.front_mut()
@@ -426,7 +449,7 @@ impl<S: Transport> Pump<S> {
             learn(first.get(..read).unwrap_or_default());
             Ok::<_, io::Error>(())
         };
-        let _ = tokio::time::timeout(FIRST_BYTES, exchange).await;
+        let _ = tokio::time::timeout(FIRST_BYTES_TIMEOUT, exchange).await;
     }
 
     async fn write_out(&mut self) -> io::Result<()> {
@@ -452,8 +475,9 @@ impl<S: Transport> Pump<S> {
             self.write(last);
             self.write_out().await?;
             self.stream.shutdown().await?;
-            // If the client still sends data, the system would reset the connection before the client has read the last
-            // frame.
+
+            // Lingering close: if the client still sends data, the system would reset the connection before the client
+            // has read the last frame.
             let mut rest = vec![0; LINGER_READ_BYTES];
             while let Ok(Ok(1..)) = tokio::time::timeout(LINGER, self.stream.read(&mut rest)).await {}
             Ok::<_, std::io::Error>(())

@@ -1,4 +1,9 @@
 //! Read buffer of one client connection, for input that is not processed yet. Its size adapts to the client's traffic.
+//!
+//! An idle connection usually holds no memory. A read begins with [`FIRST_BYTES`], and the buffer grows to two batches
+//! when that is full. An operation that needs more gets one allocation for its whole length, which the session must
+//! reserve first. The buffer asks for that memory only after a full batch of the operation has arrived, so a client
+//! cannot claim memory by merely announcing a large message.
 
 use std::io;
 use std::pin::pin;
@@ -11,7 +16,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// Number of bytes to read before processing, for a client that sends much. Batches of 128 KiB save a tenth of the CPU
 /// time, but other tenants then wait longer behind a flood.
 const LARGE_BATCH_BYTES: usize = 64 * 1024;
-/// Number of bytes to read before processing, for any other client, and the minimum room for one read: one TLS record.
+/// Number of bytes to read before processing, for any other client, and the minimum free space for one read: one TLS
+/// record.
 const RECORD_BYTES: usize = 16 * 1024;
 /// Size of the buffer with which a read begins. Most reads find nothing or one small message, and the allocator caches
 /// this size.
@@ -25,7 +31,7 @@ pub(super) const LARGE_READ_BYTES: usize = 2 * LARGE_BATCH_BYTES + AHEAD_BYTES;
 #[derive(Debug)]
 pub(super) struct ReadBuffer {
     bytes: BytesMut,
-    /// Allocated memory in bytes.
+    /// Size of the allocation in bytes. `bytes.capacity()` cannot tell it, because that shrinks as input is consumed.
     allocated: usize,
     /// Known length of the first operation in bytes; 0 if there is none.
     needs: usize,
@@ -64,15 +70,15 @@ impl ReadBuffer {
     }
 
     /// Returns the size of the buffer, unless one operation needs more. A batch can exceed its size by the data that
-    /// the TLS layer decrypts at once. Without room for it, this data becomes a small batch of its own. In
+    /// the TLS layer decrypts at once. Without space for it, this data becomes a small batch of its own. In
     /// measurements, 80 KiB for a large batch caused 50 % more wakes.
-    const fn space(&self) -> usize {
+    const fn usual_size(&self) -> usize {
         2 * self.batch
     }
 
     /// Returns the memory that the buffer may use without a reservation: its usual size and one more TLS record.
-    const fn free(&self) -> usize {
-        self.space() + RECORD_BYTES
+    const fn unreserved_max(&self) -> usize {
+        self.usual_size() + RECORD_BYTES
     }
 
     /// Returns the unprocessed bytes.
@@ -86,7 +92,7 @@ impl ReadBuffer {
 
     /// Returns the number of bytes to charge: the reserved memory, or the bytes of a long incomplete operation.
     pub(super) fn held(&self) -> usize {
-        if self.allocated > self.free() {
+        if self.allocated > self.unreserved_max() {
             return self.allocated;
         }
         let rest = self.bytes.len();
@@ -98,11 +104,11 @@ impl ReadBuffer {
         self.bytes.advance(used);
         self.needs = needs;
         // Free the memory of a large message after its use.
-        if self.allocated > self.free() {
+        if self.allocated > self.unreserved_max() {
             let wanted = self.wanted();
             if self.is_empty() {
                 self.release();
-            } else if wanted <= self.free() && self.bytes.len() + RECORD_BYTES <= wanted {
+            } else if wanted <= self.unreserved_max() && self.bytes.len() + RECORD_BYTES <= wanted {
                 self.move_to(wanted);
             }
         }
@@ -110,9 +116,9 @@ impl ReadBuffer {
 
     /// Returns the memory to reserve before the next read, if the first operation is large: enough for the whole
     /// operation. One batch of it must have arrived.
-    pub(super) fn lacks(&self) -> Option<usize> {
+    pub(super) fn memory_needed(&self) -> Option<usize> {
         let wanted = self.wanted();
-        (wanted > self.free().max(self.allocated) && self.bytes.len() >= self.batch).then_some(wanted)
+        (wanted > self.unreserved_max().max(self.allocated) && self.bytes.len() >= self.batch).then_some(wanted)
     }
 
     /// Reads until the stream has no more data, a batch is full, or a large first operation is complete. Data that
@@ -140,11 +146,12 @@ impl ReadBuffer {
             let read = self.bytes.len() - before;
             let complete = self.needs > self.batch && before < self.needs && self.bytes.len() >= self.needs;
             // Small buffers must not grow beyond the memory that is set aside for them.
-            let is_full = self.batch == RECORD_BYTES && self.allocated <= self.free() && self.bytes.len() >= self.batch;
-            if read >= self.batch || (read > 0 && (is_full || complete || self.lacks().is_some())) {
+            let is_full =
+                self.batch == RECORD_BYTES && self.allocated <= self.unreserved_max() && self.bytes.len() >= self.batch;
+            if read >= self.batch || (read > 0 && (is_full || complete || self.memory_needed().is_some())) {
                 return Poll::Ready(Filled { read, full: true, error: None });
             }
-            self.make_room();
+            self.ensure_capacity();
             match pin!(stream.read_buf(&mut self.bytes)).poll(cx) {
                 Poll::Ready(Ok(1..)) => {}
                 // Process the bytes before the end first. The next read reports the end again.
@@ -156,12 +163,13 @@ impl ReadBuffer {
         }
     }
 
+    /// Returns the size that holds the first operation and one more TLS record, and at least the usual size.
     fn wanted(&self) -> usize {
-        self.space().max(self.needs.saturating_add(RECORD_BYTES))
+        self.usual_size().max(self.needs.saturating_add(RECORD_BYTES))
     }
 
-    /// Makes room for at least one record, once the first small buffer is full.
-    fn make_room(&mut self) {
+    /// Ensures free space for at least one record, once the first small buffer is full.
+    fn ensure_capacity(&mut self) {
         if self.allocated <= FIRST_BYTES {
             if self.is_empty() && !self.bytes.try_reclaim(FIRST_BYTES) {
                 self.move_to(FIRST_BYTES);
@@ -173,9 +181,10 @@ impl ReadBuffer {
         if self.bytes.capacity() - self.bytes.len() >= RECORD_BYTES || self.bytes.try_reclaim(RECORD_BYTES) {
             return;
         }
-        // More than `free` needs a reservation, which the session makes before it calls `move_to`.
+
+        // A larger buffer than `unreserved_max` needs a reservation, which the session makes before it calls `move_to`.
         let wanted = self.wanted();
-        let wanted = if wanted <= self.free() { wanted } else { self.space() };
+        let wanted = if wanted <= self.unreserved_max() { wanted } else { self.usual_size() };
         self.move_to(wanted.max(self.bytes.len() + RECORD_BYTES));
     }
 
@@ -263,10 +272,10 @@ mod tests {
                 }
             }
             buffer.consume(used, needs);
-            if let Some(wanted) = buffer.lacks() {
+            if let Some(wanted) = buffer.memory_needed() {
                 assert_eq!(wanted, needs + RECORD_BYTES, "all of it at once");
                 buffer.move_to(wanted);
-                assert!(buffer.lacks().is_none());
+                assert!(buffer.memory_needed().is_none());
             }
             assert!(buffer.bytes.capacity() <= buffer.allocated);
             most = most.max(buffer.allocated);
@@ -275,7 +284,11 @@ mod tests {
             }
         }
         assert!(rest.is_empty() && buffer.is_empty());
-        assert!(buffer.held() == 0 && buffer.allocated <= buffer.free(), "{} bytes are kept", buffer.allocated);
+        assert!(
+            buffer.held() == 0 && buffer.allocated <= buffer.unreserved_max(),
+            "{} bytes are kept",
+            buffer.allocated
+        );
         writing.await.unwrap();
         most
     }
@@ -296,12 +309,12 @@ mod tests {
     #[tokio::test]
     async fn small_operations_reserve_no_memory() {
         for buffer in buffers() {
-            let space = buffer.space();
+            let space = buffer.usual_size();
             assert!(read(buffer, &[300; 2_000], 50_000).await <= space);
         }
         let [small, large] = buffers();
-        let least = small.free();
-        let most = large.free();
+        let least = small.unreserved_max();
+        let most = large.unreserved_max();
         assert!(read(small, &[20_000, 5, 30_000, 5], 50_000).await <= least);
         assert!(read(large, &[70_000, 5, 90_000, 110_000, 5], 50_000).await <= most);
     }
@@ -355,16 +368,16 @@ mod tests {
     async fn little_of_a_large_operation_takes_little() {
         for mut buffer in buffers() {
             let batch = buffer.batch;
-            let space = buffer.space();
+            let space = buffer.usual_size();
             let (mut near, mut far) = tokio::io::duplex(1 << 20);
             near.write_all(&operation(1 << 20)[..batch - 1]).await.unwrap();
             poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
             buffer.consume(0, 1 << 20);
             let charged = if batch > RECORD_BYTES { batch - 1 } else { 0 };
-            assert_eq!((buffer.lacks(), buffer.allocated, buffer.held()), (None, space, charged));
+            assert_eq!((buffer.memory_needed(), buffer.allocated, buffer.held()), (None, space, charged));
             near.write_all(&[0; 2]).await.unwrap();
             poll_fn(|cx| buffer.poll_fill(cx, &mut far)).await;
-            assert_eq!(buffer.lacks(), Some((1 << 20) + RECORD_BYTES));
+            assert_eq!(buffer.memory_needed(), Some((1 << 20) + RECORD_BYTES));
             assert_eq!((buffer.allocated, buffer.held()), (space, batch + 1), "until it has been given more");
             buffer.move_to((1 << 20) + RECORD_BYTES);
             assert_eq!(buffer.held(), (1 << 20) + RECORD_BYTES);
@@ -384,7 +397,7 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let largest = sizes.iter().max().unwrap() + RECORD_BYTES;
             for buffer in buffers() {
-                let free = buffer.free();
+                let free = buffer.unreserved_max();
                 let most = runtime.block_on(read(buffer, &sizes, piece.max(sizes.iter().sum::<usize>() / 2_000)));
                 prop_assert!(most <= largest.max(free), "{most} for {sizes:?} in {piece}");
             }

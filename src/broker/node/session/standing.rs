@@ -18,7 +18,8 @@ pub(super) fn check(context: &Context, chain: &PeerChain, admitted: &Principal) 
     }
     context.trust().check_pause(principal.tenant())?;
     context.trust().check_region(&principal)?;
-    context.shared.tenant(principal.tenant().as_str()).map_or(Ok(()), |tenant| tenant.seal().check_read())
+    let Some(tenant) = context.shared.tenant(principal.tenant().as_str()) else { return Ok(()) };
+    tenant.seal().check_read()
 }
 
 /// Returns the kind of end for a device that [`check`] refuses. One that has only missed a routine rekey, or whose site
@@ -34,9 +35,12 @@ pub(super) fn end_of_device(context: &Context, chain: &PeerChain, admitted: &Pri
 
 /// Returns the time from which [`check`] fails without any change, because the certificate or the bundle has expired.
 pub(super) fn ends_at(context: &Context, principal: &Principal, now: Time) -> Time {
-    let dead = context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
-    let end = principal.not_after().map_or(dead, |not_after| not_after.0.min(dead));
-    let left = end.saturating_sub(unix_now().0).max(0).unsigned_abs();
+    let grace_end = context.trust().bundle().head().expires.0.saturating_add(BUNDLE_GRACE_SECONDS);
+    let end = match principal.not_after() {
+        Some(not_after) => not_after.0.min(grace_end),
+        None => grace_end,
+    };
+    let left_seconds = end.saturating_sub(unix_now().0).max(0).unsigned_abs();
     // Expiries have whole seconds, so one more second ensures that the check finds them over.
-    now.plus_millis(left.saturating_mul(1000).saturating_add(1000))
+    now.plus_millis(left_seconds.saturating_mul(1000).saturating_add(1000))
 }

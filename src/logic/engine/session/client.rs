@@ -4,6 +4,17 @@
 //! The state machine of each protocol (such as [`crate::session::native`]) turns bytes into calls of `Client`, and
 //! results into bytes. The *principal*, the authenticated identity, is fixed before the first byte, and the client
 //! cannot change it. A refusal is counted and logged here, once, and the session continues.
+//!
+//! A publish takes one of two paths:
+//!
+//! - The *fast path*, [`Client::offer_plain`], serves a plain message to a name that the session has used before. The
+//!   permit and the subscribers are cached, and the message is written into prepared frame templates.
+//! - The *general path*, [`Client::offer`], serves every message. It charges the rate limits, authorizes the name,
+//!   finds the subscribers, and collects the copies.
+//!
+//! The general path never blocks. If it cannot finish, it returns [`Unpublished::Wait`] or [`Unpublished::Later`], and
+//! the machine offers the same message again. `Client` remembers the charge and the progress, so the retry neither pays
+//! twice nor repeats a copy.
 
 use std::sync::Arc;
 
@@ -53,14 +64,14 @@ pub(crate) use identity::Identity;
 use publishing::Publishes;
 use quota::PublishQuota;
 
-/// Size of answers to a client after which its turn ends, in bytes: a client that does not read them must not cause
+/// Size of responses to a client after which its turn ends, in bytes: a client that does not read them must not cause
 /// many more.
 const TURN_REPLIES_BYTES_MAX: usize = 8 * 1024;
 
 /// Results of a session machine, which its caller must carry out.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Commands for the control half, in order. The caller must not read more of this session before they have taken
+    /// Commands for the control plane, in order. The caller must not read more of this session before they have taken
     /// effect.
     pub commands: Vec<Command>,
     /// Bytes for this client, to be sent before those of its lanes.
@@ -73,7 +84,8 @@ pub struct Effects {
     pub events: Vec<Event>,
     /// Log lines of permits, if they are enabled.
     pub allowances: Vec<String>,
-    /// True if the session must wait for room or for its rate. The caller must pass the unread input again later.
+    /// True if the session must wait for capacity or for its rate limit. The caller must pass the unread input again
+    /// later.
     pub waits: bool,
     /// Latest time at which the input must be passed again, if it is known.
     pub until: Option<Time>,
@@ -153,8 +165,8 @@ pub(crate) struct Outgoing<'m> {
 pub(crate) enum Unpublished<'m> {
     /// This name or reply subject was refused. The refusal is not counted or logged yet.
     Denied(&'m [u8], Deny),
-    /// The session must wait until the given time or, without one, for room in a reliable class. Then the caller must
-    /// try the same publish again, before any other operation of the session.
+    /// The session must wait until the given time or, without one, for capacity in a reliable class. Then the caller
+    /// must try the same publish again, before any other operation of the session.
     Wait(Option<Time>),
     /// The caller must try the same publish again, before any other operation of the session: when the commands in
     /// [`Effects::commands`] have taken effect or, if [`Effects::more`] is set, in the next turn.
@@ -192,12 +204,12 @@ pub(crate) struct Client {
     default_class: Class,
     cache: MatchCache<Resolution>,
     /// True if a wait was postponed to free lists of subscribers first. The next publish then waits.
-    owes_wait: bool,
-    /// Current publish, if its copies need more than one turn.
+    has_deferred_wait: bool,
+    /// Progress of the current publish, if it has paused or waits. Its resolution is the last entry of `cache`.
     begun: Option<Progress>,
     quota: PublishQuota,
     publishes: Publishes,
-    /// Made for the session's first pull or listener.
+    /// Created on the session's first pull or listener.
     puller: Option<Box<Puller>>,
     /// True once the puller knows that the session has ended.
     is_closed: bool,
@@ -226,7 +238,7 @@ impl Client {
             session: Arc::clone(&session),
             default_class,
             cache: MatchCache::new(account, lists, Some(session)),
-            owes_wait: false,
+            has_deferred_wait: false,
             begun: None,
             quota: PublishQuota::new(tenant, now),
             publishes: Publishes::new(accepted),
@@ -265,6 +277,7 @@ impl Client {
         let policy = identity.shared.policy();
         let principal = &identity.principal;
         effects.batch.work.add(policy.sink_work(text.len()));
+
         let unprefixed = text.strip_prefix(SENDER_PREFIX.as_bytes());
         let text = unprefixed.unwrap_or(text);
         let filter = match self.session.dialect() {
@@ -273,18 +286,23 @@ impl Client {
             _ => policy.translate(principal, None, text)?.filter(principal.tenant())?,
         };
         let filter = filter.with_sender(unprefixed.is_some());
+
+        // The queue groups of the broker's own components are closed to clients.
         let queue = queue.map(QueueGroup::parse).transpose()?;
-        if queue
-            .as_ref()
-            .is_some_and(|group| HomeGroup::of(group).is_some() || [push_group(), session_group()].contains(&group))
+        if let Some(group) = &queue
+            && (HomeGroup::of(group).is_some() || [push_group(), session_group()].contains(&group))
         {
             return Err(Deny::HomeOnly);
         }
+
         let permit = policy.authorize(principal, Read(filter))?;
         identity.log_allowance(Access::Read, text, permit.rule(), effects);
-        if let Some(tenant) = permit.tenant().filter(|_| permit.rule().is_observer()) {
+        if let Some(tenant) = permit.tenant()
+            && permit.rule().is_observer()
+        {
             tenant.counters().foreign_subscribed.add(1);
         }
+
         let session = Arc::clone(&self.session);
         effects.commands.push(Command::Subscribe { session, sid, tag: Box::from(tag), permit, queue, local_only });
         Ok(())
@@ -308,6 +326,7 @@ impl Client {
     ) -> bool {
         let shared = &identity.shared;
         let class = class.unwrap_or(self.default_class);
+        // A message must not overtake an unfinished publish or a pending command.
         if self.begun.is_some() || !effects.commands.is_empty() || effects.ends_turn() {
             return false;
         }
@@ -317,6 +336,7 @@ impl Client {
         if !Prepared::takes(body.payload) || sender::is_claimed(body.headers) {
             return false;
         }
+
         let tenant = &resolution.tenant;
         let class = resolution.class;
         let Body { headers, payload, .. } = body;
@@ -330,6 +350,7 @@ impl Client {
             return false;
         }
 
+        // The message is accepted. No step below can fail.
         effects.batch.work.add(WORK_OPERATION);
         effects.batch.work.add_bytes(bytes);
         let seq = self.publishes.number_next(class);
@@ -356,21 +377,26 @@ impl Client {
         now: Time,
         effects: &mut Effects,
     ) -> Result<Published, Unpublished<'m>> {
-        if std::mem::take(&mut self.owes_wait) {
+        if std::mem::take(&mut self.has_deferred_wait) {
             return Err(Unpublished::Wait(None));
         }
+
         self.pay(outgoing, now)?;
+
         // Only a new message waits for slow subscribers. One that has begun is completed.
         if self.begun.is_none()
             && let Some(until) = effects.batch.must_wait(&self.quota.tenant, now)
         {
             return Err(Unpublished::Wait(Some(until)));
         }
+
         let published = if Self::may_be_pull(outgoing) {
             self.publish_request(identity, outgoing, now, effects)
         } else {
             self.publish(identity, outgoing, true, now, effects)
         };
+
+        // A publish that will be retried keeps its charge.
         if !matches!(published, Err(Unpublished::Wait(_) | Unpublished::Later)) {
             self.done();
         }
@@ -442,7 +468,8 @@ impl Client {
         self.publishes.accepted.flush_counters();
         if self.settle(&mut effects.batch.work) {
             // A session that waits must not keep a list of subscribers that is not charged.
-            self.owes_wait = std::mem::take(&mut effects.waits);
+            self.has_deferred_wait = effects.waits;
+            effects.waits = false;
             effects.more = true;
         }
         self.quota.limiter.refund();

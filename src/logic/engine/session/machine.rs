@@ -1,5 +1,9 @@
 //! The trait that the state machine of each client protocol implements, so that one I/O loop in the broker can serve
 //! all protocols.
+//!
+//! A machine does no I/O and reads no clock (sans-I/O). The caller passes it input and the time, and carries out the
+//! [`Effects`] that it collects. The caller keeps the input that the machine has not consumed, and passes it again. So
+//! a machine can postpone an operation simply by not consuming it.
 
 use std::fmt;
 use std::sync::Arc;

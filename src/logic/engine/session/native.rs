@@ -73,6 +73,7 @@ pub struct NativeSession {
     identity: Identity,
     inbox_prefix: String,
     admission: Option<Arc<Admission>>,
+    /// `None` until the client has sent `Hello`. Until then, every other frame is a protocol error.
     client: Option<Client>,
     /// True if the client has asked for reports of delays.
     wants_transit: bool,
@@ -122,7 +123,7 @@ impl Machine for NativeSession {
     /// Stops before a data frame or a ping while commands are waiting, so that earlier subscriptions take effect first.
     fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, SessionEnd> {
         effects.begin(buffer.len());
-        let used = self.take(buffer, now, effects);
+        let used = self.process_frames(buffer, now, effects);
         if let Some(client) = &mut self.client {
             client.finish_input(effects);
         }
@@ -173,16 +174,21 @@ fn goodbye(code: &str, text: &str, grace_ms: u32, out: &mut BytesMut) {
 }
 
 impl NativeSession {
-    fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, SessionEnd> {
+    /// Processes frames until the input is incomplete, the turn ends or a frame must wait. Returns the number of bytes
+    /// consumed. A frame that must wait is not consumed, so the next call parses it again.
+    fn process_frames(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, SessionEnd> {
         let mut used = 0;
         loop {
             let limits = match self.client {
                 Some(_) => FrameLimits::open(self.identity.shared.max_payload_bytes),
                 None => FrameLimits::BEFORE_HELLO,
             };
-            while let Some(bytes) = self.take_plain(buffer.get(used..).unwrap_or_default(), &limits, now, effects) {
+
+            // Runs of plain publishes bypass the general parser.
+            while let Some(bytes) = self.try_fast_path(buffer.get(used..).unwrap_or_default(), &limits, now, effects) {
                 used += bytes;
             }
+
             let rest = buffer.get(used..).unwrap_or_default();
             match next_frame(rest, &limits) {
                 Ok(Next::Need(bytes)) => {
@@ -197,7 +203,9 @@ impl NativeSession {
                     effects.batch.work.add(WORK_OPERATION);
                     effects.batch.work.add_bytes(frame_bytes);
                     let control = Control::decode(kind, body, limits.control_bytes_max)?;
-                    if control.as_ref().is_some_and(|control| !self.may_take(control, now, effects)) {
+                    if let Some(control) = &control
+                        && !self.may_process(control, now, effects)
+                    {
                         return Ok(used);
                     }
                     match control {
@@ -208,6 +216,7 @@ impl NativeSession {
                     used += frame_bytes;
                 }
                 Ok(Next::Data { frame, frame_bytes }) => {
+                    // Earlier subscriptions must take effect before a publish is routed.
                     if !effects.commands.is_empty() {
                         return Ok(used);
                     }
@@ -228,7 +237,7 @@ impl NativeSession {
 
     /// Processes a publish at the front of `rest` if its copies are prepared. Returns its length in bytes.
     #[inline]
-    fn take_plain(&mut self, rest: &[u8], limits: &FrameLimits, now: Time, effects: &mut Effects) -> Option<usize> {
+    fn try_fast_path(&mut self, rest: &[u8], limits: &FrameLimits, now: Time, effects: &mut Effects) -> Option<usize> {
         let client = self.client.as_mut()?;
         let PlainPublish { class, name, headers, payload, frame_bytes } = PlainPublish::split(rest, limits)?;
         let body = Body { headers, payload, nats_tail: b"" };
@@ -241,7 +250,8 @@ impl NativeSession {
             self.reports_input_at = None;
             return;
         }
-        if self.reports_input_at.take_if(|time| *time <= now).is_some() {
+        if self.reports_input_at.is_some_and(|time| time <= now) {
+            self.reports_input_at = None;
             append(&mut effects.replies, &Pong { token: PONG_IN_TRANSIT }.into());
         }
         self.reports_input_at.get_or_insert(now.plus_millis(transit::REPEAT_MS));
@@ -249,7 +259,10 @@ impl NativeSession {
 
     /// Tells a client that messages for which it may be waiting are delayed between brokers.
     fn report_transit(&self, now: Time, effects: &mut Effects) {
-        let Some(client) = self.client.as_ref().filter(|_| self.wants_transit) else { return };
+        if !self.wants_transit {
+            return;
+        }
+        let Some(client) = &self.client else { return };
         if client.has_delayed_store(&self.identity, now, effects) {
             append(&mut effects.replies, &Pong { token: PONG_IN_TRANSIT }.into());
         } else if self.identity.shared.transit.has_outbound(client.tenant().key(), now) {
@@ -268,7 +281,7 @@ impl NativeSession {
 
     /// Returns false if a frame must be repeated later. This applies to commands above the session's rate limit, and to
     /// a ping while earlier commands are waiting.
-    fn may_take(&mut self, control: &Control, now: Time, effects: &mut Effects) -> bool {
+    fn may_process(&mut self, control: &Control, now: Time, effects: &mut Effects) -> bool {
         let Some(client) = &mut self.client else { return true };
         match control {
             Control::Ping(_) if !effects.commands.is_empty() => false,
@@ -312,11 +325,15 @@ impl NativeSession {
             client.admit_by(admission);
             client.handle().mark_http();
         }
+
         let features = hello.features & (FEATURE_UNREACHED | FEATURE_TRANSIT);
         self.wants_transit = features & FEATURE_TRANSIT != 0;
-        if let Some(session) = self.handle().filter(|_| features & FEATURE_UNREACHED != 0) {
+        if let Some(session) = self.handle()
+            && features & FEATURE_UNREACHED != 0
+        {
             session.tell_of_cuts();
         }
+
         let shared = &self.identity.shared;
         let principal = &self.identity.principal;
         let welcome = Welcome {
@@ -365,7 +382,7 @@ impl NativeSession {
         };
         let id = frame.seq.unwrap_or(0);
         match client.offer(&self.identity, &outgoing, now, effects) {
-            Ok(published) => answer(frame, published, client.handle(), effects),
+            Ok(published) => write_response(frame, published, client.handle(), effects),
             Err(Unpublished::Wait(until)) => {
                 effects.wait(until);
                 return Ok(false);
@@ -415,7 +432,8 @@ struct Operation<'o> {
     id: u64,
 }
 
-fn answer(frame: &DataFrame<'_>, published: Published, session: &SessionHandle, effects: &mut Effects) {
+/// Appends the responses to an accepted publish: its acknowledgement, and the notice that it has no responders.
+fn write_response(frame: &DataFrame<'_>, published: Published, session: &SessionHandle, effects: &mut Effects) {
     // In `live` and `tele`, only the copy for a home is acknowledged, but the client cannot know which messages have
     // one.
     let is_acknowledged = published.class.is_reliable() || (session.hears_of_cuts() && frame.reply.is_empty());
@@ -442,7 +460,7 @@ const KEPT_REPLIES_BYTES: usize = 1024;
 /// and must not hold a larger buffer.
 #[must_use]
 pub fn take_replies(effects: &mut Effects) -> Option<Bytes> {
-    let replies = (!effects.replies.is_empty()).then(|| Bytes::copy_from_slice(&effects.replies));
+    let replies = if effects.replies.is_empty() { None } else { Some(Bytes::copy_from_slice(&effects.replies)) };
     if effects.replies.capacity() > KEPT_REPLIES_BYTES {
         effects.replies = BytesMut::new();
     }

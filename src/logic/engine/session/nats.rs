@@ -87,9 +87,10 @@ pub struct NatsSession {
     tls_first: bool,
     /// True if the client has the addresses of other brokers, or there are none.
     has_broker_urls: bool,
+    /// `None` until the client has sent CONNECT.
     client: Option<Client>,
     options: ConnectOptions,
-    /// True if the client's library can refuse an answer with a key that nats-server does not have.
+    /// True if the client's library can refuse a response with a key that nats-server does not have.
     refuses_added_keys: bool,
     /// Subscription numbers by the client's ids. Not a hash table, because its growth would stop the session for
     /// milliseconds.
@@ -185,6 +186,7 @@ impl NatsSession {
         } else {
             client.subscribe(&self.identity, text, queue_name, self.next_sid, sid, is_inbox, effects)
         };
+
         match asked {
             Ok(()) => {
                 self.subscriptions.insert(Box::from(sid), self.next_sid);
@@ -237,6 +239,7 @@ impl NatsSession {
             self.ok(effects);
             return true;
         }
+
         let invalid = self.options.pedantic && has_wildcard(subject);
         let class = class_of(outgoing.headers);
         let Some(client) = &mut self.client else { return true };
@@ -247,11 +250,15 @@ impl NatsSession {
                 client.offer_near(&self.identity, &outgoing, now, effects)
             }
             // An invalid publish also takes tokens from the rate limiter.
-            Err(reason) => client.pay(&outgoing, now).and_then(|()| {
-                client.done();
-                Err(Unpublished::Denied(subject, reason))
-            }),
+            Err(reason) => match client.pay(&outgoing, now) {
+                Ok(()) => {
+                    client.done();
+                    Err(Unpublished::Denied(subject, reason))
+                }
+                Err(unpaid) => Err(unpaid),
+            },
         };
+
         match published {
             Ok(published) => {
                 self.ok(effects);
@@ -322,11 +329,11 @@ impl NatsSession {
         }
     }
 
-    /// Sends an answer to the client, behind the messages that its earlier publishes have caused.
+    /// Sends a response to the client, behind the messages that its earlier publishes have caused.
     fn answer(&self, class: Class, answer: Bytes, now: Time, effects: &mut Effects) {
         let Some(client) = &self.client else { return };
         effects.flush(&self.identity.shared, now);
-        // If the answers overflow, the session's task closes the session.
+        // If the responses overflow, the session's task closes the session.
         let _ = client.handle().inbox().push_batch(|lanes| lanes.push_answer(class, answer, now));
     }
 
@@ -391,7 +398,7 @@ impl Machine for NatsSession {
     fn on_bytes(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, NatsError> {
         effects.begin(buffer.len());
         self.forget_ended();
-        let used = self.take(buffer, now, effects);
+        let used = self.process_ops(buffer, now, effects);
         if let Some(client) = &mut self.client {
             client.finish_input(effects);
         }
@@ -444,16 +451,21 @@ impl Machine for NatsSession {
 }
 
 impl NatsSession {
-    fn take(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, NatsError> {
+    /// Processes operations until the input is incomplete, the turn ends or an operation must wait. Returns the number
+    /// of bytes consumed. An operation that must wait is not consumed, so the next call parses it again.
+    fn process_ops(&mut self, buffer: &[u8], now: Time, effects: &mut Effects) -> Result<usize, NatsError> {
         let mut used = 0;
         loop {
             let limits = match self.client {
                 Some(_) => NatsLimits::open(self.identity.shared.max_payload_bytes, self.options.headers),
                 None => NatsLimits::BEFORE_CONNECT,
             };
-            while let Some(bytes) = self.take_plain(buffer.get(used..).unwrap_or_default(), &limits, now, effects) {
+
+            // Runs of plain publishes bypass the general parser.
+            while let Some(bytes) = self.try_fast_path(buffer.get(used..).unwrap_or_default(), &limits, now, effects) {
                 used += bytes;
             }
+
             let rest = buffer.get(used..).unwrap_or_default();
             match next_op(rest, &limits) {
                 Ok(Next::Need(bytes)) => {
@@ -466,7 +478,8 @@ impl NatsSession {
                 }
                 Ok(Next::Op { op, bytes }) => {
                     // A client that flushes may pass its inbox on next, in the payload of a message.
-                    if matches!(op, Op::Ping) && std::mem::take(&mut self.has_new_inbox) {
+                    if matches!(op, Op::Ping) && self.has_new_inbox {
+                        self.has_new_inbox = false;
                         effects.commands.push(Command::AnnounceInboxes { session: self.identity.id });
                     }
                     // Earlier subscriptions must take effect before a publish is routed or a ping is answered.
@@ -475,9 +488,13 @@ impl NatsSession {
                         return Ok(used);
                     }
                     let pays = matches!(op, Op::Sub { .. } | Op::Unsub { .. } | Op::Ping);
-                    if pays && self.client.as_mut().is_some_and(|client| !client.may_command(now, effects)) {
+                    if pays
+                        && let Some(client) = &mut self.client
+                        && !client.may_command(now, effects)
+                    {
                         return Ok(used);
                     }
+
                     effects.batch.work.add(work_of(&op));
                     effects.batch.work.add_bytes(bytes);
                     if !self.on_op(op, now, effects)? {
@@ -500,10 +517,10 @@ impl NatsSession {
         }
     }
 
-    /// Processes a publish at the front of `rest` if it needs no answer and its copies are prepared. Returns its length
-    /// in bytes.
+    /// Processes a publish at the front of `rest` if it needs no response and its copies are prepared. Returns its
+    /// length in bytes.
     #[inline]
-    fn take_plain(&mut self, rest: &[u8], limits: &NatsLimits, now: Time, effects: &mut Effects) -> Option<usize> {
+    fn try_fast_path(&mut self, rest: &[u8], limits: &NatsLimits, now: Time, effects: &mut Effects) -> Option<usize> {
         let client = self.client.as_mut()?;
         if self.options.verbose || self.options.pedantic {
             return None;
@@ -530,6 +547,7 @@ const fn work_of(op: &Op<'_>) -> u32 {
     }
 }
 
+/// Returns the class that the headers select, or `None` if they select none.
 fn class_of(headers: &[u8]) -> Result<Option<Class>, Deny> {
     if headers.is_empty() {
         return Ok(None);

@@ -45,7 +45,8 @@ impl Listed {
 
     fn resize(&mut self, bytes: usize) {
         self.handle.meter().reserve(bytes);
-        self.handle.meter().release(std::mem::replace(&mut self.bytes, bytes));
+        self.handle.meter().release(self.bytes);
+        self.bytes = bytes;
     }
 }
 
@@ -87,12 +88,12 @@ impl Remainder {
     /// Runs until the session has ended or has passed to a new connection.
     pub(super) async fn run(mut self: Box<Self>) {
         let clock = self.context.clock;
-        let mut looks_at = clock.now();
-        let mut alarms = Alarms::new(clock, self.context.changes.subscribe(), looks_at);
+        let mut check_at = clock.now();
+        let mut alarms = Alarms::new(clock, self.context.changes.subscribe(), check_at);
         loop {
             let now = clock.now();
-            if now >= looks_at {
-                looks_at = self.look(now);
+            if now >= check_at {
+                check_at = self.check_timers(now);
             }
             self.park(now);
             self.work(now).await;
@@ -100,13 +101,13 @@ impl Remainder {
                 break;
             }
             turns::pause().await;
-            alarms.wake_at(self.machine.wakes_at().map_or(looks_at, |at| at.min(looks_at)));
+            alarms.wake_at(self.machine.wakes_at().map_or(check_at, |at| at.min(check_at)));
             let alarm = poll_fn(|cx| match alarms.poll(cx) {
                 Poll::Ready(event) => Poll::Ready(Some(event)),
                 Poll::Pending => self.machine.poll_work(cx, false).map(|()| None),
             });
             if matches!(alarm.await, Some(Event::Changed)) {
-                looks_at = now;
+                check_at = now;
             }
         }
         while self.machine.forget(&mut Work::default()) {
@@ -116,7 +117,7 @@ impl Remainder {
 
     /// Ends the session if its client is no longer admitted, or if the node shuts down. Returns the time of the next
     /// check.
-    fn look(&mut self, now: Time) -> Time {
+    fn check_timers(&mut self, now: Time) -> Time {
         let latest = now.plus_millis(u64::from(MQTT_PARKED_SECONDS_MAX) * 1_000);
         if standing::check(&self.context, &self.chain, self.machine.principal()).is_err() {
             self.machine.part(standing::end_of_device(&self.context, &self.chain, self.machine.principal()), now);
@@ -128,10 +129,14 @@ impl Remainder {
         latest.min(standing::ends_at(&self.context, self.machine.principal(), now))
     }
 
-    /// Gives a persistent session a place among the parked ones. Without one, the session ends.
+    /// Gives a persistent session a slot among the parked ones. Without one, the session ends.
     fn park(&mut self, now: Time) {
         let Reservation::Connection(presence) = &self.reservation else { return };
-        let Some(handle) = self.machine.handle().filter(|_| self.machine.is_parked()) else { return };
+        let Some(handle) = self.machine.handle() else { return };
+        if !self.machine.is_parked() {
+            return;
+        }
+
         let Some(ticket) = self.context.clients.parking.enter(&presence.tenant, self.machine.principal()) else {
             presence.tenant.counters().deny(Access::Read, Deny::Limit);
             presence.tenant.note_refused(self.machine.principal(), Deny::Limit, false, now);
@@ -142,11 +147,11 @@ impl Remainder {
             return self.machine.part(DisconnectKind::Shutdown, now);
         };
         // A client may have resumed the session, and have left before it was accepted.
-        let list = || {
+        let listed = self.listed.get_or_insert_with(|| {
             presence::list(&self.context, handle, 0);
             Listed::new(&self.context, presence.tenant.key(), handle, 0)
-        };
-        self.listed.get_or_insert_with(list).resize(MQTT_PARKED_RESERVED_BYTES);
+        });
+        listed.resize(MQTT_PARKED_RESERVED_BYTES);
         self.reservation = Reservation::Parked { _ticket: ticket };
     }
 

@@ -37,14 +37,14 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
         context.clone(),
         super::ConnectionSource::Port(listener),
         handshakes.clone(),
-        move |context, stream, place| handshake(context, acceptor.clone(), stream, place),
+        move |context, stream, slot| handshake(context, acceptor.clone(), stream, slot),
     ));
     Ok(())
 }
 
-async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, Some(ALPN_HTTP)).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, Some(ALPN_HTTP)).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let Some(tenant) = context.shared.tenant(principal.tenant().as_str()) else { return };
     stream.enlarge(false);
@@ -53,7 +53,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     let owner = Owner::Client(principal.owner_hash());
     let (refusing, client, clock) = (Arc::clone(&tenant), principal.clone(), context.clock);
     let admission = Arc::new(Admission::default());
-    let machine = native(&context, principal, &place).for_http(Arc::clone(&admission));
+    let machine = native(&context, principal, &slot).for_http(Arc::clone(&admission));
     let config = context.config.clone();
     let (shared, key, id) = (Arc::clone(&context.shared), tenant.key(), machine.id());
     let has_stalled = Arc::new(AtomicBool::new(false));
@@ -73,6 +73,7 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
         has_stalled: Arc::clone(&has_stalled),
         leaving: context.lame_duck.clone(),
     };
+
     let (near, far) = tokio::io::duplex(HTTP_PIPE_BYTES);
     let (serving, served) = oneshot::channel();
     let requests = async {
@@ -82,15 +83,15 @@ async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, p
     };
     let now = context.clock.now();
     let pipe = Pipe { stream: far, served, has_stalled };
-    let session = session::run(context, pipe, machine, chain, place, now, HTTP_RESERVED_BYTES);
-    // Only the session ends.
+    let session = session::run(context, pipe, machine, chain, slot, now, HTTP_RESERVED_BYTES);
+    // The future `requests` never completes, so this returns when the session ends.
     _ = glocal_http::side_by_side(pin!(requests), pin!(session)).await;
 }
 
 /// The session's end of the pipe.
 struct Pipe {
     stream: DuplexStream,
-    /// Closed when the last answer is written.
+    /// Closed when the last response is written.
     served: oneshot::Receiver<()>,
     has_stalled: Arc<AtomicBool>,
 }
@@ -133,8 +134,8 @@ impl AsyncWrite for Pipe {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Also waits until the last HTTP answer is written. That answer thus gets the time that a session has for its last
-    /// frames, and no more.
+    /// Also waits until the last HTTP response is written. That response thus gets the time that a session has for its
+    /// last frames, and no more.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
         Pin::new(&mut self.served).poll(cx).map(|_| Ok(()))

@@ -30,29 +30,29 @@ pub(crate) fn start(context: &Context, listener: TcpListener, handshakes: &Hands
     let strict = acceptor(OldestTls::V13)?;
     let with_tls12 = acceptor(OldestTls::V12)?;
     let without_ems = acceptor(OldestTls::V12WithoutEms)?;
-    let serve = move |context: Context, stream, place| {
+    let serve = move |context: Context, stream, slot| {
         let config = context.config();
         let acceptor = match (config.mqtt_tls12, config.mqtt_tls12_without_ems) {
             (false, _) => &strict,
             (true, false) => &with_tls12,
             (true, true) => &without_ems,
         };
-        handshake(context, acceptor.clone(), stream, place)
+        handshake(context, acceptor.clone(), stream, slot)
     };
     context.tasks.spawn(accept(context.clone(), ConnectionSource::Port(listener), handshakes.clone(), serve));
     Ok(())
 }
 
-async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, place: Box<HandshakeSlot>) {
+async fn handshake(context: Context, acceptor: TlsAcceptor, stream: TcpStream, slot: Box<HandshakeSlot>) {
     // An MQTT broker cannot ping, and a client may turn its keep-alive off. If this call fails, only the loss of such a
     // client goes undetected.
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_PROBE_AFTER));
     let timeout = Duration::from_millis(MQTT_HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
     let parked_sessions = Arc::clone(&context.clients.parking.parked_sessions);
     let machine =
-        MqttSession::new(Arc::clone(&context.shared), parked_sessions, principal, rand_u64(), Some(place.remote()));
+        MqttSession::new(Arc::clone(&context.shared), parked_sessions, principal, rand_u64(), Some(slot.remote()));
     let stream = SmallRecords::new(stream, context.config().mqtt_record_bytes);
-    device::run(context, stream, machine, chain, place).await;
+    device::run(context, stream, machine, chain, slot).await;
 }

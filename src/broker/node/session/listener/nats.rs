@@ -38,13 +38,13 @@ pub(crate) async fn serve(
 ) {
     let acceptor = TlsAcceptor::from(tls);
     let listening = Arc::new(listening);
-    accept(context, super::ConnectionSource::Port(listener), handshakes, |context, stream, place| {
+    accept(context, super::ConnectionSource::Port(listener), handshakes, |context, stream, slot| {
         let acceptor = acceptor.clone();
         let listening = Arc::clone(&listening);
         async move {
             match carrier {
-                Carrier::Tcp => handshake(context, acceptor, listening, stream, place).await,
-                Carrier::WebSocket => nats_ws::handshake(context, acceptor, listening, stream, place).await,
+                Carrier::Tcp => handshake(context, acceptor, listening, stream, slot).await,
+                Carrier::WebSocket => nats_ws::handshake(context, acceptor, listening, stream, slot).await,
             }
         }
     })
@@ -56,21 +56,21 @@ async fn handshake(
     acceptor: TlsAcceptor,
     listening: Arc<Listening>,
     mut stream: TcpStream,
-    place: Box<HandshakeSlot>,
+    slot: Box<HandshakeSlot>,
 ) {
-    let remote = place.remote();
+    let remote = slot.remote();
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
     let wait = Duration::from_millis(context.config().nats_tls_first_ms);
-    let begun = place.step(wait + timeout, begin(&mut stream, wait, &info)).await;
-    let Some(tls_first) = completed(&context, &place, begun) else { return };
-    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
+    let begun = slot.step(wait + timeout, begin(&mut stream, wait, &info)).await;
+    let Some(tls_first) = completed(&context, &slot, begun) else { return };
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
     let Some((stream, chain, principal)) = client else { return };
     let shared = Arc::clone(&context.shared);
     let now = context.clock.now();
     let info = with_connect_urls(&context, info, &principal, Carrier::Tcp);
     let machine = NatsSession::new(shared, principal, info, tls_first, Some(remote));
-    session::run(context, stream, machine, chain, place, now, 0).await;
+    session::run(context, stream, machine, chain, slot, now, 0).await;
 }
 
 /// Runs the session of a client of `glocal proxy`. That client knows neither TLS nor other brokers.
@@ -79,15 +79,15 @@ pub(super) async fn serve_proxy(
     stream: TlsStream,
     chain: PeerChain,
     principal: Arc<Principal>,
-    place: Box<HandshakeSlot>,
+    slot: Box<HandshakeSlot>,
 ) {
-    let remote = place.remote();
+    let remote = slot.remote();
     let listening = Listening { host: String::new(), port: 0 };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = ServerInfo { tls_required: false, tls_verify: false, ..info };
     let machine = NatsSession::new(Arc::clone(&context.shared), principal, info, true, Some(remote));
     let now = context.clock.now();
-    session::run(context, stream, machine, chain, place, now, 0).await;
+    session::run(context, stream, machine, chain, slot, now, 0).await;
 }
 
 /// Waits for the first byte of TLS. Sends INFO in clear text if no byte arrives within `wait`. Returns true if the

@@ -30,21 +30,21 @@ pub(super) async fn handshake(
     acceptor: TlsAcceptor,
     listening: Arc<Listening>,
     stream: TcpStream,
-    place: Box<HandshakeSlot>,
+    slot: Box<HandshakeSlot>,
 ) {
-    let remote = place.remote();
+    let remote = slot.remote();
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let client = tls_handshake(&context, &acceptor, stream, &place, timeout, None).await;
+    let client = tls_handshake(&context, &acceptor, stream, &slot, timeout, None).await;
     let Some((mut stream, chain, principal)) = client else { return };
     let upgrade =
         Box::pin(websocket::accept(&mut stream, NATS, |caller| check_origin(&context, &principal, caller.origins)));
-    let Some(()) = completed(&context, &place, place.step(timeout, upgrade).await) else { return };
+    let Some(()) = completed(&context, &slot, slot.step(timeout, upgrade).await) else { return };
     let info = info(&context.shared, &listening, rand_u64(), &remote.ip().to_string());
     let info = with_connect_urls(&context, info, &principal, Carrier::WebSocket);
     let shared = Arc::clone(&context.shared);
     let now = context.clock.now();
     let machine = NatsSession::new(shared, principal, info, true, Some(remote));
-    session::run(context, Frames::new(stream), machine, chain, place, now, 0).await;
+    session::run(context, Frames::new(stream), machine, chain, slot, now, 0).await;
 }
 
 /// Returns false for requests from pages whose origin is not in the configuration.

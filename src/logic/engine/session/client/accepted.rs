@@ -18,11 +18,12 @@ pub(super) struct Accepted {
     client: u64,
     /// See [`glocal_core::outcome::FailingPublishers::note_accepted`].
     seen_runs: u64,
-    of: Option<(Arc<Tenant>, Class)>,
+    /// Tenant and class to which all the counts below belong. It is set whenever `messages` is not zero.
+    target: Option<(Arc<Tenant>, Class)>,
     messages: u64,
     bytes: u64,
     unmatched: u64,
-    /// Those of the publishes that do not count in the usage.
+    /// Publishes that do not count in the usage. They never exceed `messages` and `bytes`, which include them.
     exempt: Volume,
 }
 
@@ -34,7 +35,7 @@ impl Accepted {
             meter,
             client,
             seen_runs: 0,
-            of: None,
+            target: None,
             messages: 0,
             bytes: 0,
             unmatched: 0,
@@ -45,10 +46,11 @@ impl Accepted {
     /// Counts one publish.
     #[inline(always)]
     pub(super) fn add(&mut self, tenant: &Arc<Tenant>, class: Class, bytes: usize, matched: bool) {
-        let same = self.of.as_ref().is_some_and(|(last, of)| Arc::ptr_eq(last, tenant) && *of == class);
+        let same =
+            self.target.as_ref().is_some_and(|(last, last_class)| Arc::ptr_eq(last, tenant) && *last_class == class);
         if !same {
             self.flush_counters();
-            self.of = Some((Arc::clone(tenant), class));
+            self.target = Some((Arc::clone(tenant), class));
         }
         self.messages += 1;
         self.bytes += bytes as u64;
@@ -65,11 +67,13 @@ impl Accepted {
         if self.messages == 0 {
             return;
         }
-        let Some((tenant, class)) = &self.of else { return };
+        let Some((tenant, class)) = &self.target else { return };
         let counters = tenant.counters().class(*class);
         let exempt = std::mem::take(&mut self.exempt);
         self.own.usage().accept(Volume { messages: self.messages - exempt.messages, bytes: self.bytes - exempt.bytes });
-        if let Some(lines) = self.own.lines_so_far().filter(|_| self.messages > exempt.messages) {
+        if let Some(lines) = self.own.lines_so_far()
+            && self.messages > exempt.messages
+        {
             lines.publishers.note_accepted(self.client, &mut self.seen_runs);
         }
         if self.own.key() != tenant.key() {

@@ -3,6 +3,9 @@
 //!
 //! A decision holds for one policy epoch and one generation of its tenant's table. Its key is the class and the name,
 //! byte for byte as the client wrote it.
+//!
+//! Invalidation is lazy. Each lookup compares the entry's epoch and generation with the current ones, so a change of
+//! the policy or the table does not have to visit the sessions.
 
 use std::sync::Arc;
 
@@ -38,7 +41,7 @@ pub(crate) struct Resolution {
     pub(super) tenant: Arc<Tenant>,
     /// Rule of the policy that permits it.
     pub(super) rule: Rule,
-    /// True if a grant gives the session's requests an answer.
+    /// True if a grant gives the session's requests a response.
     pub(super) takes_calls: bool,
     pub(super) class: Class,
     pub(super) name: OwnedName,
@@ -101,6 +104,7 @@ impl Resolution {
             is_guest && tenant.section().request_grant(permit.principal().tenant(), name.name()).is_some();
         let is_granted = is_guest || answer::is_granted(tenant, name.name().as_str());
         let tenant = Arc::clone(if is_granted { tenant.granted() } else { tenant });
+
         let home = HomeCopy::of(shared, &tenant, destination.raw(), &found);
         let home = home.filter(|home| match home.group {
             HomeGroup::Serves => true,
@@ -116,8 +120,8 @@ impl Resolution {
             shared.far_topics.note(&tenant, &shared.node, destination.raw(), &found);
         }
         if home.is_some_and(|home| home.is_for_own_site()) {
-            // The home counts as a broker with subscribers as soon as it has a stream. So each message of a cut would
-            // count as lost.
+            // The home counts as a broker with subscribers as soon as it has a stream. So each message during an
+            // outage would count as lost.
             found.forget_presumed();
         }
         Self {
@@ -135,6 +139,7 @@ impl Resolution {
         }
     }
 
+    /// Returns true if the policy, the table and any prepared copies are still current.
     #[inline]
     fn holds(&self, shared: &Shared) -> bool {
         self.epoch == shared.policy_epoch()
@@ -249,7 +254,10 @@ impl MatchCache<Resolution> {
             return None;
         }
         if let Copies::Unknown = resolution.copies {
-            resolution.copies = resolution.prepare(shared, sender, own).map_or(Copies::PerMessage, Copies::Prepared);
+            resolution.copies = match resolution.prepare(shared, sender, own) {
+                Some(prepared) => Copies::Prepared(prepared),
+                None => Copies::PerMessage,
+            };
         }
         match &resolution.copies {
             Copies::Prepared(prepared) => Some((resolution, prepared)),

@@ -101,9 +101,10 @@ impl Identity {
         let class = outgoing.class.unwrap_or(Class::Live);
         let destination = Destination::qualify(self.principal.tenant(), class, outgoing.name)?;
         let permit = policy.authorize(&self.principal, Write(destination))?;
-        match permit.tenant().filter(|_| !outgoing.reply.is_empty()) {
-            Some(tenant) => policy.check_reply(&self.principal, tenant, permit.rule(), class, outgoing.reply),
-            None => Ok(()),
+        if outgoing.reply.is_empty() {
+            return Ok(());
         }
+        let Some(tenant) = permit.tenant() else { return Ok(()) };
+        policy.check_reply(&self.principal, tenant, permit.rule(), class, outgoing.reply)
     }
 }

@@ -45,9 +45,9 @@ impl Identity {
         let section = self.tenant().map(|tenant| tenant.section());
         let owner_only =
             section.is_some_and(|section| section.owner_only_replies || section.keeps_to_own(&self.principal));
-        match self.principal.named().filter(|_| owner_only) {
-            Some((region, agent)) => format!("_INBOX.{region}.{agent}."),
-            None => format!("_INBOX.{random:016x}."),
+        match self.principal.named() {
+            Some((region, agent)) if owner_only => format!("_INBOX.{region}.{agent}."),
+            _ => format!("_INBOX.{random:016x}."),
         }
     }
 
@@ -63,19 +63,22 @@ impl Identity {
                 publishers.note_refused(client.owner_hash(), || client.short_name(), name, reason, epoch, now);
             }
         }
+
         let line = DenyLine { access, destination: name, principal: &self.principal, reason };
         if let Some(line) = tenant.as_ref().and_then(|tenant| line.within_limit(tenant, now)) {
             effects.denials.push(line);
             let access = if access == Access::Read { "read" } else { "write" };
             effects.events.push(Event::Denied { access, subject: Escaped(name).to_string(), code: reason.code() });
         }
+
         let text = reason.text(self.principal.tenant().as_str());
-        let tenant = tenant.filter(|_| reason == Deny::NotInAllowList);
-        let write = access == Access::Write;
-        match tenant.and_then(|tenant| tenant.section().explain_refusal(&self.principal, write, name)) {
-            Some(explanation) => format!("{text}; {explanation}"),
-            None => text,
+        if reason == Deny::NotInAllowList
+            && let Some(tenant) = tenant
+            && let Some(explanation) = tenant.section().explain_refusal(&self.principal, access == Access::Write, name)
+        {
+            return format!("{text}; {explanation}");
         }
+        text
     }
 
     pub(super) fn log_allowance(&self, access: Access, name: &[u8], rule: &Rule, effects: &mut Effects) {

@@ -34,15 +34,17 @@ use crate::message::matches::{MatchCache, Pause};
 use crate::message::queued::Copies;
 use crate::message::sender::Sender;
 
-/// Interval at which a publisher looks whether its site has read the subjects of its streams, in milliseconds.
+/// Interval at which a publisher checks whether its site has read the subjects of its streams, in milliseconds.
 const SITE_OPENING_RETRY_MS: u64 = 10;
 
 /// State that a session keeps from one publish to the next. It is apart from the cache, from which each step borrows
 /// its resolution.
 #[derive(Debug)]
 pub(super) struct Publishes {
+    /// Last sequence number in each class, by [`Class::index`]. It is 0 before the first message.
     pub(super) seqs: [u64; 4],
-    /// Time since which a publish waits for room.
+    /// Time since which publishes wait for capacity. Only a completed publish of the general path clears it. So after
+    /// one timeout, further publishes to a full queue are refused at once.
     pub(super) waiting: Option<Time>,
     pub(super) accepted: Accepted,
     /// Tenants for which this session is announced as a publisher.
@@ -51,9 +53,9 @@ pub(super) struct Publishes {
     pub(super) announced_last: Option<TenantKey>,
     /// True once the session has replied to an inbox at another broker.
     has_replied: bool,
-    /// Made for the first publish without a number that misses a broker.
+    /// Created on the first publish without a number that misses a broker.
     pub(super) pending_notices: Option<Box<PendingNotices>>,
-    /// Made for the first request under a grant.
+    /// Created on the first request under a grant.
     caller: Option<Box<Caller>>,
     /// Other brokers whose stores have got messages of this session.
     stores: BTreeSet<BrokerIndex>,
@@ -66,7 +68,7 @@ struct Attempt<'a, 'm> {
     sender: &'a Arc<Sender>,
     outgoing: &'a Outgoing<'m>,
     resolution: &'a Resolution,
-    /// True for a request that gets an answer under a grant.
+    /// True for a request that gets a response under a grant.
     is_call: bool,
     now: Time,
 }
@@ -83,8 +85,9 @@ impl Client {
     /// session's first publish in a tenant waits until this broker knows the interest of other brokers in that tenant.
     ///
     /// # Errors
-    /// [`Unpublished`]. A publish waits for room for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so are
-    /// the next ones until there is room. If a part of the message was already sent, the rest waits without this limit.
+    /// [`Unpublished`]. A publish waits for capacity for at most [`RELIABLE_WAIT_MS_MAX`]. Then it is refused, and so
+    /// are the next ones until there is capacity. If a part of the message was already sent, the rest waits without
+    /// this limit.
     pub(crate) fn publish<'m>(
         &mut self,
         identity: &Identity,
@@ -106,28 +109,35 @@ impl Client {
         };
         let is_call = resolution.takes_calls && !outgoing.reply.is_empty();
         let attempt = Attempt { identity, sender: &self.sender, outgoing, resolution, is_call, now };
-        let entering = Ingress { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
+        let ingress = Ingress { shared, session, principal, mqtt: outgoing.mqtt, number: outgoing.number };
         let mut progress = match begun {
             Some(progress) => progress,
             None => {
                 if announces {
                     self.publishes.announce(attempt, effects)?;
                 }
-                self.publishes.begin(attempt, &entering, &self.quota.tenant)?
+                self.publishes.begin(attempt, &ingress, &self.quota.tenant)?
             }
         };
 
         let mut message = outgoing.message(resolution, &self.sender, shared.incarnation(), progress.seq);
-        if let Some(caller) = self.publishes.caller.as_ref().filter(|_| is_call) {
+        if let Some(caller) = self.publishes.caller.as_ref()
+            && is_call
+        {
             message.reply = caller.reply();
         }
-        // A stream that republishes a message passes its stored sender on.
-        let cleaned = glocal_core::sender::without(outgoing.headers).filter(|_| principal.role() != Role::Internal);
-        message.headers = cleaned.as_deref().unwrap_or(outgoing.headers);
+        // A client must not name its own sender in the headers. A stream that republishes a message may do so, because
+        // it passes the stored sender on.
+        let cleaned = glocal_core::sender::without(outgoing.headers);
+        if let Some(headers) = cleaned.as_deref()
+            && principal.role() != Role::Internal
+        {
+            message.headers = headers;
+        }
 
         let is_granted = matches!(resolution.rule, Rule::Grant(_));
-        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&entering) };
-        let home = resolution.home.as_ref().filter(|_| !outgoing.done.store);
+        let publisher = Publisher { shared, session, number: outgoing.number, is_granted, entering: Some(&ingress) };
+        let home = if outgoing.done.store { None } else { resolution.home.as_ref() };
         let collected = publish(&publisher, &resolution.found, home, &message, &mut progress, now, &mut effects.batch);
         let reached = match collected {
             Ok(reached) => reached,
@@ -141,7 +151,7 @@ impl Client {
                 return Err(Unpublished::Wait(None));
             }
             Err(Uncollected::Full) => {
-                let unpublished = full(&mut self.publishes.waiting, outgoing.name, now);
+                let unpublished = wait_or_refuse(&mut self.publishes.waiting, outgoing.name, now);
                 // A missed broker soon leaves the match. The next attempt would then succeed without a copy for it.
                 if matches!(unpublished, Unpublished::Wait(_)) && resolution.found.routes.has_missed() {
                     self.begun = Some(progress);
@@ -178,14 +188,13 @@ impl Publishes {
     /// Counts a new message, and returns its sequence number in its class.
     #[inline(always)]
     pub(super) fn number_next(&mut self, class: Class) -> u64 {
-        self.seqs.get_mut(class.index()).map_or(0, |seq| {
-            *seq += 1;
-            *seq
-        })
+        let Some(seq) = self.seqs.get_mut(class.index()) else { return 0 };
+        *seq += 1;
+        *seq
     }
 
-    /// Tells the control half of the session's first publish in a tenant, and of its first reply to another broker. The
-    /// publish then comes again.
+    /// Tells the control plane of the session's first publish in a tenant, and of its first reply to another broker.
+    /// Returns [`Unpublished::Later`] in these cases, so that the command takes effect before the publish.
     #[inline(always)]
     fn announce(&mut self, attempt: Attempt<'_, '_>, effects: &mut Effects) -> Result<(), Unpublished<'static>> {
         let Attempt { identity, resolution, now, .. } = attempt;
@@ -212,12 +221,12 @@ impl Publishes {
     fn begin<'m>(
         &mut self,
         attempt: Attempt<'_, 'm>,
-        entering: &Ingress<'_>,
+        ingress: &Ingress<'_>,
         own: &Arc<Tenant>,
     ) -> Result<Progress, Unpublished<'m>> {
         let Attempt { identity, sender, outgoing, resolution, is_call, now } = attempt;
         check(identity, resolution, outgoing)?;
-        let plan = entering.plan(&outgoing.message(resolution, sender, 0, 0), &resolution.found);
+        let plan = ingress.plan(&outgoing.message(resolution, sender, 0, 0), &resolution.found);
         if plan == Plan::Undecided || resolution.home.is_some_and(|home| home.taker == ReceivingStore::Undecided) {
             identity.shared.reliable.home.note_wanted(resolution.tenant.key().own());
             return Err(opening(&mut self.waiting, outgoing.name, now));
@@ -229,11 +238,13 @@ impl Publishes {
         Ok(Progress::new(seq).planning(plan.queued(), outgoing.done))
     }
 
-    /// Takes back a message that has found no room, and of which no receiver has a copy.
+    /// Takes back a message that has found no capacity, and of which no receiver has a copy.
     #[inline(always)]
     fn withdraw(&mut self, attempt: Attempt<'_, '_>) {
         let Attempt { identity, resolution, is_call, now, .. } = attempt;
-        if let Some(caller) = self.caller.as_mut().filter(|_| is_call) {
+        if let Some(caller) = self.caller.as_mut()
+            && is_call
+        {
             caller.withdraw(identity, resolution, now);
         }
     }
@@ -246,6 +257,7 @@ impl Publishes {
         if let Some(seq) = self.seqs.get_mut(resolution.class.index()) {
             *seq += reached.further;
         }
+
         self.accepted.add(&resolution.tenant, resolution.class, outgoing.payload.len(), reached.wanted);
         if !reached.wanted && resolution.is_reply {
             resolution.tenant.counters().class(resolution.class).dropped(DropReason::NoInbox, 1);
@@ -253,7 +265,10 @@ impl Publishes {
         if !is_counted {
             self.accepted.exempt(outgoing.payload);
         }
-        if let Some(store) = resolution.home.as_ref().filter(|store| store.broker != identity.shared.own) {
+
+        if let Some(store) = &resolution.home
+            && store.broker != identity.shared.own
+        {
             self.stores.insert(store.broker);
         }
         resolution.note_withheld(now);
@@ -310,12 +325,12 @@ fn resolve<'c, 'm>(
             Ok(resolution)
         }
         Err(Unresolved::Denied(reason)) => Err(Unpublished::Denied(name, reason)),
-        Err(Unresolved::Unfound(pause)) => Err(unfound(pause, now, effects)),
+        Err(Unresolved::Unfound(pause)) => Err(suspend_search(pause, now, effects)),
     }
 }
 
 /// Returns the result of a publish whose subscribers are not known yet.
-fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'static> {
+fn suspend_search(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'static> {
     match pause {
         Pause::Turn => effects.pause(),
         // The session is woken when it may continue.
@@ -323,8 +338,8 @@ fn unfound(pause: Pause, now: Time, effects: &mut Effects) -> Unpublished<'stati
     }
 }
 
-/// Returns the result of a publish without room: wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
-fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
+/// Returns the result of a publish without capacity: a wait, or a refusal after [`RELIABLE_WAIT_MS_MAX`].
+fn wait_or_refuse<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
     let refused_at = waiting.get_or_insert(now).plus_millis(RELIABLE_WAIT_MS_MAX);
     if now < refused_at { Unpublished::Wait(None) } else { Unpublished::Denied(name, Deny::Congested) }
 }
@@ -332,7 +347,7 @@ fn full<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublishe
 /// Returns the result of a publish at a site that has not read the subjects of its streams yet.
 #[cold]
 pub(super) fn opening<'m>(waiting: &mut Option<Time>, name: &'m [u8], now: Time) -> Unpublished<'m> {
-    match full(waiting, name, now) {
+    match wait_or_refuse(waiting, name, now) {
         Unpublished::Wait(_) => Unpublished::Wait(Some(now.plus_millis(SITE_OPENING_RETRY_MS))),
         refused => refused,
     }

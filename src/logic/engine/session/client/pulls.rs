@@ -41,12 +41,15 @@ impl Client {
         let (Some(pull), Some(site), Ok(inbox)) = (pull, site, std::str::from_utf8(outgoing.reply)) else {
             return self.publish(identity, outgoing, true, now, effects);
         };
+
         effects.batch.work.add_many(outgoing.payload.len(), WORK_PULL_BYTE);
         let puller = self.open_puller(identity);
         let era = puller.follow_store(site.as_ref(), now);
         let Some(headers) = with_window(outgoing.headers, puller.window_bytes()) else {
             return Err(Unpublished::Denied(outgoing.name, Deny::HeadersTooLarge));
         };
+
+        // The pull is registered before it is published, and withdrawn if the publish fails or must be retried.
         puller.expect(inbox, pull, site, era, now);
         let windowed = Outgoing { headers: &headers, ..*outgoing };
         self.publish(identity, &windowed, true, now, effects).map_err(|unpublished| {
@@ -85,8 +88,10 @@ impl Client {
 
 /// Returns the store that a name addresses, before the name is checked.
 pub(super) fn addressed(raw: &[u8]) -> Option<Addressed<'_>> {
-    let name = raw.starts_with(STREAMS_PREFIX.as_bytes()).then(|| std::str::from_utf8(raw).ok())??;
-    Addressed::parse(name)
+    if !raw.starts_with(STREAMS_PREFIX.as_bytes()) {
+        return None;
+    }
+    Addressed::parse(std::str::from_utf8(raw).ok()?)
 }
 
 impl Unpublished<'_> {

@@ -22,14 +22,15 @@ pub(super) struct PublishQuota {
     pub(super) tenant: Arc<Tenant>,
     pub(super) limiter: RateLimiter,
     pub(super) commands: SessionCommands,
-    texts: LineLimit,
+    /// Limit on the rate of error responses to publishes without a number.
+    error_limit: LineLimit,
 }
 
 impl PublishQuota {
     pub(super) fn new(tenant: Arc<Tenant>, now: Time) -> Self {
         let limiter = RateLimiter::new(Arc::clone(tenant.ingress()));
         let commands = SessionCommands::new(now);
-        Self { tenant, limiter, commands, texts: LineLimit::new(RATE_TEXTS_PER_SECOND) }
+        Self { tenant, limiter, commands, error_limit: LineLimit::new(RATE_TEXTS_PER_SECOND) }
     }
 
     /// Charges the current publish, once. A refusal is counted. Clients that number their publishes get an error for
@@ -48,7 +49,7 @@ impl PublishQuota {
         };
         let counters = self.tenant.counters();
         counters.class(class).dropped(DropReason::Rate, 1);
-        let is_reported = outgoing.number.is_some() || self.texts.allow(now);
+        let is_reported = outgoing.number.is_some() || self.error_limit.allow(now);
         if !is_reported {
             counters.deny(Access::Write, Deny::Rate);
         }
@@ -74,8 +75,10 @@ impl Client {
     }
 }
 
+/// Returns the treatment of a publish above the rate limit. Only requests and acknowledgements of a tenant with streams
+/// differ from the rest of their class.
 fn excess(tenant: &Tenant, outgoing: &Outgoing<'_>) -> Excess {
-    // A lost answer to flow control would stall its consumer.
+    // A lost response to flow control would stall its consumer.
     let raw = written_raw(outgoing.name);
     let is_ack = [ACK_PREFIX, FLOW_PREFIX].iter().any(|prefix| raw.starts_with(prefix.as_bytes()))
         || addressed(raw).is_some_and(|name| name.starts_with(FLOW_PREFIX));

@@ -1,4 +1,4 @@
-//! JetStream workarounds for NATS clients: answers without Glocal's own JSON keys, and a status for open pulls at a
+//! JetStream workarounds for NATS clients: responses without Glocal's own JSON keys, and a status for open pulls at a
 //! shutdown.
 
 use bytes::BytesMut;
@@ -24,14 +24,18 @@ pub(super) fn ask_for_nats_keys(outgoing: &Outgoing<'_>) -> Option<Vec<u8>> {
     let is_about = name.starts_with("$JS.API.STREAM.") || name.starts_with("$JS.API.CONSUMER.");
     let is_open =
         is_about && !name.starts_with(PULL_PREFIX) && header_value(outgoing.headers, KEYS_HEADER.as_bytes()).is_none();
-    is_open.then(|| with_header(outgoing.headers, KEYS_HEADER, "nats"))?
+    if is_open { with_header(outgoing.headers, KEYS_HEADER, "nats") } else { None }
 }
 
 impl NatsSession {
     /// Writes the status that ends the open pulls at a shutdown. Some clients would otherwise wait for them after they
     /// reconnect.
     pub(super) fn end_pulls(&self, out: &mut BytesMut) {
-        let pulls = self.client.as_ref().filter(|_| self.options.headers).and_then(|client| client.handle().pulls());
+        // The status is a header.
+        if !self.options.headers {
+            return;
+        }
+        let pulls = self.client.as_ref().and_then(|client| client.handle().pulls());
         let (Some(pulls), Some(tenant)) = (pulls, self.identity.tenant()) else { return };
         let table = tenant.table();
         let pulls = pulls.lock();

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::session::listener::TlsStream;
 
-/// Smallest size of records that a device can ask for, in bytes. It is the least of RFC 6066, and bounds the work for
+/// Smallest size of records that a device can ask for, in bytes. It is the minimum of RFC 6066, and limits the work for
 /// each byte.
 const MQTT_RECORD_BYTES_MIN: usize = 512;
 
@@ -23,7 +23,7 @@ const HEADER_BYTES: usize = 5;
 /// The stream of a device.
 pub(super) struct SmallRecords {
     stream: TlsStream,
-    /// Most bytes of data in one record; `None` if the size of the port suffices.
+    /// Maximum number of data bytes in one record; `None` if the size of the port suffices.
     data_bytes_max: Option<usize>,
 }
 
