@@ -1,7 +1,18 @@
-//! Fan-out of a message: to sessions of this broker, to other brokers, and to the store of its streams. The copies
-//! collect in a [`batch`].
+//! Fan-out of a message: to sessions of this broker, to other brokers, and to the store of its streams.
 //!
-//! `publish` is the path of a message from a session of this broker, and the best place to begin reading.
+//! A copy is first encoded into a [`batch`]. [`reliable::flush`] then moves the whole batch into the receivers' queues
+//! (*lanes*), so a burst of messages takes each receiver's lock only once.
+//!
+//! Begin reading at `publish`, the path of a message from a session of this broker.
+//!
+//! | task | modules |
+//! | --- | --- |
+//! | copies for sessions and for other brokers | `local`, `forward` |
+//! | copies for streams and for persistent MQTT sessions | `home`, `queued` |
+//! | acknowledgement and retransmission in `ctrl` and `bulk` | [`reliable`], [`drain`] |
+//! | detection of losses, delays and outages | [`loss_report`], `transit`, `health`, `unreached` |
+//! | the broker's own frames and messages | [`routed`], `device` |
+//! | messages that cross the border of a tenant or a region | `answer`, `confined` |
 
 pub(crate) mod answer;
 pub mod batch;

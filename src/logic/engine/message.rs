@@ -1,5 +1,8 @@
 //! The protocol-independent form of a message that passes through this broker. Submodules identify its sender, look up
 //! its subscribers, and encode it.
+//!
+//! A [`Message`] only borrows its parts, so a variant with other headers or another sequence number copies no payload.
+//! A message that must wait for an acknowledgement becomes a [`StoredMessage`](crate::shared::flows::StoredMessage).
 
 pub(crate) mod asked;
 pub(crate) mod cache;
@@ -25,7 +28,7 @@ use smallvec::SmallVec;
 
 use crate::message::sender::Sender;
 
-/// A window or a lane has no room. The publisher must wait.
+/// Backpressure: a send window or a lane is full. The publisher must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
@@ -60,7 +63,7 @@ pub(crate) struct Message<'m> {
     pub(crate) redelivered: bool,
     /// True if this copy is only for members of queue groups. Plain subscribers get their own copy.
     pub(crate) groups_only: bool,
-    /// Present in the answers of a home: the subject that the client sees, or empty if that is the destination.
+    /// Present in the responses of a home: the subject that the client sees, or empty if that is the destination.
     pub(crate) shown: Option<&'m str>,
     /// Seal of a relayed frame. Headers and payload are then encrypted, and the message is only passed on.
     pub(crate) seal: Option<&'m [u8]>,
@@ -105,7 +108,7 @@ impl<'m> Message<'m> {
         self.tenant.counters().class(self.destination.class())
     }
 
-    /// Returns true if the message counts in the usage. Of a store's answers, only stored messages do.
+    /// Returns true if the message counts in the usage. Of a store's responses, only stored messages do.
     pub(crate) fn is_counted(&self) -> bool {
         let name = self.destination.raw().as_str();
         match self.shown {
@@ -114,7 +117,7 @@ impl<'m> Message<'m> {
         }
     }
 
-    /// Returns true for an advisory, and for a broker's answer to an inquiry or to an administrator.
+    /// Returns true for an advisory, and for a broker's response to an inquiry or to an administrator.
     fn is_of_broker(&self) -> bool {
         if !self.sender.is_nameless() {
             return false;

@@ -1,9 +1,8 @@
 //! Delivers the replies to [calls](glocal_core::call): requests to another tenant, the *owner*, which has granted
 //! access. These replies are the only messages that pass from one tenant into another.
 //!
-//! An answer is a message of the owner until it reaches the caller's broker. That broker hands it to the one session
-//! that has asked, under the reply subject that this session has given. The owner chooses nothing but headers and
-//! payload.
+//! A reply is a message of the owner until it reaches the caller's broker. That broker delivers it only to the calling
+//! session, under the reply subject that this session has given. The owner chooses nothing but headers and payload.
 
 use std::sync::Arc;
 
@@ -25,13 +24,13 @@ use crate::message::Message;
 use crate::shared::Shared;
 use crate::shared::calls::Call;
 
-/// Returns true if messages to `name` use the tenant's lanes for granted messages. Only answers do, and only if the
+/// Returns true if messages to `name` use the tenant's lanes for granted messages. Only replies do, and only if the
 /// tenant grants requests. Otherwise it could use such names to get the extra bandwidth of these lanes.
 pub(crate) fn is_granted(tenant: &Tenant, name: &str) -> bool {
     is_answer(name) && tenant.section().grants.iter().any(|grant| grant.access == GrantAccess::Request)
 }
 
-/// Returns the other broker that waits for an answer. A broker that the tenant has never reached is treated as one that
+/// Returns the other broker that waits for a reply. A broker that the tenant has never reached is treated as one that
 /// does not exist.
 #[cold]
 pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<BrokerIndex> {
@@ -40,7 +39,7 @@ pub(crate) fn broker(shared: &Shared, routes: &Routes, name: &str) -> Option<Bro
     (broker != shared.own && is_known).then_some(broker)
 }
 
-/// Hands a message to its caller, if it answers a call from this broker. Returns true if the caller was given a copy.
+/// Hands a message to its caller, if it replies to a call from this broker. Returns true if the caller got a copy.
 #[inline]
 pub(crate) fn hand_over(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
     is_answer(message.destination.raw().as_str()) && !message.groups_only && answer_call(shared, message, now, batch)
@@ -48,8 +47,10 @@ pub(crate) fn hand_over(shared: &Shared, message: &Message<'_>, now: Time, batch
 
 #[cold]
 fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
-    let name = AnswerName::parse(message.destination.raw().as_str());
-    let Some(name) = name.filter(|name| name.broker == shared.node) else { return false };
+    let Some(name) = AnswerName::parse(message.destination.raw().as_str()) else { return false };
+    if name.broker != shared.node {
+        return false;
+    }
     batch.work.add(WORK_KEPT);
     let owner = message.tenant;
 
@@ -71,8 +72,8 @@ fn answer_call(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Ba
     is_delivered
 }
 
-/// Delivers an answer as a message of the caller's tenant. A caller without room loses it, so that it never slows the
-/// owner.
+/// Delivers a reply as a message of the caller's tenant. If the caller's lane is full, the reply is dropped, so that a
+/// caller never slows the owner.
 fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> bool {
     let (tenant, inbox) = (&call.tenant, call.inbox.name());
     let class = answer.destination.class();
@@ -80,7 +81,7 @@ fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> b
     let message = Message {
         tenant,
         destination: Destination::of(tenant.id(), class, inbox),
-        // The caller's library could answer in turn, to a name of its own tenant.
+        // The caller's library could reply in turn, to a name of its own tenant.
         reply: if off(Guard::AnswerReply) { answer.reply } else { b"" },
         headers: cleaned.as_deref().unwrap_or(answer.headers),
         shown: None,

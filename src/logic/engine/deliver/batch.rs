@@ -1,8 +1,11 @@
 //! Collects the outgoing frames that one read buffer of input produces, grouped by the session or neighbouring broker
 //! that gets them.
 //!
-//! A small message is copied into the chunk of each target. A large payload is copied once and shared by all targets.
-//! `Batch::push` locks each target once, appends its frames, and wakes it at most once.
+//! Batching amortises locks and wake-ups over a burst: `Batch::push` locks each target once, appends its frames, and
+//! wakes it at most once. The frames of one target keep the order in which they were collected.
+//!
+//! Each target has one contiguous buffer, its *chunk*. A small message is copied into the chunk of each target. A large
+//! payload is copied once and shared by all targets.
 
 use std::sync::Arc;
 
@@ -51,7 +54,8 @@ pub struct Batch {
     pub work: Work,
     sessions: Targets<SessionHandle, ()>,
     links: Targets<Link, Handles>,
-    /// Frames for fan-out groups. They follow the frames that `sessions` has for the same sessions.
+    /// Frames for fan-out groups. They are newer than the frames that `sessions` has for the same sessions, so
+    /// [`Self::scatter`] must run before one of these sessions gets a later frame.
     open: Option<Open>,
     /// True while copies of a message are collected for sessions outside its fan-out groups.
     beside: bool,
@@ -68,7 +72,7 @@ pub struct Batch {
     /// Frames of reliable classes that an edge could not take.
     pub(crate) refused: Vec<Refused>,
     /// Summary of losses since the last [`Self::take_lost`].
-    room: FlushLosses,
+    losses: FlushLosses,
     /// Targets of the last flush that slow publishers down.
     slow: Vec<Slow>,
     /// Acknowledgements for the origins of messages in reliable classes. They are sent when the messages are in all
@@ -107,7 +111,7 @@ impl Batch {
         self.sessions.is_empty() && self.links.is_empty() && self.open.is_none()
     }
 
-    /// Frees the memory that a message with many subscribers has left. Without this, each publisher would keep its own.
+    /// Frees the lists that a large fan-out has grown. Otherwise every publisher would keep lists of that size.
     pub fn rest(&mut self) {
         self.sessions.rest();
         self.links.rest();
@@ -125,6 +129,8 @@ impl Batch {
         if !self.beside {
             self.scatter();
         }
+
+        // A subscription with a maximum number of messages may have ended already, or may end with this message.
         let mut taking: SmallVec<[&Arc<Subscription>; 4]> = SmallVec::new();
         for sub in subs {
             let (taken, is_last) = sub.deliver(1);
@@ -142,8 +148,9 @@ impl Batch {
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let encoder = encoder::of(session);
         let copied = message.payload.len().min(SHARED_PAYLOAD_BYTES_MIN);
-        // Reliable classes need room, but observers never slow a publisher. Neither do lossy subscriptions, whose
-        // copies take the `live` lane. Answers of a store keep their class, so the store waits also for lossy
+
+        // Reliable classes need capacity, but observers never slow a publisher. Neither do lossy subscriptions, whose
+        // copies take the `live` lane. Responses of a store keep their class, so the store waits also for lossy
         // subscriptions.
         let mut class = message.destination.class();
         if class.is_reliable() && message.shown.is_none() && taking.iter().all(|sub| sub.is_lossy()) {
@@ -151,6 +158,7 @@ impl Batch {
             self.has_demoted = true;
         }
         let admitted = class.is_reliable() && taking.iter().any(|sub| !sub.is_observer());
+
         for subs in taking.chunks(encoder.frame_subs_max()) {
             self.work.add(WORK_SESSION_COPY);
             self.work.add_many(subs.len() - 1, WORK_NAMED);
@@ -186,7 +194,7 @@ impl Batch {
         is_delivered
     }
 
-    /// Returns true if the lanes of all sessions have room. All are asked, since each full one begins its own timeout.
+    /// Returns true if the lanes of all sessions have capacity. All are checked, since each full one starts a timeout.
     pub(crate) fn have_room<'p>(
         &mut self,
         sessions: impl Iterator<Item = &'p Arc<SessionHandle>>,
@@ -200,16 +208,18 @@ impl Batch {
         all
     }
 
-    /// Returns true if a session's lane has room for one more message in a reliable class, after the collected ones.
+    /// Returns true if a session's lane can take one more message in a reliable class, after the collected ones.
     fn has_room(&mut self, session: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
         /// Allowance for the other parts of a delivery: head, extensions, qualified name.
-        const AROUND_BYTES: usize = 512;
+        const FRAMING_BYTES: usize = 512;
+
         let class = message.destination.class();
         let parts = message.payload.len() + message.headers.len() + message.reply.len();
-        let bytes = parts + 2 * message.destination.raw().as_str().len() + AROUND_BYTES + QUEUED_FRAME_OVERHEAD_BYTES;
+        let bytes = parts + 2 * message.destination.raw().as_str().len() + FRAMING_BYTES + QUEUED_FRAME_OVERHEAD_BYTES;
+
         let Some(target) = self.sessions.of(session, &mut self.expected) else { return true };
         let (reserved, free) = target.reliable(class);
-        // The known room is used up first, so that a lane is not locked for every message.
+        // The known free space is used up first, so that a lane is not locked for every message.
         if *free < bytes {
             *free = session.inbox().with(|lanes| lanes.ask(class, bytes, *reserved, now));
         }
@@ -260,18 +270,19 @@ impl Batch {
 
     /// Returns true if every edge has lost most of its frames since the last call, and no frame was for a session here.
     pub fn take_lost(&mut self) -> bool {
-        std::mem::take(&mut self.room).is_nowhere()
+        std::mem::take(&mut self.losses).is_nowhere()
     }
 
     /// Appends all frames to the lanes of their targets. Each target is locked once and woken at most once.
     pub(crate) fn push(&mut self, shared: &Shared, now: Time) {
         self.begin();
         self.scatter();
+
         // An empty flush says nothing about the targets, so publishers keep waiting for the slow ones.
         if !self.sessions.is_empty() || !self.links.is_empty() {
             self.slow.clear();
         }
-        self.room.anywhere |= !self.sessions.is_empty();
+        self.losses.anywhere |= !self.sessions.is_empty();
         if !self.holds_sessions {
             self.held = 0;
             self.push_to_sessions(now);
@@ -300,6 +311,7 @@ impl Batch {
                 lanes.charge_memory();
                 lanes.slows_publishers(now)
             });
+
             if pushed == Some(true) && !(has_demoted && target.to.dialect() == Dialect::Mqtt) {
                 self.slow.push(Slow::Session(target.to));
             }
@@ -315,12 +327,14 @@ impl Batch {
             for item in &items {
                 item.counters().relayed_out.add(u64::from(item.frames));
             }
+
+            // As for sessions, the items stay here if the inbox is closed.
             let mut items = Some(items);
             let link = &target.to;
             let refused = &mut self.refused;
             let mut given = 0;
-            let mut taken_out = 0;
-            let mut last = None;
+            let mut dropped = 0;
+            let mut last_tenant = None;
             let pushed = link.inbox().push_batch(|lanes| {
                 for mut item in items.take().into_iter().flatten() {
                     let handles = std::mem::take(&mut item.handles);
@@ -328,7 +342,7 @@ impl Batch {
                     let (class, frame, tenant) = item.into_frame(&mut chunk);
                     let frames = frame.frames;
                     loss_report::note(shared, &tenant, class, &handles, frames);
-                    last = Some(tenant.key());
+                    last_tenant = Some(tenant.key());
                     // Checked again under the lock, since the edge may have changed after the copy was collected.
                     if link.edge().may_send(tenant.key()) {
                         let pushed = lanes.push(tenant.key(), class, frame, &handles, &shared.brokers(), now);
@@ -336,7 +350,7 @@ impl Batch {
                         let lost = count(&tenant, class, pushed, reason, frames);
                         lanes.note_lost(tenant.key(), class, reason, lost);
                         given += u64::from(frames);
-                        taken_out += lost;
+                        dropped += lost;
                         if pushed != Pushed::Queued
                             && class.is_reliable()
                             && let Some(first) = Refused::first(tenant, class, &handles, seq, refused.last())
@@ -348,10 +362,10 @@ impl Batch {
                     }
                 }
                 lanes.count_drops(&shared.tenants());
-                last.is_some_and(|tenant| lanes.sched().slows_publishers(tenant, now))
+                last_tenant.is_some_and(|tenant| lanes.sched().slows_publishers(tenant, now))
             });
 
-            self.room.add(given, taken_out);
+            self.losses.add(given, dropped);
             if pushed == Some(true) {
                 self.slow.push(Slow::Link(target.to));
             }
@@ -379,7 +393,8 @@ impl Batch {
     }
 }
 
-/// Returns false if another one of a session's subscriptions gets the message for the same queue group.
+/// Returns false if another one of a session's subscriptions gets the message for the same queue group. The members
+/// of a group take turns (round robin).
 fn has_turn(sub: &Arc<Subscription>, subs: &[&Arc<Subscription>]) -> bool {
     let Some(group) = sub.queue() else { return true };
     let members = || subs.iter().filter(|other| other.queue() == Some(group));
@@ -434,7 +449,7 @@ pub(crate) struct Refused {
     pub(crate) origin: BrokerIndex,
     pub(crate) incarnation: u64,
     pub(crate) seq: u64,
-    /// Target brokers to which the message can never be sent. Empty if there was only no room.
+    /// Target brokers to which the message can never be sent. Empty if the lane was only full.
     pub(crate) never: SmallVec<[BrokerIndex; 1]>,
 }
 
@@ -448,13 +463,12 @@ impl Refused {
         last: Option<&Self>,
     ) -> Option<Self> {
         let (origin, incarnation) = *handles.brokers.first()?;
-        let follows = |last: &Self| {
-            (last.origin, last.incarnation, last.class) == (origin, incarnation, class)
-                && Arc::ptr_eq(&last.tenant, &tenant)
-                && last.seq <= seq
-                && last.never.is_empty()
-        };
-        if last.is_some_and(follows) {
+        if let Some(last) = last
+            && (last.origin, last.incarnation, last.class) == (origin, incarnation, class)
+            && Arc::ptr_eq(&last.tenant, &tenant)
+            && last.seq <= seq
+            && last.never.is_empty()
+        {
             return None;
         }
         Some(Self { tenant, class, origin, incarnation, seq, never: SmallVec::new() })

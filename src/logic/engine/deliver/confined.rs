@@ -1,16 +1,16 @@
 //! Decides what leaves and what enters a [confined region](glocal_core::access::bundle::Confinement). The region is not
-//! asked: the brokers outside it check each message by its origin, its sender and its name. The store checks the
+//! trusted: the brokers outside it check each message by its origin, its sender and its name. The store checks the
 //! contents of requests and copies.
 //!
 //! | sender in the region | message | may leave if |
 //! | --- | --- | --- |
 //! | client | any, for subscribers or a store | the rules let this client write the name, and use the reply subject |
 //! | client | reply | also, the requester's broker has sent the request into the region. Only that broker checks this |
-//! | client's broker | flow control, a request about retained messages | always; the home knows the true origin and the client's rights |
+//! | client's broker | flow control, a request about retained messages | always; the home knows the true origin and the client's permissions |
 //! | client's broker | takeover of an MQTT session | the client is of the region |
 //! | client of another tenant | any | a grant allows it, and the region may write the name |
 //! | store | request of a copy | it is for the home |
-//! | store or broker | answer to one session | it has a reply's name, and shows only what the region may store |
+//! | store or broker | response to one session | it has a reply's name, and shows only what the region may store |
 //! | store or broker | advisory, republished message | the region may store the name |
 //!
 //! Records of presence need no check here: routes accept them only from brokers that lie behind their edge.
@@ -90,19 +90,21 @@ pub(crate) fn may_leave(shared: &Shared, confined: &Confined, region: Region<'_>
     }
 }
 
-/// Remembers that a request of this broker's client goes to a broker. If that is confined, its region may then answer.
+/// Remembers that a request of this broker's client goes to a broker. If that is confined, its region may then reply.
 pub(crate) fn note_request(confined: &Confined, target: BrokerIndex, message: &Message<'_>, now: Time) {
     let Some(reply) = str::from_utf8(message.reply).ok().filter(|reply| is_reply(reply)) else { return };
-    // A store answers one session, which needs no record.
+    // A store responds to one session, which needs no record.
     let is_for_clients = message.shown.is_none() && !is_for_home(message.destination.raw().as_str());
-    if let Some(region) = confined.region_of(target).filter(|_| is_for_clients) {
+    if let Some(region) = confined.region_of(target)
+        && is_for_clients
+    {
         let route = ReplyRoute::direct(target, 0);
         message.tenant.remember_reply(&request_key(region, reply), route, IN_TRANSIT_MS, now);
     }
 }
 
-/// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The way
-/// back can differ from that of the request, so no relay could tell. The answer to a call has a ticket of its own.
+/// Returns true if a client of a region sends a reply to this broker, which has sent no such request there. The reply
+/// may take another path than the request, so no relay could tell. The reply to a call has a ticket of its own.
 pub(crate) fn is_unasked(region: Region<'_>, message: &Message<'_>, now: Time) -> bool {
     let name = message.destination.raw().as_str();
     let needs_request = is_reply(name) && !is_answer(name) && Outward::of(message, region) == Outward::Publish;
@@ -138,14 +140,14 @@ fn is_copy_from_home(name: &str) -> bool {
 
 fn may_answer(region: Region<'_>, message: &Message<'_>) -> bool {
     let name = message.destination.raw();
-    // The number of a session can be guessed, so an answer could reach any of its subscriptions.
+    // The number of a session can be guessed, so a response could reach any of its subscriptions.
     let is_asked = is_reply(name.as_str()) || name.as_str().starts_with(COPY_INBOX_PREFIX) || region.may_write(name);
     let may_show =
         |shown: &str| is_of_bucket(shown) || RawName::parse_text(shown).is_ok_and(|shown| region.may_store(shown));
     is_asked && message.shown.is_none_or(|shown| shown.is_empty() || may_show(shown))
 }
 
-/// Returns true if a receiver that answers to a reply subject does nothing that the region could not do itself.
+/// Returns true if a receiver that responds to a reply subject does nothing that the region could not do itself.
 fn is_harmless_reply(confined: &Confined, region: Region<'_>, reply: &[u8]) -> bool {
     let Ok(name) = RawName::parse(reply) else { return reply.is_empty() };
     match Addressed::parse(name.as_str()) {
@@ -192,7 +194,7 @@ pub(crate) fn may_enter(shared: &Shared, confined: &Confined, target: BrokerInde
     let Some(region) = confined.region_of(target) else { return true };
     let name = message.destination.raw();
     let is_in_region = |broker: BrokerIndex| confined.region_of(broker).is_some_and(|of| of.name() == region.name());
-    // Stores answer only their askers, and the name of a request chooses its store. No subscription attracts either.
+    // Stores respond only to requesters, and the name of a request chooses its store. No subscription attracts either.
     if message.shown.is_some() || is_for_home(name.as_str()) || off(Guard::Inwards) {
         true
     } else if let Some(answer) = AnswerName::parse(name.as_str()) {
@@ -209,7 +211,7 @@ pub(crate) fn may_enter(shared: &Shared, confined: &Confined, target: BrokerInde
     }
 }
 
-/// Returns true for the names that clients make up for answers.
+/// Returns true for the names that clients generate as reply subjects.
 pub(crate) fn is_reply(name: &str) -> bool {
     name.split('.').next() == Some(REPLY_TOKEN)
 }

@@ -1,8 +1,9 @@
 //! Sends the broker's own messages on behalf of an MQTT session: requests to the tenant's *home* (the broker that
 //! stores its streams), and takeovers of sessions at other brokers.
 //!
-//! They have the session as their true sender, and reach no subscriber. The client chooses neither their names nor
-//! their targets, so it needs no right for them. The home checks its rights on the retained messages themselves.
+//! These messages have the session as their true sender, and reach no subscriber. The client chooses neither their
+//! names nor their targets, so it needs no permission for them. The home checks the client's permissions on the
+//! retained messages themselves.
 //!
 //! The messages that a member of a shared subscription hands on are the exception: they reach one other member.
 
@@ -39,10 +40,10 @@ pub(crate) struct Device<'d> {
 }
 
 impl<'d> Device<'d> {
-    /// Sends a request to the tenant's home. Returns false if there is none in reach.
+    /// Sends a request to the tenant's home. Returns false if no home is reachable.
     ///
     /// # Errors
-    /// [`Full`]. Then the session is woken when there may be room.
+    /// [`Full`]. Then the session is woken when there may be capacity.
     pub(crate) fn ask_home(
         self,
         name: &str,
@@ -72,14 +73,14 @@ impl<'d> Device<'d> {
         Ok(true)
     }
 
-    /// Returns the other brokers in reach at which a session has subscribed to a session's name.
+    /// Returns the other reachable brokers at which a session has subscribed to a session's name.
     pub(crate) fn brokers_with_session(self, name: RawName<'_>) -> Vec<BrokerIndex> {
         let found = self.tenant.table().find(Class::Ctrl, name, &self.tenant.section());
         found.group(session_group()).iter().flat_map(|group| &group.remotes).map(|remote| remote.broker).collect()
     }
 
     /// Sends a takeover message to the session with this name at another broker. Returns false if there is no route or
-    /// no room.
+    /// the send window is full.
     pub(crate) fn tell(
         self,
         broker: BrokerIndex,
@@ -96,9 +97,9 @@ impl<'d> Device<'d> {
     }
 
     /// Gives a message of a shared subscription to another member. Returns false if there is none. Unless the session
-    /// ends, only a member in reach that is not known to be parked counts.
+    /// ends, only a reachable member that is not known to be parked counts.
     ///
-    /// The message only moves within its tenant's memory, so it needs no room. `turn` spreads the choice.
+    /// The message only moves within its tenant's memory, so it needs no capacity check. `turn` spreads the choice.
     pub(crate) fn hand_on(
         self,
         record: &Record<'_>,
@@ -121,7 +122,7 @@ impl<'d> Device<'d> {
         let member = found.group(&group).and_then(|members| choose(members, seed, is_other, health));
         let message = Message {
             reply: record.reply,
-            reply_token: (!record.reply.is_empty()).then(|| session.id()),
+            reply_token: if record.reply.is_empty() { None } else { Some(session.id()) },
             headers: record.headers,
             payload: record.payload,
             redelivered: true,

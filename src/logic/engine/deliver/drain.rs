@@ -1,4 +1,4 @@
-//! Decides when a stopping broker has passed on the messages that it has accepted.
+//! Graceful shutdown: decides when a stopping broker has forwarded the messages that it has accepted.
 //!
 //! Only the origin of a `ctrl` or `bulk` message can retransmit it. So the broker must stay until reachable targets
 //! have acknowledged its own messages. It also stays until its edges have sent the frames that were queued when the
@@ -13,7 +13,7 @@ use glocal_core::time::Time;
 
 use crate::shared::Shared;
 
-/// State of the wait at a stop.
+/// State of a drain during shutdown.
 #[derive(Clone, Copy, Debug)]
 pub struct Drain {
     /// The drain waits for messages that were accepted until this time. The broker still relays and replicates, so a
@@ -55,24 +55,26 @@ impl Drain {
     pub fn unacknowledged(&mut self, shared: &Shared, now: Time) -> Vec<Unacknowledged> {
         let tenants = shared.tenants();
         let brokers = shared.brokers();
-        let describe = |((key, target), messages): ((TenantKey, BrokerIndex), usize)| {
-            let tenant = tenants.by_key(key)?;
+        let mut left = Vec::new();
+        for ((key, target), messages) in self.count(shared, now) {
+            if messages == 0 {
+                continue;
+            }
+            let Some(tenant) = tenants.by_key(key) else { continue };
             let is_reachable = tenant.table().routes().hop(target).is_some();
-            Some(Unacknowledged {
-                tenant: tenant.id().clone(),
-                target: brokers.name(target)?.clone(),
-                messages,
-                is_reachable,
-            })
-        };
-        self.count(shared, now).into_iter().filter(|(_, messages)| *messages > 0).filter_map(describe).collect()
+            let Some(name) = brokers.name(target) else { continue };
+            left.push(Unacknowledged { tenant: tenant.id().clone(), target: name.clone(), messages, is_reachable });
+        }
+        left
     }
 
     fn count(&mut self, shared: &Shared, now: Time) -> BTreeMap<(TenantKey, BrokerIndex), usize> {
         // A deferred message gets its time only when it enters the window, which may have been just now.
-        if std::mem::take(&mut self.has_deferred) {
+        if self.has_deferred {
             self.until = now;
         }
+        self.has_deferred = false;
+
         let tenants = shared.reliable.tenants.read().clone();
         let mut counts = BTreeMap::new();
         for (key, flows) in tenants {

@@ -1,5 +1,7 @@
 //! Forwards a message to other brokers. It groups them by next hop, and makes one copy for each *edge*, the link to a
 //! neighbouring broker.
+//!
+//! This is explicit multicast: a frame lists its target brokers, and the list is split where their paths diverge.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::TARGETS_MAX;
@@ -27,11 +29,15 @@ pub(crate) fn relay_to(
     batch: &mut Batch,
 ) -> usize {
     if let Some(confined) = routes.confined() {
-        keep_out(shared, confined, &mut targets, message, batch);
+        remove_forbidden(shared, confined, &mut targets, message, batch);
         if message.sender.origin() == shared.own {
-            targets.iter().for_each(|target| note_request(confined, target.broker, message, now));
+            for target in &targets {
+                note_request(confined, target.broker, message, now);
+            }
         }
     }
+
+    // Each round removes the first target, together with all others that have the same next hop.
     let counters = message.counters();
     let mut reached = 0;
     while let Some(first) = targets.first() {
@@ -54,7 +60,7 @@ pub(crate) fn relay_to(
 
 /// Removes the confined targets that must not get a message.
 #[cold]
-fn keep_out(
+fn remove_forbidden(
     shared: &Shared,
     confined: &Confined,
     targets: &mut SmallVec<[TargetGroups<'_>; 4]>,

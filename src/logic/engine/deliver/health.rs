@@ -1,4 +1,4 @@
-//! Judges the path to another broker, so that senders can avoid a silent or congested path.
+//! Rates the health of the path to another broker, so that senders can avoid a silent or congested path.
 
 use glocal_core::limits::GROUP_CONGESTED_MS;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -28,8 +28,10 @@ pub(crate) fn of_path(shared: &Shared, tenant: &Tenant, class: Class, target: Br
         return Health::Silent;
     }
 
-    let link = shared.link(hop.edge.key());
-    let delay_ms = link.map_or(0, |link| link.inbox().with(|lanes| lanes.lane_delay_ms(tenant.key(), class, now)));
+    let delay_ms = match shared.link(hop.edge.key()) {
+        Some(link) => link.inbox().with(|lanes| lanes.lane_delay_ms(tenant.key(), class, now)),
+        None => 0,
+    };
     if delay_ms >= GROUP_CONGESTED_MS {
         return Health::Congested;
     }

@@ -1,15 +1,15 @@
 //! Messages between the clients of a tenant and its home: the broker that stores its streams.
 //!
 //! The home gets a copy of its own, always in an acknowledged class: `ctrl` for requests, `bulk` for messages to store.
-//! At the home, copies wait in [queues](crate::shared::home_queues) with their true sender. The home answers through a
+//! At the home, copies wait in [queues](crate::shared::home_queues) with their true sender. The home responds through a
 //! [port](crate::session::home_port).
 //!
-//! An answer goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent
+//! A response goes to the session that sent the request, and to no other subscriber of the reply subject. So no agent
 //! can read the messages that another one pulls, or make the home write to others for it.
 //!
 //! A tenant's [sites](site) get their messages in the same way.
 //!
-//! An [inquiry](glocal_core::inquiry) and its answer travel in the same way, to and from the broker that its name has.
+//! An [inquiry](glocal_core::inquiry) and its response travel in the same way, to and from the broker that it names.
 
 use std::sync::Arc;
 
@@ -43,18 +43,18 @@ mod site;
 use pull::{Status, timeout};
 pub(crate) use site::enqueue;
 
-/// Copy for the home, which the messages of one name need.
+/// Target and class of the copy that a store gets of each message with one name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HomeCopy {
     pub(crate) broker: BrokerIndex,
     pub(crate) group: HomeGroup,
     pub(crate) class: Class,
-    /// True if no broker in reach can take the message.
+    /// True if no reachable broker can take the message.
     pub(crate) is_away: bool,
-    /// True if the home is cut off, and the subjects of its streams are not known here.
+    /// True if the home is unreachable, and the subjects of its streams are not known here.
     pub(crate) is_presumed: bool,
     /// True if the home gets the copy only because this broker's list of its filters is not in sync. No known stream
-    /// has the name, so in a cut it would count as not stored.
+    /// has the name, so during an outage it would count as not stored.
     pub(crate) is_guess: bool,
     pub(crate) taker: ReceivingStore,
 }
@@ -127,6 +127,8 @@ impl HomeCopy {
         if !is_request && (is_unwanted || !may_be_stored(name)) {
             return None;
         }
+
+        // Some names choose their broker or store themselves.
         if is_inquiry(name.as_str()) {
             let broker = shared.brokers().index(&addressee(name.as_str())?)?;
             return Some(Self::new(broker, HomeGroup::Serves, Class::Ctrl));
@@ -135,6 +137,8 @@ impl HomeCopy {
         if let Some(addressed) = Addressed::parse(name.as_str()) {
             return Self::for_named_store(shared, &section, addressed, &found.routes);
         }
+
+        // All other names are for the home.
         let home = &section.streams.as_ref()?.home;
         let home_broker = HomeBroker::find(home, &shared.brokers(), &found.routes)?;
         let broker = home_broker.broker;
@@ -142,6 +146,7 @@ impl HomeCopy {
         if is_request {
             return Some(Self { is_away: !is_in_reach, ..Self::new(broker, HomeGroup::Serves, Class::Ctrl) });
         }
+
         if !is_in_reach {
             let is_known = group_for_refusal(shared, home, found) == HomeGroup::Serves;
             let is_unknown = found.far_streams == FarStreams::Unknown && found.routes.cuts().edge(broker).is_some();
@@ -150,6 +155,7 @@ impl HomeCopy {
             let copy = Self { is_away: true, is_presumed, ..Self::new(broker, HomeGroup::Serves, Class::Bulk) };
             return (is_known || is_presumed).then_some(copy);
         }
+
         let group = if home_broker.is_standby() {
             group_for_refusal(shared, home, found)
         } else {
@@ -167,7 +173,7 @@ impl HomeCopy {
     }
 }
 
-/// Returns the group of a message for a home without an active broker in reach. The subjects of the last active broker
+/// Returns the group of a message for a home without a reachable active broker. The subjects of the last active broker
 /// still count if they are known, so that their messages are refused or counted even if they have subscribers.
 fn group_for_refusal(shared: &Shared, cell: &Home, found: &Match) -> HomeGroup {
     if found.is_stored_far {
@@ -189,7 +195,8 @@ fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> O
     let is_active = home_broker.broker == shared.own && !home_broker.is_standby();
     let name = message.destination.raw();
     let is_for_streams = is_for_home(name.as_str()) || may_be_stored(name);
-    (is_for_streams && !is_active && cell.contains(&shared.node)).then(|| message.destination.class())
+    let must_refuse = is_for_streams && !is_active && cell.contains(&shared.node);
+    if must_refuse { Some(message.destination.class()) } else { None }
 }
 
 /// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not
@@ -220,17 +227,18 @@ pub(crate) fn accept(
     Ok(true)
 }
 
-/// Delivers an answer of the home to its requester on this broker. Returns false if the requester does not listen any
+/// Delivers a response of the home to its requester on this broker. Returns false if the requester does not listen any
 /// more.
 ///
 /// # Errors
 /// [`Full`].
 pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: &mut Batch) -> Result<bool, Full> {
     if let Some(key) = message.destination.raw().as_str().strip_prefix(glocal_core::site::COPY_INBOX_PREFIX) {
-        return shared.reliable.home.push_stream_copy(shared, message, key).map(|()| true);
+        shared.reliable.home.push_stream_copy(shared, message, key)?;
+        return Ok(true);
     }
     if is_answer(message.destination.raw().as_str()) {
-        // A loss is counted there.
+        // `hand_over` counts a loss itself.
         answer::hand_over(shared, message, now, batch);
         return Ok(true);
     }
@@ -239,6 +247,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     if shared.devices.answer(requester, message.tenant, inbox.as_str(), message.payload) {
         return Ok(true);
     }
+
     let table = message.tenant.table();
     let section = message.tenant.section();
     let class = message.destination.class();
@@ -261,14 +270,20 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     }
 
     let moved = moved_pulls(session, message);
-    if moved.is_some_and(|pulls| pulls.lock().keep_for_repeat(inbox.as_str())) {
+    if let Some(pulls) = moved
+        && pulls.lock().keep_for_repeat(inbox.as_str())
+    {
         session.retry();
         return Ok(true);
     }
     // The home has lost count of these pulls. So this broker replaces the status with a timeout that names their
     // unfilled part.
     let replaced = moved.map(|pulls| timeout(pulls.lock().rest(inbox.as_str())));
-    let message = &Message { headers: replaced.as_ref().map_or(message.headers, String::as_bytes), ..*message };
+    let headers = match &replaced {
+        Some(status) => status.as_bytes(),
+        None => message.headers,
+    };
+    let message = &Message { headers, ..*message };
 
     batch.begin();
     if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(session), message, now) {
@@ -284,7 +299,7 @@ fn moved_pulls<'p>(session: &'p SessionHandle, message: &Message<'_>) -> Option<
     if is_moved { session.pulls() } else { None }
 }
 
-/// Counts an answer against the pulls of its inbox.
+/// Counts a response against the pulls of its inbox.
 fn count_answer(session: &SessionHandle, message: &Message<'_>, now: Time) {
     let Some(pulls) = session.pulls() else { return };
     let inbox = message.destination.raw().as_str();

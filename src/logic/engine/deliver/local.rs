@@ -3,6 +3,9 @@
 //! The message comes from a session here, from a lane of a bridge, or from the stored messages of a reliable class. The
 //! caller chooses its subscriptions. [`LocalDelivery`] collects the copies, in as many turns as they need, and counts
 //! the sessions.
+//!
+//! A large fan-out must not delay other tenants. So the subscriptions are divided into *pieces* ([`DeliveryStep`]), and
+//! the delivery may pause after each piece. It resumes by skipping the pieces that it has delivered.
 
 use std::sync::Arc;
 
@@ -72,7 +75,7 @@ pub(crate) fn members<'f>(
 /// Reason why not all copies of a message are collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Uncollected {
-    /// A target has no room in a reliable class, or the tenant has no memory for the list of subscribers. Nothing was
+    /// A target is full in a reliable class, or the tenant has no memory for the list of subscribers. Nothing was
     /// collected since the last pause.
     Full,
     /// The turn is over. The next one must collect the rest.
@@ -115,6 +118,7 @@ impl LocalDelivery {
             if !may_follow {
                 return false;
             }
+
             self.pieces += 1;
             if is_first {
                 self.is_counted = false;
@@ -122,6 +126,7 @@ impl LocalDelivery {
             let is_queued = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
                 && !arrived_at.is_some_and(|at| session.takes_live(at));
             let is_delivered = is_queued || batch.deliver(session, form, subs.iter(), message);
+
             // A session with several pieces counts once.
             if is_delivered && !self.is_counted && subs.iter().any(|sub| !sub.is_observer()) {
                 self.sessions += 1;
@@ -133,7 +138,7 @@ impl LocalDelivery {
     }
 
     /// Collects the copies for members of queue groups, as the last step for a message of another broker. Groups
-    /// without a member are counted and passed to `without`. Withheld copies are counted. If a session may answer the
+    /// without a member are counted and passed to `without`. Withheld copies are counted. If a session may reply to the
     /// message, the route of the reply is stored.
     pub(crate) fn finish<'f>(
         &mut self,
@@ -152,7 +157,9 @@ impl LocalDelivery {
         }
 
         for (group, sub) in members {
-            if sub.is_some_and(|sub| batch.deliver_to(sub, message)) {
+            if let Some(sub) = sub
+                && batch.deliver_to(sub, message)
+            {
                 self.sessions += 1;
             } else {
                 message.counters().dropped(DropReason::NoMember, 1);

@@ -1,8 +1,8 @@
 //! Detects lost messages of the unacknowledged classes `live` and `tele` by asking other brokers how many have arrived.
 //! This module sends and handles the frames of [`glocal_core::delivery::loss_report`].
 //!
-//! Copies are counted under the lock of their lane (`note`). The question is queued in the same lane under the same
-//! lock (`tick`), so it follows all copies that it asks about. A lost question is sent again.
+//! Copies are counted under the lock of their lane (`note`). The query is queued in the same lane under the same
+//! lock (`tick`), so it follows all copies that it asks about. A lost query is sent again.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::deliver::routed;
 use crate::shared::Shared;
 use crate::shared::link::Handles;
 
-/// Counts frames for a lane, even if it has no room for them. The first broker in `handles` is the origin; the rest are
+/// Counts frames for a lane, even if it is too full for them. The first broker in `handles` is the origin; the rest are
 /// targets.
 pub(crate) fn note(shared: &Shared, tenant: &Tenant, class: Class, handles: &Handles, frames: u32) {
     let Some(((origin, _), targets)) = handles.brokers.split_first() else { return };
@@ -33,21 +33,21 @@ pub(crate) fn note(shared: &Shared, tenant: &Tenant, class: Class, handles: &Han
     }
 }
 
-/// Sends the questions that are due. Copies count as lost if their target is out of reach, and has not answered for
+/// Sends the queries that are due. Copies count as lost if their target is unreachable, and has not responded for
 /// too long. Called about once a second.
 pub(crate) fn tick(shared: &Shared, now: Time) {
     let open = std::mem::take(&mut *shared.open_loss_reports.lock());
     let tenants = shared.tenants();
-    let mut still = Vec::new();
+    let mut still_open = Vec::new();
     for tenant in open.into_iter().filter_map(|key| tenants.by_key(key)) {
         for class in CLASSES {
             ask(shared, tenant, class, now);
         }
         if !tenant.loss_reports().rest() {
-            still.push(tenant.key());
+            still_open.push(tenant.key());
         }
     }
-    shared.open_loss_reports.lock().extend(still);
+    shared.open_loss_reports.lock().extend(still_open);
 }
 
 /// Starts a new incarnation of this broker. Open copies of the previous one count as lost.
@@ -84,19 +84,19 @@ fn ask(shared: &Shared, tenant: &Arc<Tenant>, class: Class, now: Time) {
 
     for target in due {
         // Built under the lock of the lane, so that it counts exactly the copies ahead of it.
-        let question = || {
+        let query = || {
             let copies = tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
             let copies = copies.flatten().unwrap_or(0);
             Control::from(LossQuery { class: class.code(), incarnation: shared.incarnation(), copies })
         };
-        if !routed::send_behind(shared, tenant, class, target, question, now) {
-            // The target is unreachable. Its time to answer starts now.
+        if !routed::send_behind(shared, tenant, class, target, query, now) {
+            // The target is unreachable. Its response timeout starts now.
             tenant.loss_reports().sent(class, |sent| sent.get_mut(&target).map(|sent| sent.ask(now)));
         }
     }
 }
 
-/// Processes a question or an answer of another broker. Returns any other control frame.
+/// Processes a query or a report of another broker. Returns any other control frame.
 pub(crate) fn on_routed(
     shared: &Shared,
     tenant: &Tenant,
@@ -113,7 +113,10 @@ pub(crate) fn on_routed(
             routed::send(shared, tenant, from, &body.into(), now);
         }
         Control::LossReport(LossReport { class, incarnation, copies, received }) => {
-            let class = Class::from_code(class).filter(|_| incarnation == shared.incarnation())?;
+            let class = Class::from_code(class)?;
+            if incarnation != shared.incarnation() {
+                return None;
+            }
             let counters = tenant.counters().class(class);
             let answer = |sent: &mut Sent| sent.answer(answered_in, copies, received);
             match tenant.loss_reports().sent(class, |sent| sent.get_mut(&from).and_then(answer)).flatten() {

@@ -1,15 +1,16 @@
 //! Path of a message that a session of this broker publishes. It has three steps, each in its own module:
 //!
 //! 1. [`choose`] the receivers: sessions here, and other brokers.
-//! 2. [`reserve`] room for all of them, if the class is reliable. Without room, nobody gets a copy.
+//! 2. [`reserve`] capacity for all of them, if the class is reliable. If one receiver is full, no receiver gets a copy.
 //! 3. [`queue`] the copies in the batch: one per session, and one per next hop.
 //!
 //! A frame for other brokers names at most [`TARGET_GROUPS_MAX`] queue groups. So a message for more groups is sent in
 //! several parts, each with its own sequence number. The first part is also for plain subscribers, later parts only for
-//! groups. The copy for the tenant's home precedes them. It and each part take the three steps separately.
+//! groups. The copy for the tenant's home is sent first. That copy and each part take the three steps separately.
 //!
-//! A publish may stop for lack of room or at the end of a turn. The caller then repeats the call with the same
-//! [`Progress`].
+//! [`publish`] is a resumable state machine, and never blocks. It returns early if a receiver is full (backpressure) or
+//! the turn is over. The caller then repeats the call with the same [`Progress`]. That value records the completed
+//! steps, so no receiver gets a second copy.
 //!
 //! Repeated small messages in unacknowledged classes bypass this module, see [`crate::deliver::batch::Prepared`].
 
@@ -63,12 +64,12 @@ pub(crate) struct Publisher<'p> {
     /// True if a grant of another tenant permits the publish. The session must learn nothing about that tenant's
     /// subscribers.
     pub(crate) is_granted: bool,
-    /// The publisher as the session store needs it, unless the broker sends for itself.
+    /// Facts about the publisher that the session store needs. `None` if the broker sends its own message.
     pub(crate) entering: Option<&'p Ingress<'p>>,
 }
 
 impl Publisher<'_> {
-    /// Returns true if the acknowledgement waits for a session store. An MQTT session sees to that itself, and the
+    /// Returns true if the acknowledgement waits for a session store. An MQTT session does that itself, and the
     /// holder of a grant must not learn of the owner's sessions.
     fn awaits_sessions(&self) -> bool {
         self.number.is_some() && !self.is_granted && self.session.dialect() == Dialect::Native
@@ -89,7 +90,7 @@ pub(crate) struct Progress {
     pub(crate) seq: u64,
     /// True if the home was given its copy.
     is_at_home: bool,
-    /// True if the home is out of reach, and its copy is not counted as lost yet.
+    /// True if the home is unreachable, and its copy is not counted as lost yet.
     has_missed_home: bool,
     /// True if the home's copy was speculative, and was dropped.
     has_skipped_home: bool,
@@ -97,19 +98,19 @@ pub(crate) struct Progress {
     earlier: ServedReceivers,
     /// Receivers of a copy that the session store must still get, if there is one.
     unqueued: Option<Queued>,
-    /// Receivers of the copy that it has got.
+    /// Receivers of the copy that the session store was given.
     queued: Option<Queued>,
     /// Index of the current part.
     part: usize,
     /// Chosen members of the queue groups of this part.
     members: Members,
-    /// True if there is room for the copies of this part.
-    has_room: bool,
+    /// True if this part has passed the capacity check. From then on, `members` must not change until the next part.
+    has_capacity: bool,
     /// Delivery of this part to sessions here.
     local: LocalDelivery,
     /// Target brokers of earlier parts, except those that only observe.
     counted_brokers: BTreeSet<BrokerIndex>,
-    /// Broker of the request that the message answers, if it is out of reach.
+    /// Broker of the request that the message replies to, if that broker is unreachable.
     lost_requester: Option<BrokerIndex>,
     reached: Reached,
     awaited: Awaited,
@@ -127,7 +128,7 @@ impl Progress {
             queued: None,
             part: 0,
             members: Members::new(),
-            has_room: false,
+            has_capacity: false,
             local: LocalDelivery::default(),
             counted_brokers: BTreeSet::new(),
             lost_requester: None,
@@ -170,7 +171,7 @@ impl Progress {
 
     const fn begin_next_part(&mut self) {
         self.part += 1;
-        self.has_room = false;
+        self.has_capacity = false;
         self.local.pieces = 0;
     }
 }
@@ -195,7 +196,7 @@ pub(crate) struct Reached {
 /// Collects the copies of a message for the subscribers `found`, and for the `home`.
 ///
 /// # Errors
-/// [`Uncollected`].
+/// [`Uncollected`] if copies are left. The caller must call again with the same `progress`.
 pub(crate) fn publish(
     publisher: &Publisher<'_>,
     found: &Match,
@@ -205,19 +206,25 @@ pub(crate) fn publish(
     now: Time,
     batch: &mut Batch,
 ) -> Result<Reached, Uncollected> {
-    if let Some(queued) = progress.unqueued.filter(|_| publisher.awaits_sessions()) {
+    // This must come first, because the home's copy may open the first receipt.
+    if let Some(queued) = progress.unqueued
+        && publisher.awaits_sessions()
+    {
         progress.awaited.span_classes(queued);
     }
+
+    // The stores get their copies before the live subscribers do.
     if let Some(home) = home
         && !progress.is_at_home
         && !progress.has_skipped_home
     {
         publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
     }
-
     if progress.unqueued.is_some() {
         publish_to_sessions(publisher, message, progress, now, batch)?;
     }
+
+    // The mark tells sessions at other brokers to ignore the live copy if they get the message from a store.
     let mark = progress.takers().and_then(|takers| takers.mark(publisher.session));
     let marked = mark.map(|mark| marked(message.headers, mark));
     let headers = marked.as_deref().unwrap_or(message.headers);
@@ -232,7 +239,9 @@ pub(crate) fn publish(
 
         let is_last = progress.earlier.subscribers || found.groups.len() <= (progress.part + 1) * TARGET_GROUPS_MAX;
         if is_last {
-            if let Some(home) = home.filter(|_| progress.has_missed_home) {
+            if progress.has_missed_home
+                && let Some(home) = home
+            {
                 message.tenant.counters().class(home.class).dropped(DropReason::NoRoute, 1);
                 progress.reached.wanted = true;
             }
@@ -241,6 +250,7 @@ pub(crate) fn publish(
             }
             return Ok(finish(message, progress, batch));
         }
+
         progress.begin_next_part();
         if batch.work.is_spent() {
             return Err(Uncollected::Paused);
@@ -259,8 +269,8 @@ fn publish_part(
 ) -> Result<(), Uncollected> {
     let shared = publisher.shared;
 
-    // 1. Choose the receivers. After a pause the members stay the same, because room was reserved for them.
-    if !progress.has_room && !found.groups.is_empty() {
+    // 1. Choose the receivers. After a pause the members stay the same, because capacity was reserved for them.
+    if !progress.has_capacity && !found.groups.is_empty() {
         choose::members(publisher, found, message, progress, now, &mut batch.work);
     }
     let mut reply_route = choose::reply_route(shared, found, message, now);
@@ -278,19 +288,19 @@ fn publish_part(
     let mut brokers = TargetBrokers::new();
     choose::brokers(found, message, progress, reply_route, &mut brokers);
 
-    // 2. Reserve room, once for each part.
+    // 2. Reserve capacity, once for each part.
     batch.begin();
-    if !progress.has_room {
+    if !progress.has_capacity {
         if !found.speculative.is_empty() {
             speculate::check(shared, &brokers, message, now)?;
         }
         if message.destination.class().is_reliable() {
             reserve::in_lanes(shared, sessions, message, now, batch)?;
-            let has_sessions = || sessions.needing_room().next().is_some();
+            let has_sessions = || sessions.needing_capacity().next().is_some();
             reserve::in_windows(publisher, &brokers, &found.routes, has_sessions, message, now)?;
         }
-        progress.has_room = true;
-        // Counted only now, so that a publish that waits for room counts them once.
+        progress.has_capacity = true;
+        // Counted only now, so that a publish that waits for capacity counts them once.
         if !message.groups_only && (found.unreached.is_some() || progress.lost_requester.is_some()) {
             count_unreached(found, message, progress.lost_requester);
             progress.reached.wanted = true;
@@ -315,7 +325,7 @@ fn publish_part(
     Ok(())
 }
 
-/// Counts the copies for subscribers that are out of reach.
+/// Counts the copies for unreachable subscribers.
 #[cold]
 fn count_unreached(found: &Match, message: &Message<'_>, requester: Option<BrokerIndex>) {
     let unreached = found.unreached.as_deref();
@@ -339,19 +349,22 @@ fn tell_missed(
     if !session.hears_of_cuts() {
         return;
     }
+
     let is_lost = progress.has_missed_home && home.is_some_and(|home| home.taker == ReceivingStore::Lost);
     let missed = if is_granted && is_lost {
         Some(Missed::stream_under_grant(shared))
     } else if is_granted {
         let is_stored = home.is_some_and(HomeCopy::is_for_own_site);
-        Missed::under_grant(shared, message.tenant, &found.routes).filter(|_| !is_stored)
+        let missed = Missed::under_grant(shared, message.tenant, &found.routes);
+        if is_stored { None } else { missed }
     } else {
-        // A home that cannot read its streams gets the requests, and answers with its reason.
+        // A home that cannot read its streams gets the requests, and responds with its reason.
         let home = home.filter(|home| home.group == HomeGroup::Serves || message.reply.is_empty() || is_lost);
         let is_delivered = progress.reached.targets + progress.local.sessions > 0;
         let missed = Missed::at_origin(found, home, progress.lost_requester);
         missed.map(|missed| Missed { is_delivered, ..missed }.queued(progress.queued.unwrap_or_default()))
     };
+
     match (missed, number) {
         (Some(missed), Some(number)) => encoder::answer(session, &missed.notice(shared, &found.routes, number).into()),
         // MQTT has no notice for a publish without an acknowledgement.
@@ -392,14 +405,20 @@ fn publish_to_sessions(
         // The store's deliveries must not overtake the earlier messages in this batch.
         batch.push(publisher.shared, now);
     }
+
+    // The ticket links the store's commit to the publisher's acknowledgement.
     let commits = &publisher.shared.devices.commits;
-    let part = publisher.awaits_sessions().then(|| progress.awaited.add_part(publisher)).flatten();
+    let part = if publisher.awaits_sessions() { progress.awaited.add_part(publisher) } else { None };
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_far() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    entering
-        .queue(message, queued, ticket, now)
-        .inspect_err(|_| ticket.into_iter().for_each(|ticket| commits.withdraw(ticket)))?;
+    if let Err(Full) = entering.queue(message, queued, ticket, now) {
+        if let Some(ticket) = ticket {
+            commits.withdraw(ticket);
+        }
+        return Err(Full);
+    }
+
     progress.reached.pending |= ticket.is_some();
     progress.unqueued = None;
     progress.queued = Some(queued);
@@ -424,16 +443,17 @@ fn publish_to_home(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    // The response topic of an MQTT client is for subscribers. The store answers its machine, if that waits for the
-    // commit.
+    // The response topic of an MQTT client is for subscribers. The store responds to the client's session instead,
+    // if the session waits for the commit.
     let is_mqtt = publisher.session.dialect() == Dialect::Mqtt;
     let commit = publisher
         .number
         .filter(|number| is_mqtt && *number != WILL_NUMBER)
         .map(|number| PendingRequest::Commit(number).reply_subject());
     let reply = if is_mqtt { commit.as_deref().unwrap_or_default().as_bytes() } else { message.reply };
+
     if home.taker == ReceivingStore::Lost {
-        // The sender of a request notices the loss itself, because no stream answers.
+        // The sender of a request notices the loss itself, because no stream responds.
         progress.has_missed_home = is_mqtt || reply.is_empty();
         return Ok(());
     }
@@ -441,6 +461,7 @@ fn publish_to_home(
         progress.has_missed_home = home.is_away;
         return Ok(());
     }
+
     let destination = Destination::of(message.tenant.id(), home.class, message.destination.raw());
     let copy = Message { destination, reply, ttl_ms: None, groups_only: true, ..*message };
     batch.work.add(WORK_KEPT);
@@ -456,12 +477,12 @@ fn publish_to_home(
         return Ok(());
     }
     if routes.hop(home.broker).is_none() {
-        // The asker chooses the broker, and learns that nobody took the question. Its typo must not raise the alert for
-        // lost messages.
+        // The client names the broker of an inquiry, and learns that the inquiry was not delivered. A typo in that name
+        // must not raise the alert for lost messages.
         if is_inquiry(destination.raw().as_str()) {
             return Ok(());
         }
-        // A publish that waits for room comes here again, and must be counted once.
+        // The loss is counted after the last part, because a publish that waits for capacity comes here again.
         progress.has_missed_home = true;
         return Ok(());
     }
@@ -489,9 +510,11 @@ fn publish_to_home(
     if is_awaited && publisher.number.is_some() && home.class != message.destination.class() {
         progress.awaited.span_classes(Queued::default());
     }
-    let requester = Publisher { number: publisher.number.filter(|_| may_await), ..*publisher };
+    let requester = Publisher { number: if may_await { publisher.number } else { None }, ..*publisher };
     progress.awaited.expect_answers(&requester, &copy, &brokers);
-    let publisher = Publisher { number: publisher.number.filter(|_| is_awaited), ..*publisher };
+
+    // A publisher without a number opens no receipt, so its acknowledgement does not wait for this copy.
+    let publisher = Publisher { number: if is_awaited { publisher.number } else { None }, ..*publisher };
     batch.begin();
     queue::acknowledged(&publisher, routes, &copy, &mut brokers, &mut progress.awaited, now, batch);
 
@@ -506,7 +529,7 @@ fn publish_to_home(
 /// Nobody waits for its acknowledgement.
 ///
 /// # Errors
-/// [`Full`]. Then `session` is woken when there may be room.
+/// [`Full`]. Then `session` is woken when there may be capacity.
 pub(crate) fn publish_to_broker(
     shared: &Shared,
     session: &Arc<SessionHandle>,
@@ -522,7 +545,7 @@ pub(crate) fn publish_to_broker(
     Ok(())
 }
 
-/// Same as [`publish_to_broker`], also if the broker's window is full. The copy then waits in its flow.
+/// Like [`publish_to_broker`], but without the capacity check. If the window is full, the copy waits in its flow.
 pub(crate) fn queue_for_broker(
     shared: &Shared,
     session: &Arc<SessionHandle>,

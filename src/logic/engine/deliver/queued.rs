@@ -23,7 +23,7 @@ use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
-/// Room for the mark in a header block, in bytes.
+/// Space for the mark in a header block, in bytes.
 const MARK_BYTES: usize = 80;
 
 /// Facts about the publish of an MQTT client that only its session knows.
@@ -32,7 +32,7 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) key: &'m Arc<str>,
     pub(crate) qos: Qos,
     pub(crate) is_will: bool,
-    /// Number that tells the connection from others of its client.
+    /// Number that distinguishes the connection from others of its client.
     pub(crate) connection: u32,
     pub(crate) is_greeting: bool,
     /// Present if the session store must retain the message.
@@ -41,7 +41,7 @@ pub(crate) struct MqttFacts<'m> {
     pub(crate) is_ordered: bool,
     /// True if clean sessions here get the message from the store, too.
     pub(crate) is_for_all: bool,
-    /// Packet id by which the store knows a repeat.
+    /// Packet id by which the store recognises a duplicate.
     pub(crate) packet_id: Option<OpenId>,
     /// Present if an earlier attempt has sent the live copy: the sessions that have ignored it.
     pub(crate) earlier_takers: Option<Queued>,
@@ -52,10 +52,11 @@ pub(crate) struct MqttFacts<'m> {
 /// Decision about the copy for the session store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// It gets none.
+    /// The store gets no copy.
     Live,
-    /// It has not read its sessions yet. The publisher must wait.
+    /// The store has not read its sessions yet. The publisher must wait.
     Undecided,
+    /// The store gets a copy for these sessions.
     Queue(Queued),
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct Ingress<'e> {
     pub(crate) session: &'e Arc<SessionHandle>,
     pub(crate) principal: &'e Principal,
     pub(crate) mqtt: Option<&'e MqttFacts<'e>>,
-    /// Number of a publish whose answer waits for the commit.
+    /// Number of a publish whose acknowledgement waits for the commit.
     pub(crate) number: Option<u64>,
 }
 
@@ -89,62 +90,65 @@ impl Ingress<'_> {
     }
 
     fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
-        let takers = |is_wanted: bool, takers| if is_wanted { takers } else { StoredReceivers::None };
         let mut queued =
-            Queued { here: takers(interest.has(Interest::HERE), StoredReceivers::Persistent), ..Queued::NOBODY };
+            Queued { here: receivers_if(interest.has(Interest::HERE), StoredReceivers::Persistent), ..Queued::NOBODY };
         let is_awaited = self.number.is_some() && self.mqtt.is_some();
         match (state, self.mqtt) {
             // The store's own messages cannot wait for it.
             (StoreState::Opening, _) if self.principal.role() == Role::Internal => {
-                queued.here = StoredReceivers::Persistent
+                queued.here = StoredReceivers::Persistent;
             }
             // Neither can a will, which nobody would publish again.
             (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
                 queued = Queued {
                     here: StoredReceivers::Persistent,
-                    elsewhere: takers(is_for_tables, StoredReceivers::All),
+                    elsewhere: receivers_if(is_for_tables, StoredReceivers::All),
                     id: 0,
                 };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
             (StoreState::Open, Some(mqtt)) => {
                 let is_for_tables = mqtt.writer.is_some() && !message.tenant.section().sites().is_empty();
-                queued.elsewhere = takers(is_for_tables || interest.has(Interest::PEER), StoredReceivers::All);
+                queued.elsewhere = receivers_if(is_for_tables || interest.has(Interest::PEER), StoredReceivers::All);
             }
             (StoreState::Open, None) => {
-                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::Persistent);
+                queued.elsewhere =
+                    receivers_if(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::Persistent);
             }
             // Connected subscribers get a retained will now. The others get it as the topic's value when the store
             // works again.
             (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
             // The store refuses the message, and its publisher repeats it. It keeps a will.
             _ if is_awaited => {
-                queued.elsewhere = takers(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::All)
+                queued.elsewhere = receivers_if(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::All);
             }
             _ => {
                 count_unqueued(message, interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)));
                 queued = Queued::default();
             }
         }
+
         if self.mqtt.is_some_and(|mqtt| mqtt.is_for_all) {
             queued.here = StoredReceivers::All;
         }
         if let Some(&MqttFacts { earlier_takers: Some(earlier), writer, .. }) = self.mqtt {
             queued = for_repeat(queued, earlier, writer.is_some());
         }
+        // Without a mark, sessions at other stores would get both the live copy and the stored one.
         if message.headers.len() + MARK_BYTES > HEADERS_BYTES_MAX {
             count_unqueued(message, queued.elsewhere != StoredReceivers::None);
             queued.elsewhere = StoredReceivers::None;
         }
+
         let has_id = self.mqtt.is_some_and(|mqtt| mqtt.packet_id.is_some());
         if queued.is_wanted() || has_id { Plan::Queue(queued) } else { Plan::Live }
     }
 
-    /// Gives the session store its copy. A publish of another protocol gets the answer if it has a `ticket`.
+    /// Gives the session store its copy. A publish of another protocol gets the response if it has a `ticket`.
     ///
     /// # Errors
-    /// [`Full`]. Then the session is woken when there may be room.
+    /// [`Full`]. Then the session is woken when there may be capacity.
     pub(crate) fn queue(
         &self,
         message: &Message<'_>,
@@ -244,7 +248,12 @@ pub(crate) fn takes_from_store(takers: StoredReceivers, session: &SessionHandle,
         && (takers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
 }
 
-/// Returns the receivers for a repeat whose live copy was sent before: the sessions that have ignored that copy.
+/// Returns `receivers` if they want the message, and no receivers otherwise.
+const fn receivers_if(is_wanted: bool, receivers: StoredReceivers) -> StoredReceivers {
+    if is_wanted { receivers } else { StoredReceivers::None }
+}
+
+/// Returns the receivers for a duplicate whose live copy was sent before: the sessions that have ignored that copy.
 ///
 /// A persistent session here that has subscribed since has had no copy. A retained message must reach the tables of the
 /// other stores.

@@ -1,6 +1,9 @@
 //! Acknowledged delivery between brokers, for the classes `ctrl` and `bulk`. This module applies the state machines of
 //! `glocal_core::delivery::reliable` to real messages and queues.
 //!
+//! It is a sliding window protocol with cumulative acknowledgements, end to end between a message's origin and each
+//! target. Relays only forward: the origin keeps the message, and only the origin retransmits it.
+//!
 //! - A message of a session here is stored by `crate::deliver::publish`.
 //! - A message of another broker is delivered in sequence (`arrive`) and acknowledged once it is in all lanes
 //!   ([`flush`]).
@@ -69,6 +72,7 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     if batch.owed_acks.is_empty() {
         return;
     }
+
     let work_of_caller = std::mem::take(&mut batch.work);
     let mut owed = std::mem::take(&mut batch.owed_acks);
     owed.retain_mut(|ack| !acknowledge_origin(ack, batch, shared, now));
@@ -80,7 +84,7 @@ fn acknowledge(batch: &mut Batch, shared: &Shared, now: Time) {
     batch.work = work_of_caller;
 }
 
-/// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while there is room for more
+/// Does the work of [`acknowledge`] for one origin. Returns false if the budget is spent while the lanes can take more
 /// stored messages.
 fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, now: Time) -> bool {
     let OwedAck { flow, tenant, origin, deliverer, .. } = &*owed;
@@ -122,7 +126,7 @@ fn acknowledge_origin(owed: &mut OwedAck, batch: &mut Batch, shared: &Shared, no
     is_done
 }
 
-/// Sends an origin the state of its flow. An origin that does not know this broker's incarnation gets an answer even
+/// Sends an origin the state of its flow. An origin that does not know this broker's incarnation gets a response even
 /// without such a state, because it learns the incarnation from it.
 fn send_acknowledgement(shared: &Shared, owed: &OwedAck, state: Option<Acknowledgement>, now: Time) {
     let Acknowledgement { incarnation, through, gap } = match (state, owed.unaware_origin) {
@@ -135,7 +139,7 @@ fn send_acknowledgement(shared: &Shared, owed: &OwedAck, state: Option<Acknowled
     routed::send(shared, &owed.tenant, owed.origin, &body.into(), now);
 }
 
-/// Reports to the origin of a message, which may be this broker, that an edge had no room for it. Targets that the
+/// Reports to the origin of a message, which may be this broker, that an edge could not take it. Targets that the
 /// message can never reach are given up. Later messages continue, and the publisher is informed at the next [`tick`] of
 /// the origin.
 fn refuse(shared: &Shared, refused: Refused, now: Time) {
@@ -166,7 +170,10 @@ fn refuse(shared: &Shared, refused: Refused, now: Time) {
 pub(crate) fn way(shared: &Shared, routes: &Routes, tenant: TenantKey, broker: BrokerIndex) -> Option<FirstHop> {
     let edge = &routes.hop(broker)?.edge;
     let link = shared.link(edge.key())?;
-    link.edge().may_send(tenant).then(|| FirstHop { edge: edge.key(), bridge: edge.bridge() })
+    if !link.edge().may_send(tenant) {
+        return None;
+    }
+    Some(FirstHop { edge: edge.key(), bridge: edge.bridge() })
 }
 
 /// Acknowledges completed publishes to their sessions.

@@ -60,8 +60,8 @@ pub fn send(shared: &Shared, tenant: &Tenant, target: BrokerIndex, control: &Con
     send_behind(shared, tenant, Class::Ctrl, target, || control, now)
 }
 
-/// Sends a control frame to another broker in the tenant's lane of `class`. `make`
-/// builds the frame under the lock of that lane. Returns true if the frame was queued.
+/// Sends a control frame to another broker in the tenant's lane of `class`. `make` builds the frame under the lock of
+/// that lane. Returns true if the frame was queued.
 pub(crate) fn send_behind<C: Borrow<Control>>(
     shared: &Shared,
     tenant: &Tenant,
@@ -98,7 +98,7 @@ fn lose(tenant: &Tenant, class: Class, reason: DropReason) -> bool {
     false
 }
 
-/// Queues a frame in the lane towards its target. Returns true if there was room. Otherwise the loss is counted.
+/// Queues a frame in the lane towards its target. Returns true if it was queued. Otherwise the loss is counted.
 fn queue(
     shared: &Shared,
     tenant: &Tenant,
@@ -123,17 +123,22 @@ fn queue(
     let pushed = link.inbox().push_batch(|lanes| {
         let Some(routed) = make() else { return Pushed::DroppedNewest };
         let is_urgent = is_urgent(class, &routed);
-        let ack = cumulative_ack(ends, &routed).filter(|_| is_urgent);
+        let ack = cumulative_ack(ends, &routed);
         let order = match routed.kind {
             _ if !is_urgent => Placement::Fifo,
             InterestUpdate::KIND => Placement::Leading,
             _ => Placement::Urgent,
         };
+
         let mut frame = BytesMut::new();
         append(&mut frame, &routed.into());
         let frame = QueuedFrame::new(frame.freeze()).pinned_as(order);
         let pushed = lanes.push(tenant.key(), class, frame, &handles, &brokers, now);
-        if let Some(ack) = ack.filter(|_| pushed == Pushed::Queued) {
+        if let Some(ack) = ack
+            && is_urgent
+            && pushed == Pushed::Queued
+        {
+            // A cumulative acknowledgement covers the earlier ones of its flow.
             lanes.sched_mut().merge_last(tenant.key(), ack);
         }
         if let Pushed::DroppedOldest { frames, .. } = pushed {

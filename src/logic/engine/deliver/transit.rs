@@ -20,7 +20,7 @@ use crate::shared::flows::Flow;
 
 /// Age from which an unacknowledged message counts as delayed, in milliseconds.
 const DELAYED_MS: u64 = 1_000;
-/// The same on a metered edge, where a long round trip alone must cause no notice.
+/// [`DELAYED_MS`] for a metered edge, where a long round trip alone must cause no notice.
 const METERED_DELAYED_MS: u64 = 3_000;
 
 /// Returns the transit notice. It is a loss report for no incarnation, which release 0.9.0 relays and ignores.

@@ -1,8 +1,8 @@
 //! Records the unreachable brokers that a message has missed, as in a network partition (*cut*), and builds the notice
 //! that tells its publisher.
 //!
-//! A cut never refuses a publish: subscribers in reach get the message, and every other copy is counted as a drop. Only
-//! clients that ask for it get a notice, because clients of earlier releases would take the frame for an error.
+//! A partition never makes a publish fail: reachable subscribers get the message, and every other copy is counted as a
+//! drop. Only clients that opt in get a notice, because clients of earlier releases would treat the frame as an error.
 
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::table::{FarStreams, Match};
@@ -16,7 +16,7 @@ use crate::shared::Shared;
 /// Brokers that have not got one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Missed {
-    /// Their number.
+    /// Number of these brokers.
     pub(crate) brokers: u32,
     /// The home, or else one of them. `None` if the publisher must not learn it.
     pub(crate) named: Option<BrokerIndex>,
@@ -26,7 +26,7 @@ pub(crate) struct Missed {
     pub(crate) is_presumed: bool,
     /// True if the message was sent to the named broker, which has not acknowledged it.
     pub(crate) is_sent: bool,
-    /// True if subscribers in reach have the message.
+    /// True if reachable subscribers have the message.
     pub(crate) is_delivered: bool,
 }
 
@@ -42,8 +42,8 @@ impl Missed {
         }
     }
 
-    /// Returns the brokers that are out of reach when a message is published. For a reply, `requester` is the broker of
-    /// the request, if it is out of reach.
+    /// Returns the brokers that are unreachable when a message is published. For a reply, `requester` is the broker of
+    /// the request, if that broker is unreachable.
     pub(crate) fn at_origin(found: &Match, home: Option<&HomeCopy>, requester: Option<BrokerIndex>) -> Option<Self> {
         let home = home.filter(|home| home.is_away);
         let subscribed = found.unreached.as_deref();
@@ -61,12 +61,12 @@ impl Missed {
         Some(Self { brokers: u32::try_from(brokers).unwrap_or(u32::MAX), ..first })
     }
 
-    /// Returns all that the holder of a grant may learn: that the owner's streams are out of reach. The result does not
+    /// Returns all that the holder of a grant may learn: that the owner's streams are unreachable. The result does not
     /// depend on the subject, so it tells nothing about the owner's subscribers, nor about the subjects of its streams.
     pub(crate) fn under_grant(shared: &Shared, tenant: &Tenant, routes: &Routes) -> Option<Self> {
         let is_away =
             tenant.table().far_streams() != FarStreams::Absent && HomeCopy::is_cut_off(shared, tenant, routes);
-        is_away.then(|| Self::stream_under_grant(shared))
+        if is_away { Some(Self::stream_under_grant(shared)) } else { None }
     }
 
     /// Returns a stream that the holder of a grant may have missed.
@@ -79,14 +79,14 @@ impl Missed {
         Self { is_stream, is_sent: true, ..Self::one(broker) }
     }
 
-    /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the cut later, so
-    /// their loss is only presumed.
+    /// Accounts for the copy that a session store has queued. It may reach all subscribers behind the partition later,
+    /// so their loss is only presumed.
     pub(crate) fn queued(self, queued: Queued) -> Self {
         let is_presumed = self.is_presumed || (queued.is_far() && !self.is_stream);
         Self { is_delivered: self.is_delivered || queued.is_wanted(), is_presumed, ..self }
     }
 
-    /// Removes what the holder of a grant must not learn.
+    /// Removes the facts that the holder of a grant must not learn.
     pub(crate) const fn anonymous(self) -> Self {
         Self { named: None, is_presumed: true, ..self }
     }

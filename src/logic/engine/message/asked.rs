@@ -5,7 +5,7 @@
 
 use glocal_core::mqtt::ANSWER_PREFIX;
 
-/// Number of the publish of a will. Other brokers confirm it, but no stream answers it.
+/// Number of the publish of a will. Other brokers confirm it, but no stream responds to it.
 pub(crate) const WILL_NUMBER: u64 = u64::MAX;
 
 /// Request whose response a session awaits: from the store of streams, or from the *session store*, which queues

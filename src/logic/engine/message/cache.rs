@@ -8,8 +8,8 @@
 //!
 //! Many names are used only once, such as reply subjects. So from [`CACHE_ENTRIES_AT_ONCE`] entries on, a new name
 //! stays only if it was seen before. Otherwise the next new name replaces it (as in `TinyLFU`, Einziger and Friedman
-//! 2014). Some names are taken for known ones by mistake. Each new name therefore checks one entry, and evicts it if it
-//! has long been unused.
+//! 2014). The Bloom filter of seen names has false positives. Each new name therefore checks one entry, and evicts it
+//! if it has long been unused.
 //!
 //! A decision holds for one generation of the tenant's whole table, not for a part of it. This is simpler, but costs
 //! busy tenants with many short-lived subscriptions some time.
@@ -26,11 +26,11 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 use crate::limits::{CACHE_BYTES_MAX, CACHE_ENTRIES_AT_ONCE, CACHE_ENTRIES_MAX};
 
 /// Maximum number of cache entries that are evicted for a new one. If that is not enough, all are.
-const CACHE_FORGOTTEN_MAX: usize = 64;
+const CACHE_EVICTED_MAX: usize = 64;
 /// Memory of the largest cache entry that is dropped at once, in bytes. A larger one is dropped over several turns.
 const CACHE_DROPPED_BYTES_MAX: usize = 64 * 1024;
 /// Work of a cache entry that is evicted, in units, without the subscriptions in it.
-const WORK_FORGOTTEN: u32 = 15;
+const WORK_EVICTED: u32 = 15;
 
 /// Cached value.
 pub(crate) trait Value {
@@ -49,12 +49,12 @@ impl Value for Match {
 /// Key of an entry: a number and a text.
 pub(crate) type Key<'k> = (u64, &'k [u8]);
 
-/// Blocked Bloom filter of recent names, with two bits for each hash. One new name in fifty is taken for a known one.
+/// Blocked Bloom filter of recent names, with two bits for each hash. Its false positive rate is one in fifty.
 #[derive(Debug, Default)]
 struct RecentNames {
     bits: Vec<u64>,
     count: usize,
-    /// Number of times that the filter has begun again. It is the cache's clock.
+    /// Number of times that the filter was reset. It is the cache's clock.
     period: u32,
 }
 
@@ -70,11 +70,13 @@ impl RecentNames {
             self.count = 0;
             self.period = self.period.wrapping_add(1);
         }
-        let name = 1 << (hash & 63) | 1 << (hash >> 6 & 63);
+
+        // Both bits are in one word, so a check reads only one cache line.
+        let mask = 1 << (hash & 63) | 1 << (hash >> 6 & 63);
         let place = usize::try_from((hash >> 12) % Self::WORDS as u64).unwrap_or(0);
         let Some(word) = self.bits.get_mut(place) else { return false };
-        let is_known = *word & name == name;
-        *word |= name;
+        let is_known = *word & mask == mask;
+        *word |= mask;
         if !is_known {
             self.count += 1;
         }
@@ -106,7 +108,7 @@ impl<V> Entry<V> {
 #[derive(Debug)]
 pub(crate) struct Cache<V> {
     entries: Vec<Entry<V>>,
-    /// Positions in `entries`.
+    /// Positions in `entries`. Each entry has exactly one, under [`Entry::hash`].
     index: HashTable<usize>,
     hasher: DefaultHashBuilder,
     /// Position of the last entry that was found or added.
@@ -116,7 +118,7 @@ pub(crate) struct Cache<V> {
     /// Size in bytes of all entries.
     bytes: usize,
     memory: Option<Reserved>,
-    /// True if the only entry is not charged to the tenant.
+    /// True if the tenant had no memory for the newest entry. That entry is then the only one, and is not charged.
     is_unpaid: bool,
     recent_names: RecentNames,
     /// True if the next new entry replaces the last one.
@@ -156,8 +158,8 @@ impl<V: Value> Cache<V> {
     }
 
     fn look_up(&mut self, key: Key<'_>) -> Option<usize> {
-        let is = |at: &usize| self.entries.get(*at).is_some_and(|entry| entry.key() == key);
-        self.last = self.index.find(self.hasher.hash_one(key), is).copied()?;
+        let has_key = |at: &usize| self.entries.get(*at).is_some_and(|entry| entry.key() == key);
+        self.last = self.index.find(self.hasher.hash_one(key), has_key).copied()?;
         self.entries.get_mut(self.last)?.used_in = self.recent_names.period;
         Some(self.last)
     }
@@ -184,7 +186,8 @@ impl<V: Value> Cache<V> {
     /// been dropped ([`Self::drop_forgotten`]).
     pub(crate) fn put(&mut self, key: Key<'_>, value: V, bytes: usize) -> usize {
         let bytes = bytes + size_of::<Entry<V>>() + key.1.len();
-        if std::mem::take(&mut self.is_last_on_trial) {
+        if self.is_last_on_trial {
+            self.is_last_on_trial = false;
             self.forget(self.entries.len().saturating_sub(1));
         }
         let replaced = self.place(key);
@@ -199,7 +202,7 @@ impl<V: Value> Cache<V> {
         // An entry on trial has a place of its own, so that a name that is used once does not evict one of a full
         // cache.
         let entries_max = if is_on_trial { CACHE_ENTRIES_MAX + 1 } else { CACHE_ENTRIES_MAX };
-        self.make_room(bytes, entries_max);
+        self.evict_for(bytes, entries_max);
 
         self.bytes += bytes;
         self.last = self.entries.len();
@@ -221,10 +224,10 @@ impl<V: Value> Cache<V> {
     }
 
     /// Evicts entries until one more of `bytes` bytes fits. If a few evictions are not enough, all entries are removed.
-    fn make_room(&mut self, bytes: usize, entries_max: usize) {
-        for _ in 0..CACHE_FORGOTTEN_MAX {
-            let has_room = self.entries.len() < entries_max && self.bytes + bytes <= CACHE_BYTES_MAX;
-            if self.entries.is_empty() || (has_room && self.cover(self.bytes + bytes)) {
+    fn evict_for(&mut self, bytes: usize, entries_max: usize) {
+        for _ in 0..CACHE_EVICTED_MAX {
+            let fits = self.entries.len() < entries_max && self.bytes + bytes <= CACHE_BYTES_MAX;
+            if self.entries.is_empty() || (fits && self.cover(self.bytes + bytes)) {
                 break;
             }
             if self.next >= self.entries.len() {
@@ -267,11 +270,12 @@ impl<V: Value> Cache<V> {
             if last.value.dismantle(work) || work.is_spent() {
                 return true;
             }
-            work.add(WORK_FORGOTTEN);
+            work.add(WORK_EVICTED);
             self.forgotten.pop();
             self.forgotten.trim();
         }
-        if std::mem::take(&mut self.forgotten_bytes) > 0 {
+        if self.forgotten_bytes > 0 {
+            self.forgotten_bytes = 0;
             self.give_back();
         }
         false
@@ -281,6 +285,8 @@ impl<V: Value> Cache<V> {
     fn forget(&mut self, place: usize) {
         let Some(last) = self.entries.last().map(|entry| entry.hash) else { return };
         let Some(hash) = self.entries.get(place).map(|entry| entry.hash) else { return };
+
+        // The index must follow the `swap_remove` below.
         if let Ok(known) = self.index.find_entry(hash, |at| *at == place) {
             known.remove();
         }
@@ -288,6 +294,7 @@ impl<V: Value> Cache<V> {
         if let Some(at) = self.index.find_mut(last, |at| *at == end) {
             *at = place;
         }
+
         let forgotten = self.entries.swap_remove(place);
         self.bytes -= forgotten.bytes;
         self.trim();

@@ -1,6 +1,9 @@
 //! Encoders of frames for sessions and brokers.
 //!
 //! [`of`] returns the encoder for the protocol of a session. Frames for brokers come from [`encode_relay`].
+//!
+//! A small frame is written whole into its target's buffer, the *chunk*. A large frame has only its head there. The
+//! rest is a reference-counted *tail*, which [`Scratch`] builds once and shares between the copies of the message.
 
 use std::sync::Arc;
 
@@ -50,11 +53,11 @@ pub(crate) trait Encoder {
     /// encoded.
     fn template(&self, delivery: &Delivery<'_, '_>) -> Option<Template>;
 
-    /// Passes the answer to an operation of the client to its session, if the protocol has such an answer.
+    /// Passes the response to an operation of the client to its session, if the protocol has such a response.
     fn answer(&self, session: &SessionHandle, answer: &Control);
 
     /// Returns the header block of the message that tells a requester that there are no responders. Returns `None` if
-    /// the client gets an answer instead.
+    /// the client gets a control frame instead.
     fn no_responders(&self, subject: &[u8]) -> Option<BytesMut>;
 }
 
@@ -83,7 +86,7 @@ pub(crate) fn encode_with_sender(delivery: &Delivery<'_, '_>, chunk: &mut BytesM
     of(session).encode(&Delivery { message, ..*delivery }, chunk, &mut Scratch::default())
 }
 
-/// Sends an answer to a session, ahead of its messages. The session's own task closes it if too many answers wait.
+/// Sends a response to a session, ahead of its messages. The session's own task closes it if too many responses wait.
 pub(crate) fn answer(session: &SessionHandle, answer: &Control) {
     of(session).answer(session, answer);
 }

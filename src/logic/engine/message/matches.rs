@@ -102,7 +102,9 @@ impl<V: Value> MatchCache<V> {
                 if self.claim.as_ref().is_some_and(|claim| !claim.is_due()) {
                     return Err(Pause::Memory.into());
                 }
+
                 work.add(WORK_DECISION);
+                // A search survives only if it has paused again in this turn.
                 let decided = decide(&mut self.search, work);
                 self.search.begun = self.search.paused.take();
                 self.is_unfinished = self.search.begun.is_some();
@@ -174,7 +176,8 @@ impl<V: Value> MatchCache<V> {
     /// Ends a request that is not repeated.
     #[inline]
     pub(crate) fn abandon(&mut self) {
-        if std::mem::take(&mut self.is_unfinished) {
+        if self.is_unfinished {
+            self.is_unfinished = false;
             self.search.begun = None;
             self.entries.keep_room(0);
         }
@@ -223,6 +226,7 @@ pub(crate) struct Search {
     paused: Option<Begun>,
 }
 
+/// Search that takes more than one turn.
 #[derive(Debug)]
 struct Begun {
     tenant: TenantKey,
@@ -254,11 +258,15 @@ impl Search {
             None => (None, PartialMatch::new(current.routes()), tenant.memory().reserved() / LIST_PARTS),
         };
         let table = table.as_ref().unwrap_or(&current);
-        let save = |found: Box<PartialMatch>| {
-            let name = OwnedName::from(name);
-            self.paused = Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room });
-            Pause::Turn
-        };
-        table.search(class, name, &tenant.section(), found, work).map_err(save)
+
+        match table.search(class, name, &tenant.section(), found, work) {
+            Ok(found) => Ok(found),
+            Err(found) => {
+                // The search keeps its snapshot of the table, and continues there in the next turn.
+                let name = OwnedName::from(name);
+                self.paused = Some(Begun { tenant: key, class, name, table: Arc::clone(table), found: *found, room });
+                Err(Pause::Turn)
+            }
+        }
     }
 }

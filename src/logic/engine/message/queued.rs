@@ -41,7 +41,7 @@ impl Queued {
         self.elsewhere != StoredReceivers::None
     }
 
-    /// Adds the id, if the message needs a mark. A repeat keeps the id of its first attempt.
+    /// Adds the id, if the message needs a mark. A duplicate keeps the id of its first attempt.
     pub(crate) fn with_id(self, publisher: &SessionHandle, message: &Message<'_>) -> Self {
         if self.id != 0 || !self.is_far() {
             return self;
@@ -54,6 +54,9 @@ impl Queued {
 
     /// Returns the mark for the live copy of a session's message, if it needs one.
     pub(crate) fn mark(self, publisher: &SessionHandle) -> Option<Mark> {
-        self.is_far().then(|| Mark { takers: self.elsewhere, session: publisher.id(), id: self.id })
+        if !self.is_far() {
+            return None;
+        }
+        Some(Mark { takers: self.elsewhere, session: publisher.id(), id: self.id })
     }
 }

@@ -3,6 +3,15 @@
 //! A packet depends on the moment at which it is sent: on a free packet id, on the time that the message has waited,
 //! and on the connection that has resumed the session. So publishers write records, and the session's own machine turns
 //! them into packets.
+//!
+//! Layout, with sizes in bytes and big-endian numbers:
+//!
+//! ```text
+//! lengths of payload (4), reply subject (2), headers (2), name (2), subscription identifiers (2)
+//! QoS (1), retain and flags (1), subscription identifiers
+//! length of the queue group (2) and its name, only for a shared subscription
+//! name, reply subject, headers, payload
+//! ```
 
 use bytes::{Buf as _, BufMut, BytesMut};
 use glocal_wire::mqtt::{Options, Qos, names};
@@ -103,7 +112,11 @@ impl<'r> Record<'r> {
         put_varying(out, self.reply, self.headers, self.payload);
         out.put_u16(short(self.name));
         out.put_u16(short(self.ids));
-        let flags = self.share.map_or(0, |share| if share.has_sender { IS_SHARED | HAS_SENDER } else { IS_SHARED });
+        let flags = match self.share {
+            Some(Share { has_sender: true, .. }) => IS_SHARED | HAS_SENDER,
+            Some(_) => IS_SHARED,
+            None => 0,
+        };
         out.put_slice(&[self.qos as u8, self.retain as u8 | flags]);
         out.put_slice(self.ids);
         if let Some(Share { group, .. }) = self.share {

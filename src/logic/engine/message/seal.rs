@@ -1,8 +1,9 @@
 //! Encrypts (*seals*) and decrypts (*opens*) one message between brokers, so that the brokers that relay it cannot read
 //! it.
 //!
-//! Headers and payload are encrypted. The tag also covers every other field that a target uses, except the order of
-//! `ctrl` and `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the
+//! This is authenticated encryption with associated data (AEAD). Headers and payload are encrypted. The tag also covers
+//! the other fields that a target uses, with two exceptions: [`Message::inherited`] (see [`associate`]), and the order
+//! of `ctrl` and `bulk` (`Step::back`), with which a relay can only cause a loss. Tenant, origin and lane select the
 //! derived key. Names stand for handles, because handles change at each hop.
 
 use glocal_core::count::Drop as DropReason;

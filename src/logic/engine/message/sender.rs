@@ -49,7 +49,7 @@ struct SenderKey {
 #[derive(Debug, Default)]
 pub(crate) struct DeliveredSenders {
     known: Mutex<HashMap<SenderKey, Weak<Delivered>>>,
-    /// Each entry that a lane still knows has a clone, so their number is known without a walk.
+    /// Each entry that a lane still knows has a clone, so their number is known without a scan.
     listed: Arc<()>,
 }
 
@@ -62,7 +62,8 @@ impl DeliveredSenders {
         if let Some(delivered) = known.get(&key).and_then(Weak::upgrade) {
             return delivered;
         }
-        // A peer can keep the map full. Each of its messages must not cost a walk that frees next to nothing.
+
+        // A peer can keep the map full. So the map is scanned only if the scan frees at least a sixteenth of it.
         let in_use = Arc::strong_count(&self.listed);
         if known.len() >= DELIVERED_SENDERS_MAX && in_use < DELIVERED_SENDERS_MAX / 16 * 15 {
             known.retain(|_, delivered| delivered.strong_count() > 0);
@@ -135,9 +136,9 @@ impl Sender {
 
     /// Returns the sender's encoded [`Credential`]. It is empty for a nameless sender, and for malformed names.
     pub(crate) fn credential(&self) -> &[u8] {
-        self.credential.get_or_init(|| {
-            let names = self.principal().ok().filter(|_| !self.is_nameless());
-            names.map(|names| Credential::encode_announced(names, &self.info.uid).into()).unwrap_or_default()
+        self.credential.get_or_init(|| match self.principal() {
+            Ok(names) if !self.is_nameless() => Credential::encode_announced(names, &self.info.uid).into(),
+            _ => Box::default(),
         })
     }
 

@@ -15,12 +15,14 @@ use crate::limits::RUN_BYTES_MAX;
 #[derive(Debug)]
 pub(super) struct Item<H> {
     pub(super) class: Class,
+    /// Size of the entry's part of the target's chunk. Entries take their parts from the front, in order.
     pub(super) bytes: usize,
+    /// Shared bytes that follow the part in the chunk.
     pub(super) tail: Option<Bytes>,
     pub(super) ttl_ms: Option<u32>,
     pub(super) tenant: Arc<Tenant>,
     pub(super) handles: H,
-    /// True if the lane was asked for room before.
+    /// True if the lane has passed a capacity check for these frames.
     admitted: bool,
     /// Value of `admitted` that later frames need to join this entry. `None` if it has a tail or a time to live.
     joins: Option<bool>,
@@ -114,6 +116,7 @@ pub(super) fn append<H>(
         last.payload_bytes += payload_bytes;
         return;
     }
+
     let tenant = Arc::clone(tenant);
     let handles = handles();
     items.push(Item {

@@ -120,6 +120,7 @@ impl Prepared {
                 prepared.sessions.push(SessionCopy { template, subs: subs.into(), is_wanted });
             }
         }
+
         let named: usize = prepared.sessions.iter().map(|copy| copy.subs.len().saturating_sub(1)).sum();
         prepared.named_work_bytes = named * WORK_NAMED as usize * BYTES_PER_WORK;
         if prepared.sessions.len() >= FANOUT_SESSIONS_MIN {
@@ -141,7 +142,7 @@ impl Prepared {
             copies.get(&id(copy)) == Some(&1) && matches!(&*copy.subs, [sub] if !sub.is_observer() && sub.is_endless())
         };
 
-        // Asked once for each copy, because another thread may give a subscription a maximum meanwhile.
+        // Checked once for each copy, because another thread may give a subscription a maximum meanwhile.
         let joining: Vec<bool> = self.sessions.iter().map(may_join).collect();
         let mut alike: HashMap<Template, Vec<Arc<Subscription>>> = HashMap::new();
         for (copy, joins) in self.sessions.iter().zip(&joining) {
@@ -185,7 +186,7 @@ impl Prepared {
             self.edges.push(EdgeCopy { template, link: Arc::clone(&link), handles, version });
         }
         self.is_wanted_elsewhere |= brokers.iter().any(|broker| !observers.contains(broker));
-        edge.may_send(pattern.tenant.key()).then_some(())
+        if edge.may_send(pattern.tenant.key()) { Some(()) } else { None }
     }
 
     /// Returns true if the edges and this broker's incarnation are unchanged. The caller checks the table and the
@@ -256,6 +257,7 @@ impl Batch {
             None if self.open.is_some() => self.scatter(),
             None => {}
         }
+
         let mut is_wanted = prepared.is_wanted_elsewhere || prepared.groups.is_some();
         let frame = |bytes| Frame { bytes, seq: message.seq, ..Frame::default() };
         let Plain { tenant, class, .. } = *message;
@@ -275,6 +277,7 @@ impl Batch {
                 Frame { is_counted: prepared.is_counted, payload_bytes: message.body.payload.len(), ..frame(bytes) };
             append(&mut target.items, frame, tenant, class, |()| true, || ());
         }
+
         for copy in &prepared.edges {
             let Some(target) = self.links.of(&copy.link, &mut self.expected) else { continue };
             let bytes =
@@ -312,7 +315,10 @@ impl Batch {
             }
         });
         self.expected = 0;
-        open.payloads.extend(is_counted.then_some(message.body.payload.len()));
+
+        if is_counted {
+            open.payloads.push(message.body.payload.len());
+        }
         for (group, Written { chunk, sizes }) in groups.iter().zip(&mut open.written) {
             let bytes = group.template.write_into(chunk, message);
             self.held += bytes + QUEUED_FRAME_OVERHEAD_BYTES;
@@ -330,7 +336,7 @@ impl Batch {
         for (group, Written { chunk, sizes }) in groups.iter().zip(written) {
             let runs = runs(shrunk(chunk), &sizes, &payloads);
             for sub in &group.subs {
-                // All of them, unless the subscription has got a maximum in the meantime.
+                // The subscription takes all frames, unless it has got a maximum in the meantime.
                 let (taken, is_last) = sub.deliver(sizes.len() as u64);
                 if is_last {
                     self.finished.push((sub.session().id(), sub.sid()));
@@ -345,7 +351,7 @@ impl Batch {
     }
 }
 
-/// Divides frames in a row into queue entries of at most [`RUN_BYTES_MAX`] bytes. Only a larger frame exceeds that.
+/// Divides consecutive frames into queue entries of at most [`RUN_BYTES_MAX`] bytes. Only a larger frame exceeds that.
 fn runs(mut chunk: Bytes, sizes: &[usize], payloads: &[usize]) -> Vec<QueuedFrame> {
     let mut runs = Vec::new();
     let mut bytes = 0;

@@ -4,7 +4,7 @@
 /// Losses of the flushed frames.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FlushLosses {
-    /// True if a target had room.
+    /// True if a session was among the targets, or an edge has queued at least half of its frames.
     pub(super) anywhere: bool,
     /// True if an edge lost more than half of its frames.
     is_lost: bool,

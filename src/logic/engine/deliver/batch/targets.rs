@@ -60,7 +60,7 @@ pub(super) fn shrunk(chunk: BytesMut) -> Bytes {
 #[derive(Debug)]
 pub(super) struct Targets<T, H> {
     list: Vec<Target<T, H>>,
-    /// Positions in `list` by address.
+    /// Positions in `list`, by the address of [`Target::to`]. `list` holds that `Arc`, so the address is not reused.
     index: HashMap<usize, usize>,
     /// Position of the last requested target.
     last: usize,
@@ -80,7 +80,8 @@ impl<T, H> Targets<T, H> {
     /// Returns a target, and adds it if it is new. `expected` is the capacity in bytes for the first chunk.
     #[inline(always)]
     pub(super) fn of(&mut self, to: &Arc<T>, expected: &mut usize) -> Option<&mut Target<T, H>> {
-        // Messages in a row go to the same target, or to the same ones in the same order.
+        // Consecutive messages mostly go to the same targets in the same order. So the last position and the next one
+        // are tried before the hash table.
         let is_at = |at: usize| self.list.get(at).is_some_and(|target| Arc::ptr_eq(&target.to, to));
         if !is_at(self.last) {
             let next = if self.last + 1 < self.list.len() { self.last + 1 } else { 0 };

@@ -32,8 +32,8 @@ pub(super) fn relay(
     message: &Message<'_>,
     batch: &mut Batch,
 ) -> usize {
-    // A clear message of another broker gets here if its tenant was sealed a moment ago. It must not get this broker's
-    // seal.
+    // A plaintext message of another broker gets here if its tenant was sealed a moment ago. It must not get this
+    // broker's seal.
     if message.sender.origin() != shared.own {
         message.counters().dropped(DropReason::Unsealed, targets.len() as u64);
         return 0;
@@ -94,7 +94,7 @@ fn collect(
     };
 
     let (headers, payload) = text.split_at(message.headers.len());
-    // Copies of a large message share its bytes. This frame must neither use the clear ones, nor leave its own.
+    // Copies of a large message share its bytes. This frame must neither reuse plaintext nor leave ciphertext.
     batch.scratch.begin();
     batch.relay(link, targets, &Message { headers, payload, seal: Some(&seal), ..*message });
     batch.scratch.begin();

@@ -69,12 +69,12 @@ pub(crate) fn repetition(single: Single, now: Time) -> Option<String> {
     (expires_ns > 0).then(|| format!(r#"{{"batch":1,"expires":{expires_ns},"idle_heartbeat":{heartbeat_ns}}}"#))
 }
 
-/// Returns a header block with the window in front of the client's own headers, or `None` if there is no room for it.
+/// Returns a header block with the window in front of the client's own headers, or `None` if it gets too large.
 pub(crate) fn with_window(headers: &[u8], window_bytes: u64) -> Option<Vec<u8>> {
     with_header(headers, WINDOW_HEADER, window_bytes)
 }
 
-/// Returns a header block with one header in front of the client's own ones, or `None` if there is no room for it.
+/// Returns a header block with one header in front of the client's own ones, or `None` if it gets too large.
 pub(crate) fn with_header(headers: &[u8], name: &str, value: impl std::fmt::Display) -> Option<Vec<u8>> {
     let mut block = format!("{FIRST_LINE}\r\n{name}: {value}\r\n").into_bytes();
     let own = headers.splitn(2, |byte| *byte == b'\n').nth(1);
@@ -92,7 +92,7 @@ pub(super) enum Status {
 }
 
 impl Status {
-    /// Reads the headers of an answer. Returns `None` for heartbeats, and if they have no status.
+    /// Reads the headers of a response. Returns `None` for heartbeats, and if they have no status.
     pub(super) fn parse(headers: &[u8]) -> Option<Self> {
         if headers.strip_prefix(b"NATS/1.0 ")?.starts_with(b"100") {
             return None;

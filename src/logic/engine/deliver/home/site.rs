@@ -29,7 +29,9 @@ impl HomeCopy {
     /// Returns the copy for this broker, if it is a site that wants a name which is published here.
     pub(super) fn for_own_site(shared: &Shared, tenant: &Tenant, name: RawName<'_>, found: &Match) -> Option<Self> {
         let group = found.homes.iter().filter(|(at, _)| at.is_none()).map(|(_, group)| *group).min()?;
+        // Only a site keeps the messages that enter at it.
         tenant.section().store_at(&shared.node)?.site?;
+
         // Advisories have no publisher that could wait.
         let cannot_wait = found.is_unopened && name.tokens().next() == Some(ADVISORY_TOKEN);
         if cannot_wait || !may_be_stored(name) || is_of_bucket(name.as_str()) {
@@ -63,7 +65,7 @@ impl HomeCopy {
     }
 }
 
-/// Returns the nearest store, which answers that the tenant has no such site. Returns `None` if the client would take
+/// Returns the nearest store, which responds that the tenant has no such site. Returns `None` if the client would take
 /// that error for a stored message, or expects none.
 fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
     let asks_for_messages = name.starts_with(PULL_PREFIX) || name.starts_with(DIRECT_PREFIX);
@@ -78,7 +80,7 @@ fn refuser<'s>(shared: &Shared, section: &'s Section, name: Addressed<'_>) -> Op
 /// addresses any other stays as it is, and the store refuses it.
 ///
 /// # Errors
-/// [`Full`]. Then `waiter` is woken when there may be room.
+/// [`Full`]. Then `waiter` is woken when there may be capacity.
 pub(crate) fn enqueue(
     shared: &Shared,
     message: &Message<'_>,

@@ -1,8 +1,9 @@
 //! Tracks the acknowledgement and the replies that a publisher waits for, while its message goes to other brokers in
 //! several parts.
 //!
-//! Other brokers may answer the first part of a message before the last part is sent. So both stay open until
-//! [`Awaited::close`], and the publisher gets no result that covers only some parts.
+//! Other brokers may respond to the first part of a message before the last part is sent. The receipts and the count of
+//! possible replies therefore work like reference counts: the publish holds one reference until [`Awaited::close`]. So
+//! the publisher never gets a result that covers only some parts.
 //!
 //! The home gets its copy in a class of its own. If the publisher waits for that copy too, the message has a receipt in
 //! each class.
@@ -30,7 +31,7 @@ pub(super) struct Awaited {
     composite: Option<Arc<CompositeAck>>,
     /// State of the request, if the message is one.
     requester: Option<Requester>,
-    /// True if a session store has queued the message, so that an answer is possible at any later time.
+    /// True if a session store has queued the message, so that a reply is possible at any later time.
     is_queued: bool,
 }
 
@@ -63,7 +64,7 @@ impl Drop for OpenReceipt {
 }
 
 impl Awaited {
-    /// Adds the possible answers of `brokers`, if the message is a request. Observers do not answer.
+    /// Adds the possible replies of `brokers`, if the message is a request. Observers do not reply.
     #[inline]
     pub(super) fn expect_answers(
         &mut self,
@@ -88,7 +89,7 @@ impl Awaited {
         self.is_queued = true;
     }
 
-    /// Returns the state of the request, if other brokers may answer it.
+    /// Returns the state of the request, if other brokers may reply to it.
     pub(super) const fn requester(&self) -> Option<&Requester> {
         self.requester.as_ref()
     }
@@ -126,7 +127,7 @@ impl Awaited {
     /// Completes the message after `sessions` sessions here got copies. Returns true if all other targets have already
     /// acknowledged it.
     pub(super) fn close(&mut self, message: &Message<'_>, sessions: usize, batch: &mut Batch) -> bool {
-        // A requester begins with one possible answer, which now stands for the sessions here and the stored ones.
+        // A requester begins with one possible reply, which now stands for the sessions here and the stored ones.
         if let Some(requester) = self.requester.take()
             && sessions == 0
             && !self.is_queued
@@ -138,8 +139,13 @@ impl Awaited {
         let mut sessions = u32::try_from(sessions).unwrap_or(u32::MAX);
         let mut is_acknowledged = false;
         for open in self.receipts.iter_mut().flatten() {
-            is_acknowledged = open.close(std::mem::take(&mut sessions));
+            is_acknowledged = open.close(sessions);
+            // The sessions count only once, in the first receipt.
+            sessions = 0;
         }
-        self.composite.as_ref().map_or(is_acknowledged, |composite| composite.finish_part(sessions).is_some())
+        match &self.composite {
+            Some(composite) => composite.finish_part(sessions).is_some(),
+            None => is_acknowledged,
+        }
     }
 }

@@ -49,9 +49,9 @@ pub(super) struct Sessions<'s> {
 }
 
 impl<'s> Sessions<'s> {
-    /// Returns the sessions that need room in a reliable class. Observers and lossy subscriptions never slow a
+    /// Returns the sessions that need capacity in a reliable class. Observers and lossy subscriptions never slow a
     /// publisher.
-    pub(super) fn needing_room(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
+    pub(super) fn needing_capacity(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
         let plain = self.plain().filter(move |target| !takes_from_store(self.takers, &target.session, &target.subs));
         let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
         let members = self.members().filter(|sub| sub.needs_room());
@@ -174,7 +174,7 @@ pub(super) fn has_substitutes(found: &Match, members: &[Member]) -> bool {
     })
 }
 
-/// Returns the way to the requester, if the message answers a request from another broker.
+/// Returns the route to the requester, if the message replies to a request from another broker.
 pub(super) fn reply_route(shared: &Shared, found: &Match, message: &Message<'_>, now: Time) -> Option<ReplyRoute> {
     if message.groups_only {
         return None;
@@ -193,10 +193,10 @@ pub(super) fn inherited_route(found: &Match, message: &Message<'_>) -> Option<Br
         return None;
     }
     let requester = routes.requester_of(str::from_utf8(message.reply).ok()?)?;
-    (!found.routes.is_across_border(requester)).then_some(requester)
+    if found.routes.is_across_border(requester) { None } else { Some(requester) }
 }
 
-/// Returns true if `broker` is cut off, and no copy of `message` is kept for it.
+/// Returns true if an outage has made `broker` unreachable, and no copy of `message` is kept for it.
 pub(super) fn is_lost(found: &Match, message: &Message<'_>, broker: BrokerIndex) -> bool {
     let is_kept = message.destination.class().is_reliable() && found.routes.is_missed(broker);
     !is_kept && found.routes.cuts().edge(broker).is_some()
@@ -227,9 +227,11 @@ pub(super) fn brokers<'g>(
             add_plain(found, &edge.brokers, brokers);
         }
         add_plain(found, &found.missed, brokers);
-        // A requester waits for each possible answer.
+        // A request has no lossy targets, because its sender waits for each possible reply.
         if !found.lossy.is_empty() && message.reply.is_empty() {
-            brokers.iter_mut().for_each(|broker| broker.is_lossy = found.lossy.contains(&broker.target.broker));
+            for broker in brokers.iter_mut() {
+                broker.is_lossy = found.lossy.contains(&broker.target.broker);
+            }
         }
         if !found.speculative.is_empty() {
             for broker in brokers.iter_mut().filter(|broker| found.speculative.contains(&broker.target.broker)) {

@@ -29,8 +29,8 @@ use crate::shared::flows::{
     DeferredMessage, Flow, KeptRequest, LocalDelivery, RequestKey, RequestTarget, Requester, StoredMessage,
 };
 
-/// Age of the oldest unacknowledged copy for a broker from which its subscribers with QoS 0 lose messages, in
-/// milliseconds. Other messages for that broker wait behind theirs.
+/// Maximum age of a broker's oldest unacknowledged copy, in milliseconds. From this age on, copies for its subscribers
+/// with QoS 0 are dropped, because they would delay all other messages for that broker.
 const MQTT_LOSSY_LAG_MS_MAX: u64 = 2_000;
 
 /// Collects the copies for sessions here, after those that `local` has counted already.
@@ -80,11 +80,12 @@ pub(super) fn for_brokers(
     progress.reached.wanted |= counted > 0;
     let requester = progress.awaited.requester();
     let is_job = requester.is_none() && !publisher.is_granted && has_substitutes(found, &progress.members);
-    let as_job = is_job.then(|| Message { reply_token: message.reply_token.or(Some(0)), ..*message });
-    let message = as_job.as_ref().unwrap_or(message);
+    // The reply token tells the target that the origin keeps the message, and expects a report if no member is left.
+    let message = if is_job { &Message { reply_token: message.reply_token.or(Some(0)), ..*message } } else { message };
     if requester.is_some() || is_job {
         keep_request(publisher.shared, requester, message, brokers, now, batch);
     }
+
     let targets = brokers.drain(..).map(|broker| TargetGroups { counts: broker.counts(), ..broker.target }).collect();
     relay_to(publisher.shared, &found.routes, targets, message, now, batch)
 }
@@ -117,11 +118,13 @@ pub(super) fn acknowledged(
     let mut outgoing = flow.outgoing.lock();
     outgoing.reaches(receipt, u32::try_from(counted).unwrap_or(u32::MAX));
     if let Some(queue) = deferred.reserved_by(publisher.session) {
+        // The second step has deferred the message. It gets its sequence number when it enters the windows.
         let receipt = if wanted.iter().any(|one| one.counts) { receipt } else { Receipt::default() };
         outgoing.retain(receipt);
         flow.budget.take(bytes);
         queue.push(DeferredMessage { stored, bytes, wanted: wanted.into_vec(), receipt });
-        return brokers.clear();
+        brokers.clear();
+        return;
     }
     drop(deferred);
     let Accepted { seq, steps, earlier } =
@@ -133,8 +136,9 @@ pub(super) fn acknowledged(
         batch.begin();
     }
     if steps.contains(&None) {
-        give_up_cut_off(flow, routes, message, seq, &wanted);
+        give_up_unreachable(flow, routes, message, seq, &wanted);
     }
+
     // A copy without a step cannot be sent now. An acknowledgement or a tick sends it.
     let with_steps = brokers.drain(..).zip(steps);
     let targets = with_steps.filter_map(|(broker, step)| Some(TargetGroups { step: step?, ..broker.target })).collect();
@@ -142,9 +146,9 @@ pub(super) fn acknowledged(
     relay_to(shared, routes, targets, &Message { seq, ..*message }, now, batch);
 }
 
-/// Gives up the copies of message `seq` for brokers that are cut off, if the flow keeps much already. No window limits
+/// Gives up the copies of message `seq` for unreachable brokers, if the flow has no spare memory left. No window limits
 /// such copies, so many waiting publishers would take the memory that messages for other brokers need.
-fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget]) {
+fn give_up_unreachable(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq: u64, wanted: &[MessageTarget]) {
     if flow.budget.used() <= spare_bytes(message.tenant) {
         return;
     }
@@ -154,9 +158,9 @@ fn give_up_cut_off(flow: &Flow, chosen_with: &Routes, message: &Message<'_>, seq
     flow.orphans.lock().extend(orphans);
 }
 
-/// Removes the brokers for which nobody waits and which have no room for `bytes`, and counts their copies as lost.
+/// Removes the brokers for which nobody waits and which have no capacity for `bytes`, and counts their copies as lost.
 fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mut TargetBrokers<'_>, now: Time) {
-    let has_room = |broker: &TargetBroker<'_>| {
+    let has_capacity = |broker: &TargetBroker<'_>| {
         let outgoing = flow.outgoing.lock();
         let (lag_bytes, lag_ms) = outgoing.lag(broker.target.broker, now);
         // On a slow edge, a full window would delay all other messages for that broker.
@@ -164,7 +168,7 @@ fn drop_congested(flow: &Flow, message: &Message<'_>, bytes: usize, brokers: &mu
         !is_behind && outgoing.room([broker.target.broker], bytes, &flow.budget)
     };
     brokers.retain(|broker| {
-        let fits = broker.is_awaited() || has_room(broker);
+        let fits = broker.is_awaited() || has_capacity(broker);
         if !fits {
             message.counters().dropped(DropReason::Congested, 1);
         }

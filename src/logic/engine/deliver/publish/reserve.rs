@@ -1,7 +1,7 @@
 //! Second step of a publish with acknowledged delivery: checks that every receiver's queue or send window has capacity
 //! before any receiver gets a copy. Observers and lossy subscribers do not count.
 //!
-//! The room is taken when the copies are queued. So a publish that fails here has nothing to give back.
+//! The capacity is taken only when the copies are queued. So a publish that fails here has nothing to roll back.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::shared::Shared;
 /// publishers.
 const SLOW_TARGET_MS: u64 = 250;
 
-/// Checks that the lanes of the sessions have room for the message.
+/// Checks that the lanes of the sessions have capacity for the message.
 ///
 /// # Errors
 /// [`Full`].
@@ -34,20 +34,20 @@ pub(super) fn in_lanes(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    if batch.have_room(sessions.needing_room(), message, now) {
+    if batch.have_room(sessions.needing_capacity(), message, now) {
         return Ok(());
     }
     // The frames in the batch count against the lanes, and the sessions cannot write them before they are pushed.
     batch.push(shared, now);
-    if batch.have_room(sessions.needing_room(), message, now) { Ok(()) } else { Err(Full) }
+    if batch.have_room(sessions.needing_capacity(), message, now) { Ok(()) } else { Err(Full) }
 }
 
-/// Checks that the windows towards the brokers have room for the message, or reserves a place among the deferred
+/// Checks that the windows towards the brokers have capacity for the message, or reserves a place among the deferred
 /// messages. The brokers were chosen with the routes `chosen_with`. `has_sessions` is true if sessions here get the
 /// message too.
 ///
 /// # Errors
-/// [`Full`]. Then the publisher is woken when there may be room.
+/// [`Full`]. Then the publisher is woken when there may be capacity.
 pub(super) fn in_windows(
     publisher: &Publisher<'_>,
     brokers: &[TargetBroker<'_>],
@@ -66,32 +66,36 @@ pub(super) fn in_windows(
     let mut deferred = flow.deferred.lock();
     let mut outgoing = flow.outgoing.lock();
 
-    // Observers never slow a publisher. Their copies are dropped if they have no room. So are those for lossy
+    // Observers never slow a publisher. Their copies are dropped if the window is full. So are those for lossy
     // subscribers, unless their broker acknowledges quickly: a burst must not lose messages on a fast edge.
     let is_quick = |broker: &TargetBroker<'_>| outgoing.lag(broker.target.broker, now).1 < PUBLISHER_WAIT_MS_MAX;
-    let needs_room = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
-    let needing_room = brokers.iter().filter(needs_room).map(|broker| broker.target.broker);
+    let needs_capacity = |broker: &&TargetBroker<'_>| broker.is_awaited() || (broker.is_lossy && is_quick(broker));
+    let needing_capacity = brokers.iter().filter(needs_capacity).map(|broker| broker.target.broker);
     let table = message.tenant.table();
-    let needing_room: SmallVec<[_; 4]> =
-        needing_room.filter(|broker| !is_cut_off(chosen_with, table.routes(), *broker)).collect();
+    let needing_capacity: SmallVec<[_; 4]> =
+        needing_capacity.filter(|broker| !is_cut_off(chosen_with, table.routes(), *broker)).collect();
 
+    // A message must not overtake its session's deferred ones, so it enters the windows only if none is ahead of it.
     let all = brokers.iter().map(|broker| broker.target.broker);
     let queue = deferred.ahead_of(session, all.clone());
     let has_memory = outgoing.may_keep(bytes) && flow.budget.fits(bytes);
     if has_memory && queue.is_none() {
         let turn = WindowTurn { shared: publisher.shared, tenant: message.tenant, flow, publisher: session.id(), now };
-        if turn.take(&mut outgoing, &needing_room, has_sessions, bytes) {
+        if turn.take(&mut outgoing, &needing_capacity, has_sessions, bytes) {
             return Ok(());
         }
     }
 
+    // A client's `bulk` for a slow target is deferred, so that its session can go on with other messages.
     let is_slow = |broker| outgoing.lag(broker, now).1 >= SLOW_TARGET_MS;
-    let waits_long = needing_room.into_iter().any(is_slow) || queue.is_some_and(|queue| queue.targets().any(is_slow));
+    let waits_long =
+        needing_capacity.into_iter().any(is_slow) || queue.is_some_and(|queue| queue.targets().any(is_slow));
     let is_client = publisher.entering.is_some() && session.principal().role() != Role::Internal;
     let may_defer = has_memory && waits_long && is_client && flow.class == Class::Bulk;
     if may_defer && deferred.reserve(session, all, bytes, spare_bytes(message.tenant)) {
         return Ok(());
     }
+
     if session.wait() {
         // Registered under the lock of the windows, so that no wake-up is missed.
         flow.waiters.lock().push(Arc::clone(session));
@@ -99,7 +103,7 @@ pub(super) fn in_windows(
     Err(Full)
 }
 
-/// Returns true if a broker was chosen for a message that has waited since, and is cut off by the `current` routes.
+/// Returns true if a broker was chosen for a message that has waited since, and the `current` routes do not reach it.
 ///
 /// Such a broker's window empties only when its copies are given up, and the next waiting publish would then fill it
 /// again. So no publish waits for this window.

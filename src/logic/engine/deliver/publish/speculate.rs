@@ -54,7 +54,7 @@ pub(super) fn shed(shared: &Shared, brokers: &mut TargetBrokers<'_>, message: &M
     });
 }
 
-/// Decides about a speculative copy of `message` for `broker`.
+/// Decides whether a speculative copy of `message` for `broker` is sent, delayed or dropped.
 #[cold]
 pub(super) fn judge(shared: &Shared, broker: BrokerIndex, message: &Message<'_>, now: Time) -> Verdict {
     let flows = shared.reliable.flows(message.tenant.key());

@@ -1,10 +1,10 @@
 //! Receiving side of acknowledged delivery between brokers. It queues arriving messages for local sessions in sequence,
 //! and buffers those that cannot be delivered yet.
 //!
-//! A message is delivered only if all lanes of its subscribers have room; observers and lossy subscribers never delay
-//! it. Two readers may bring messages of one origin. While one reader delivers, the other one only stores its messages,
-//! and `flush` delivers them afterwards. An acknowledged message is therefore in all lanes, in the order of the
-//! numbers.
+//! A message is delivered only if all lanes of its subscribers have capacity; observers and lossy subscribers never
+//! delay it. Two readers may bring messages of one origin. While one reader delivers, the other one only stores its
+//! messages, and `flush` delivers them afterwards. An acknowledged message is therefore in all lanes, in the order of
+//! the sequence numbers.
 
 use std::sync::Arc;
 
@@ -78,6 +78,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     let verdict = incoming.offer(&position, deliverer, budget, now, &mut ended);
     counters.dropped(DropReason::OriginGone, ended.len() as u64);
 
+    // A message that is in sequence and has few subscribers is delivered at once, without a stored copy.
     let is_delivered = match (verdict, found) {
         (Verdict::Deliver, None) => return true,
         (Verdict::Deliver, Some(found)) if found.weight() <= DELIVERED_AT_ONCE_MAX => {
@@ -101,7 +102,7 @@ pub(crate) fn arrive(arrived: &Arrived<'_, '_>, found: Option<&Match>, now: Time
     }
     drop(incoming);
 
-    // A repeat is acknowledged, too: the origin may have missed the first acknowledgement.
+    // A duplicate is acknowledged, too: the origin may have missed the first acknowledgement.
     match verdict {
         Verdict::Malformed => return false,
         Verdict::Stale | Verdict::TooMany => {}
@@ -176,8 +177,8 @@ pub(super) fn deliver_stored(
     delivered
 }
 
-/// Delivers to all local subscribers if all their lanes have room. Lanes of observers and lossy subscriptions are not
-/// checked.
+/// Delivers to all local subscribers if all their lanes have capacity. Lanes of observers and lossy subscriptions are
+/// not checked.
 ///
 /// # Errors
 /// [`Uncollected`].
@@ -210,7 +211,8 @@ fn deliver(
     batch.begin();
     let members: SmallVec<[Served<'_>; 2]> = members(found, groups, message, &mut batch.work).collect();
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
-    // Room is checked once, before the first copy. A delivery that has begun must not stop for it.
+
+    // Capacity is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
         let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
         let takers =
@@ -226,6 +228,7 @@ fn deliver(
         local.takers = queue_arrived(shared, message, found, now)?;
         local.arrived_at = Some(now);
     }
+
     if !local.deliver(sessions.iter().flat_map(DeliveryStep::plain), message, batch, goes_on) {
         return Err(Uncollected::Paused);
     }

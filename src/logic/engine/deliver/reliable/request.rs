@@ -1,7 +1,7 @@
 //! Redirects a request or a job of an unacknowledged class if its target broker has no subscriber left. A *job* is any
 //! other message for a queue group. Its origin keeps it for a moment, so that another member can get it.
 //!
-//! Interest takes time to cross the mesh, and a member may leave meanwhile. The target then answers with
+//! Interest takes time to cross the mesh, and a member may leave meanwhile. The target then responds with
 //! [`glocal_wire::control::Unserved`]. Each broker with members is tried at most once. If none is left, a requester is
 //! informed.
 //!
@@ -48,7 +48,7 @@ pub(crate) fn unserved(shared: &Shared, message: &Message<'_>, mut groups: Vec<S
 
 impl Retransmitter<'_> {
     /// Processes the report that a target could not deliver a request. Chooses another member for each group, or
-    /// informs the requester if no possible answer is left. Returns false if the request did not go to that target.
+    /// informs the requester if no possible reply is left. Returns false if the request did not go to that target.
     pub(super) fn on_unserved(&mut self, from: BrokerIndex, body: &Unserved) -> bool {
         let Some(class) = Class::from_code(body.class) else { return false };
         let Some(flows) = self.shared.reliable.known(self.tenant.key()) else { return false };
@@ -78,6 +78,7 @@ impl Retransmitter<'_> {
             kept.targets.push(RequestTarget { broker: *broker, plain: false, groups });
         }
         drop(requests);
+
         for (target, group) in instead {
             let groups = Groups::from_iter([group]);
             let step = TargetGroups::plain(target).step;

@@ -2,7 +2,7 @@
 //! It also handles the acknowledgements and refusals of those brokers.
 //!
 //! `tick` visits only tenants whose flows have work. It sends lost messages again, also over a new path, and gives
-//! up targets that stay out of reach. A target's presence, bridge or answers show when it has restarted. Its plain
+//! up targets that stay unreachable. A target's presence, bridge or responses show when it has restarted. Its plain
 //! copies are then lost, and messages of queue groups go to another member.
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub fn poll_work(shared: &Shared, cx: &Context<'_>) -> Poll<()> {
     if shared.devices.commits.poll_committed(cx).is_ready() { Poll::Ready(()) } else { shared.reliable.poll_active(cx) }
 }
 
-/// Retransmits due messages, delivers messages that waited for room in a lane, and gives up messages that have waited
+/// Retransmits due messages, delivers messages that waited for a full lane, and gives up messages that have waited
 /// too long. Returns true if a tenant has work left, so that the next call should follow without a pause.
 pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
     batch.work.begin();
@@ -56,7 +56,7 @@ pub fn tick(shared: &Shared, now: Time, batch: &mut Batch) -> bool {
             retransmitter.wake_kept(flow);
             crate::deliver::transit::review(shared, tenant, flow, now);
             if flow.budget.take_short() {
-                // Room released by other flows of the tenant does not wake these sessions.
+                // Memory released by other flows of the tenant does not wake these sessions.
                 flow.wake();
             }
         }
@@ -78,7 +78,8 @@ fn end_late_publishes(shared: &Shared, now: Time) {
         let Some(targets) = composite.end_early() else { continue };
         let windows = shared.reliable.windows(tenant, now);
         let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
-        if let Some((_, window)) = slowest.filter(|_| waiting.session.hears_of_cuts())
+        if let Some((_, window)) = slowest
+            && waiting.session.hears_of_cuts()
             && let Some(tenant) = shared.tenants().by_key(tenant)
         {
             let missed = Missed::given_up(window.target, false).queued(composite.queued());
@@ -97,22 +98,29 @@ pub(crate) struct Retransmitter<'r> {
 }
 
 impl Retransmitter<'_> {
-    /// Handles copies without a target for about one turn. A lost broker can leave hundreds of thousands.
+    /// Handles *orphans*, the copies that have lost their target, for about one turn. A lost broker can leave hundreds
+    /// of thousands.
     pub(super) fn adopt_some(&mut self, flow: &Flow) {
         let began = self.batch.work.units();
         while self.batch.work.units() - began < TURN_WORK {
             let mut orphans = flow.orphans.lock();
-            let Some((broker, orphan)) = orphans.pop_front() else { return orphans.shrink_to_fit() };
+            let Some((broker, orphan)) = orphans.pop_front() else {
+                orphans.shrink_to_fit();
+                return;
+            };
             drop(orphans);
+
             self.batch.work.add(WORK_PUBLISH);
             // Only the acknowledgement may be lost. The target may have delivered the copy, or queued it for a stored
             // session.
-            orphan.message.requester.iter().for_each(Requester::keep_waiting);
+            if let Some(requester) = &orphan.message.requester {
+                requester.keep_waiting();
+            }
             self.adopt(flow, broker, orphan);
         }
     }
 
-    /// Collects stored messages that can be delivered now: they had no room before, or their reader has ended.
+    /// Collects stored messages that can be delivered now: a lane was full before, or their reader has ended.
     fn wake_kept(&mut self, flow: &Arc<Flow>) {
         let Self { tenant, now, .. } = *self;
         let mut incoming = flow.incoming.lock();
@@ -146,7 +154,8 @@ impl Retransmitter<'_> {
                 });
             }
         }
-        // A relay may hold a sealed retransmission back for any time, and only the sequence shows that it is a repeat.
+
+        // A relay may delay a sealed retransmission for any time, and only the sequence shows that it is a duplicate.
         if incoming.flows() > 0 && !tenant.seal().is_on() {
             incoming.sweep(now);
         }
@@ -223,6 +232,7 @@ impl Retransmitter<'_> {
             tenant.counters().class(flow.class).dropped(reason, 1);
             flow.outgoing.lock().missed(receipt);
         };
+
         let mut lost_answers = 0;
         let mut misses_home = false;
         if plain {
@@ -231,6 +241,7 @@ impl Retransmitter<'_> {
                 lost_answers += 1;
             }
         }
+
         let stored = Arc::new(stored.redirected(broker));
         for group in &groups {
             if HomeGroup::of(group).is_some() {
@@ -277,10 +288,14 @@ impl Retransmitter<'_> {
         let outgoing = flow.outgoing.lock();
         let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.hears_of_cuts()) else { return };
         let is_granted = waiting.reported_targets.is_some();
-        if (is_granted && !missed.is_stream) || waiting.composite.as_ref().is_some_and(|composite| composite.is_over())
-        {
+        // The holder of a grant must not learn of the owner's subscribers.
+        if is_granted && !missed.is_stream {
             return;
         }
+        if waiting.composite.as_ref().is_some_and(|composite| composite.is_over()) {
+            return;
+        }
+
         let queued = waiting.composite.as_ref().map(|composite| composite.queued()).unwrap_or_default();
         let missed = if is_granted { missed.anonymous() } else { missed.queued(queued) };
         let notice = missed.notice(self.shared, self.tenant.table().routes(), waiting.number);
@@ -433,7 +448,7 @@ impl StoredMessage {
         if is_from_home || is_request { DropReason::Gone } else { DropReason::TargetGone }
     }
 
-    /// Notes that `lost` possible answers will not come. Informs the requester if none is left.
+    /// Notes that `lost` possible replies will not come. Informs the requester if none is left.
     pub(super) fn lose_answers(&self, tenant: &Arc<Tenant>, class: Class, lost: usize, batch: &mut Batch) {
         if let Some(requester) = &self.requester
             && requester.lose(lost)
@@ -444,7 +459,7 @@ impl StoredMessage {
     }
 }
 
-/// Informs the requester that no answer will come, if the tenant's subscription table is complete.
+/// Informs the requester that no reply will come, if the tenant's subscription table is complete.
 pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch: &mut Batch) {
     let tenant = message.tenant;
     if !tenant.table().in_sync() {
@@ -454,7 +469,8 @@ pub(crate) fn no_responders(requester: &Requester, message: &Message<'_>, batch:
     let Some(headers) = encoder::of(&requester.session).no_responders(name) else {
         let subject = clip(name, QUALIFIED_BYTES_MAX);
         let reply = clip(message.reply, QUALIFIED_BYTES_MAX);
-        return encoder::answer(&requester.session, &NoResponders { seq: requester.number, subject, reply }.into());
+        encoder::answer(&requester.session, &NoResponders { seq: requester.number, subject, reply }.into());
+        return;
     };
 
     // NATS clients expect a status message on the reply subject. Other subscribers of that subject do not get it.

@@ -38,7 +38,7 @@ impl Retransmitter<'_> {
         self.carry_out(flow, due);
     }
 
-    /// Sends what a response of `target` has made due.
+    /// Sends the copies and probes that are due after a response of `target`.
     pub(super) fn send_due_for(&mut self, flow: &Flow, target: BrokerIndex) {
         // Publishers must first learn of earlier copies that were given up. The next tick does both in order.
         if !flow.orphans.lock().is_empty() {
@@ -65,12 +65,12 @@ impl Retransmitter<'_> {
         if !due.orphans.is_empty() {
             flow.orphans.lock().extend(due.orphans);
             self.adopt_some(flow);
-            // The copies have left their windows, so publishers may have room now.
+            // The copies have left their windows, so publishers may have capacity now.
             flow.wake();
         }
     }
 
-    /// Moves deferred messages into the windows, one from each queue in a round. Returns true if the turn has ended
+    /// Moves deferred messages into the windows, round robin over their queues. Returns true if the turn has ended
     /// before that was done.
     pub(super) fn admit_deferred(&mut self, flow: &Flow) -> bool {
         let began = self.batch.work.units();
@@ -93,7 +93,7 @@ impl Retransmitter<'_> {
         for queue in deferred.open_queues() {
             let publisher = queue.publisher();
             let has_turn = |message: &DeferredMessage| {
-                // The window of a broker that is cut off would open only when its copies are given up.
+                // The window of an unreachable broker would open only when its copies are given up.
                 let awaited = message.wanted.iter().filter(|one| one.counts && routes.is_routed_or_missed(one.broker));
                 let awaited: SmallVec<[_; 4]> = awaited.map(|one| one.broker).collect();
                 let turn = WindowTurn { shared: self.shared, tenant: self.tenant, flow, publisher, now: self.now };
@@ -140,14 +140,16 @@ impl Retransmitter<'_> {
         let accepted = flow.outgoing.lock().accept(Arc::clone(stored), bytes, wanted, receipt, &flow.budget, self.now);
         let mut sendings = accepted.earlier;
         for (one, step) in wanted.iter().zip(accepted.steps) {
-            sendings.extend(step.map(|step| Sending {
+            // A copy without a step cannot be sent now.
+            let Some(step) = step else { continue };
+            sendings.push(Sending {
                 seq: accepted.seq,
                 target: one.broker,
                 groups: one.groups.clone(),
                 step,
                 message: Arc::clone(stored),
                 is_retransmission: false,
-            }));
+            });
         }
         self.send(flow.class, &sendings);
     }

@@ -17,7 +17,7 @@ use crate::deliver::health::responds;
 use crate::shared::Shared;
 use crate::shared::flows::{Flow, StoredMessage, Waiting};
 
-/// Attempt of one publisher to get room in the windows of a flow.
+/// Attempt of one publisher to get capacity in the windows of a flow.
 pub(crate) struct WindowTurn<'t> {
     pub(crate) shared: &'t Shared,
     pub(crate) tenant: &'t Tenant,
@@ -40,6 +40,8 @@ impl WindowTurn<'_> {
         if outgoing.take_turn(self.publisher, targets.iter().copied(), bytes, self.now) {
             return true;
         }
+
+        // A window is full. The message may still pass if only silent targets hold it up.
         let (responding, silent): (SmallVec<[_; 4]>, SmallVec<[_; 4]>) =
             targets.iter().copied().partition(|target| responds(self.shared, self.tenant, *target));
         if silent.is_empty() || (responding.is_empty() && !has_sessions()) {

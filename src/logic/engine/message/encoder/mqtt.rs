@@ -73,6 +73,8 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
     if names::is_reserved(name) {
         return None;
     }
+
+    // Overlapping subscriptions share one record, with the highest of their QoS levels.
     let is_own = message.sender.is_session(session.id());
     let mut granted = None;
     let mut retain = Retain::Never;
@@ -98,8 +100,9 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
         Qos::Two if Facts::read(message.headers).qos != Some(Qos::Two) => Qos::One,
         granted => granted,
     };
-    // A store delivers its messages again by itself.
-    let member = subs.first().filter(|_| qos != Qos::Zero && message.shown.is_none());
+
+    // Another member of a group may take over a message with QoS 1 or 2. A store redelivers its messages by itself.
+    let member = if qos != Qos::Zero && message.shown.is_none() { subs.first() } else { None };
     let share =
         member.and_then(|sub| Some(Share { group: sub.queue()?.as_str().as_bytes(), has_sender: sub.wants_sender() }));
     Some(Record {

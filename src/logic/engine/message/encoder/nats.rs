@@ -63,11 +63,12 @@ impl Encoder for Nats {
     }
 
     fn no_responders(&self, subject: &[u8]) -> Option<BytesMut> {
-        self.headers.then(|| {
-            let mut headers = BytesMut::new();
-            no_responders_headers_into(&mut headers, subject);
-            headers
-        })
+        if !self.headers {
+            return None;
+        }
+        let mut headers = BytesMut::new();
+        no_responders_headers_into(&mut headers, subject);
+        Some(headers)
     }
 }
 
@@ -77,11 +78,11 @@ fn subject<'d>(delivery: &Delivery<'d, '_>) -> Cow<'d, str> {
     if let Some(shown) = message.shown.filter(|shown| !shown.is_empty()) {
         return Cow::Borrowed(shown);
     }
-    let own = delivery.form == NameForm::Qualified
+    let may_have_alias = delivery.form == NameForm::Qualified
         && session.principal().tenant() == message.tenant.id()
         && message.destination.class() == Class::Ctrl;
-    match message.destination.raw().as_str().strip_prefix("advisory.").filter(|_| own) {
-        Some(rest) => Cow::Owned(format!("$ADV.{rest}")),
-        None => message.destination.text(delivery.form),
+    if may_have_alias && let Some(rest) = message.destination.raw().as_str().strip_prefix("advisory.") {
+        return Cow::Owned(format!("$ADV.{rest}"));
     }
+    message.destination.text(delivery.form)
 }
