@@ -77,7 +77,7 @@ impl Backlog {
             return Offer::Taken;
         }
         let was_empty = items.messages.is_empty();
-        if was_empty || self.has_room(&items, &delivery) {
+        if was_empty || self.has_capacity(&items, &delivery) {
             items.is_slow = false;
             items.bytes += delivery.bytes();
             items.messages.push_back(delivery);
@@ -108,13 +108,13 @@ impl Backlog {
         Offer::Dropped { first }
     }
 
-    fn has_room(&self, items: &Items, delivery: &Delivery) -> bool {
+    fn has_capacity(&self, items: &Items, delivery: &Delivery) -> bool {
         items.messages.len() < self.limits.messages_max && items.bytes + delivery.bytes() <= self.limits.bytes_max
     }
 
     fn replace_oldest(&self, items: &mut Items, delivery: Delivery) {
         // A large message may displace several small ones, or all of them.
-        while !self.has_room(items, &delivery) {
+        while !self.has_capacity(items, &delivery) {
             let Some(oldest) = items.messages.pop_front() else { break };
             items.bytes -= oldest.bytes();
             self.dropped.fetch_add(1, Ordering::Relaxed);

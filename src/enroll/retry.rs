@@ -8,9 +8,9 @@ use glocal_client::dial::DialError;
 use crate::EnrollError;
 
 /// Time for which a controller may be out of reach.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for one that answers, but is not ready. It waits up to a minute after its start.
-const NOT_READY_PATIENCE: Duration = Duration::from_secs(90);
+const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Repeats a call while the controller is out of reach.
@@ -18,7 +18,7 @@ pub fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     tell: fn(&str),
 ) -> impl Future<Output = Result<T, EnrollError>> {
-    repeat(call, PATIENCE, tell)
+    repeat(call, TIMEOUT, tell)
 }
 
 /// Repeats a call while the controller answers that it is not ready. One that is out of reach is an error at once.
@@ -41,7 +41,7 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_PATIENCE } else { out_of_reach };
+        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_TIMEOUT } else { out_of_reach };
         let is_permanent = !error.is_transient() || error.obstacle().is_some_and(DialError::is_lasting);
         if is_permanent || began.elapsed() > patience {
             return Err(error);

@@ -90,7 +90,7 @@ impl World {
         let view =
             ClientView { tenant, node, superuser, echo, alive: true, text, subs: std::collections::BTreeMap::new() };
         self.oracle.clients.insert(number, view);
-        self.clients.insert(number, Client::new(number, node, session, echo, self.hears_of_cuts));
+        self.clients.insert(number, Client::new(number, node, session, echo, self.wants_outage_notices));
         self.log_event(|| format!("client {number} of tenant {tenant} comes to node {node}"));
     }
 

@@ -22,7 +22,7 @@ use crate::world::World;
 const ROUNDS_TO_REST: usize = 4_000;
 /// Number of rounds after which time passes faster, and the step after that, in milliseconds.
 const ROUNDS_OF_HASTE: usize = 500;
-const PATIENCE_MS: u64 = 20;
+const TIMEOUT_MS: u64 = 20;
 /// Names that are looked up in every table.
 const PROBES: [&str; 9] = ["a", "b", "a.a", "a.b", "b.a", "c.b", "a.b.c", "c.c.c", "b.b.a"];
 
@@ -45,7 +45,7 @@ impl World {
         for round in 0..ROUNDS_TO_REST {
             if round > ROUNDS_OF_HASTE {
                 // The remaining work waits for a timer, for example messages that found a full lane.
-                self.sleep(self.now.plus_millis(PATIENCE_MS));
+                self.sleep(self.now.plus_millis(TIMEOUT_MS));
             }
             // Even after the last fault, an end may find that its peer was silent for too long.
             (0..self.bridges.len()).for_each(|edge| self.dial(edge));

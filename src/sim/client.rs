@@ -93,7 +93,13 @@ pub(crate) enum Got {
 
 impl Client {
     /// Returns a client that has written its hello.
-    pub(crate) fn new(number: u32, node: usize, session: NativeSession, echo: bool, hears_of_cuts: bool) -> Self {
+    pub(crate) fn new(
+        number: u32,
+        node: usize,
+        session: NativeSession,
+        echo: bool,
+        wants_outage_notices: bool,
+    ) -> Self {
         let mut client = Self {
             number,
             node,
@@ -106,7 +112,7 @@ impl Client {
             received: BytesMut::new(),
             inbox: String::new(),
             acks: BTreeSet::new(),
-            unreached: hears_of_cuts.then(BTreeMap::new),
+            unreached: wants_outage_notices.then(BTreeMap::new),
             refusals: BTreeSet::new(),
             congested: None,
             unconfirmed: BTreeSet::new(),
@@ -119,7 +125,7 @@ impl Client {
             next_seq: 1,
             counts: [0; 4],
         };
-        let features = if hears_of_cuts { FEATURE_UNREACHED } else { 0 };
+        let features = if wants_outage_notices { FEATURE_UNREACHED } else { 0 };
         let hello = Hello { versions: vec![PROTOCOL_VERSION], features, client: "sim".into(), default_class: 0, echo };
         client.write(&hello.into());
         client

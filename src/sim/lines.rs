@@ -17,7 +17,7 @@ const QUEUED_BYTES_MIN: u64 = 6_000;
 
 impl World {
     /// Returns the number of bytes that the lines let one end of an edge write now.
-    pub(crate) fn room_on_lines(&self, edge: usize, side: usize) -> usize {
+    pub(crate) fn capacity_on_lines(&self, edge: usize, side: usize) -> usize {
         let lines = self.lines_of(edge, side).into_iter().filter_map(|(node, at)| self.lines.of_brokers[node][at]);
         let Some(least_rate) = lines.map(|line| line.bytes_per_s).min() else { return usize::MAX };
         let queued_micros_max = QUEUED_MICROS_MAX.max(QUEUED_BYTES_MIN * 1_000_000 / least_rate);

@@ -81,7 +81,7 @@ pub(crate) struct World {
     /// True if there was any fault.
     pub(crate) faulted: bool,
     /// True if new clients ask for notices about publishes that miss a broker.
-    pub(crate) hears_of_cuts: bool,
+    pub(crate) wants_outage_notices: bool,
     pub(crate) stats: Stats,
     /// Log of events, if requested.
     pub(crate) story: Option<Vec<String>>,
@@ -121,7 +121,7 @@ impl World {
             recorded: Vec::new(),
             active_faults: ActiveFaults::fair(&plan),
             faulted: false,
-            hears_of_cuts: false,
+            wants_outage_notices: false,
             stats: Stats::default(),
             story: None,
             next_client: 1,
@@ -498,7 +498,7 @@ impl World {
     fn write(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let mut most = if hurry { 1 << 20 } else { self.random.between(1, 30_000) };
         let mut delay = self.delay(edge);
-        most = most.min(self.room_on_lines(edge, side));
+        most = most.min(self.capacity_on_lines(edge, side));
         let bandwidth = &mut self.bandwidths[edge][side];
         if let Some(bandwidth) = bandwidth {
             most = most.min(bandwidth.begin_round(self.now));

@@ -17,7 +17,7 @@ use crate::options::{IdleSessions, Options};
 /// Maximum number of handshakes at the same time.
 const AT_ONCE: usize = 64;
 /// Maximum time until every session has received one message.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(options: &Options, idle: &IdleSessions) -> anyhow::Result<()> {
     let gate = Arc::new(Semaphore::new(AT_ONCE));
@@ -57,7 +57,7 @@ pub(crate) async fn run(options: &Options, idle: &IdleSessions) -> anyhow::Resul
                 }
                 let heard =
                     || got.iter().zip(&before).filter(|(n, before)| n.load(Ordering::Relaxed) > **before).count();
-                let deadline = Instant::now() + PATIENCE;
+                let deadline = Instant::now() + TIMEOUT;
                 while heard() < idle.sessions && Instant::now() < deadline {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }

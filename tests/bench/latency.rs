@@ -13,7 +13,7 @@ use crate::goals::Goals;
 use crate::options::{Latency, Options};
 
 /// Maximum time of one request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(options: &Options, latency: &Latency, goals: &mut Goals) -> anyhow::Result<()> {
     let requester = Link::Native(latency.requester.connect(options).await.context("the requester")?);
@@ -22,7 +22,7 @@ pub(crate) async fn run(options: &Options, latency: &Latency, goals: &mut Goals)
         let responder = Link::Native(responder.connect(options).await.context(subject)?);
         let requests = responder.subscribe(subject).await?;
         tokio::spawn(respond(responder, requests));
-        let requester = Requester::start(requester.clone(), subject.to_owned(), latency.size, PATIENCE).await?;
+        let requester = Requester::start(requester.clone(), subject.to_owned(), latency.size, TIMEOUT).await?;
         ask(&requester, latency.warm_up).await?;
         askers.push(requester);
     }

@@ -15,7 +15,7 @@ use crate::goals::Goals;
 use crate::options::{Options, Stream};
 
 /// Maximum time for the last message after the last publish.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two looks at the clock.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
     let publishing: Vec<_> = publishing.collect();
     let mut received = Received::default();
     let done = AtomicU64::new(0);
-    let give_up = period * each + PATIENCE;
+    let give_up = period * each + TIMEOUT;
     let in_time = tokio::time::timeout(give_up, received.listen(&mut feed, Some(total), &done)).await;
     in_time.unwrap_or(Ok(()))?;
     let took = start.elapsed().as_secs_f64();
@@ -51,7 +51,7 @@ pub(crate) async fn run(options: &Options, stream: &Stream, goals: &mut Goals) -
         published_in = published_in.max(task.await??.as_secs_f64());
     }
     // Repeated messages come after the first copy, so wait for all that are still in flight.
-    subscriber.flush(PATIENCE).await?;
+    subscriber.flush(TIMEOUT).await?;
     let clock = Clock::start();
     while let Some(message) = feed.try_next() {
         received.flows.add(message.payload(), clock.now_ns());

@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use crate::options::{Options, Witness};
 
 /// Maximum time for the last message after the last publish.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// Number of the first messages, which are sent until all subscribers are reached.
 const HELLO: u32 = u32::MAX;
 const CLASSES: [Class; 4] = [Class::Live, Class::Ctrl, Class::Tele, Class::Bulk];
@@ -89,9 +89,9 @@ pub(crate) async fn run(options: &Options, witness: &Witness) -> anyhow::Result<
         task.await??;
     }
     // Messages without an acknowledgement may still arrive.
-    let settled = publisher.acknowledged(PATIENCE).await.is_ok();
+    let settled = publisher.acknowledged(TIMEOUT).await.is_ok();
     let published: Vec<u64> = published.iter().map(|n| n.load(Ordering::Relaxed)).collect();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let whole = |ear: &Arc<Mutex<Ear>>| {
         ear.lock().unwrap().seen.iter().zip(&published).all(|(seen, n)| seen.count.lost(*n) == 0)
     };
@@ -117,7 +117,7 @@ fn count_refusals(publisher: &Client) -> Arc<AtomicU64> {
 
 /// Publishes until all subscribers have received a message.
 async fn await_all(publisher: &Client, ears: &[Arc<Mutex<Ear>>]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !ears.iter().all(|ear| ear.lock().unwrap().is_reached) {
         anyhow::ensure!(Instant::now() < deadline, "nothing arrives");
         publisher.publish("bench.witness.live", HELLO.to_le_bytes()).await?;

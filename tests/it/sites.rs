@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, metric};
 use crate::support::proxy::UdpProxy;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 
 mod answers;
 mod buckets;
@@ -86,7 +86,7 @@ impl Sites {
 
     /// Connects alice to a broker, and returns her handle for the streams of a site or of `home`.
     async fn streams(&self, at: &Process, store: &str) -> Streams {
-        self.client(at).await.streams(PATIENCE).at_site(store).unwrap()
+        self.client(at).await.streams(TIMEOUT).at_site(store).unwrap()
     }
 
     /// Cuts the link of a site, and waits until both ends have noticed.
@@ -137,7 +137,7 @@ async fn collect(streams: &Streams, name: &str, origin: &str) -> Result<Value, S
 
 /// Publishes as a program that knows no sites. Returns the site that has stored the message.
 async fn put(client: &Client, subject: &str, payload: &str) -> Result<Option<String>, StreamError> {
-    let storing = client.streams(PATIENCE).send(Publish::new(subject, payload.to_owned())).await?;
+    let storing = client.streams(TIMEOUT).send(Publish::new(subject, payload.to_owned())).await?;
     Ok(storing.confirmed().await?.site)
 }
 

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, http};
-use crate::support::{PATIENCE, eventually, message};
+use crate::support::{TIMEOUT, eventually, message};
 
 const STREAM: &str = "secret-stream";
 const CONSUMER: &str = "secret-consumer";
@@ -52,7 +52,7 @@ struct Queue(Streams);
 
 impl Queue {
     async fn connect(fabric: &Fabric, node: &Process, agent: &str) -> Self {
-        Self(fabric.client(&node.at, agent).await.streams(PATIENCE))
+        Self(fabric.client(&node.at, agent).await.streams(TIMEOUT))
     }
 
     async fn create(fabric: &Fabric, node: &Process, agent: &str) -> Self {

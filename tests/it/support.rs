@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use glocal_client::{Message, Subscription};
 
 /// Time limit for any expected event.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Returns the time limit of the functions that wait.
 pub(crate) fn patience() -> Duration {
-    bounds::or_generous(PATIENCE, 3 * PATIENCE)
+    bounds::or_generous(TIMEOUT, 3 * TIMEOUT)
 }
 
 /// Waits until `check` returns a value. Panics with the text `what` if this takes too long.

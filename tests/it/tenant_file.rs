@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Mesh, REGION_A, REGION_B};
-use crate::support::{PATIENCE, eventually, soon};
+use crate::support::{TIMEOUT, eventually, soon};
 
 /// Tenant with room for eight streams and six consumers. `alice` is its administrator, and `andy` may change only the
 /// stream `own`.
@@ -54,7 +54,7 @@ impl Tenant {
             plan.replace("id = \"tenantA\"", &format!("id = \"tenantA\"\n{keys}")) + &allowed.map(rule).concat()
         });
         let mesh = Mesh::start(&fabric).await;
-        let streams = fabric.client(mesh.a.at(), "alice").await.streams(PATIENCE);
+        let streams = fabric.client(mesh.a.at(), "alice").await.streams(TIMEOUT);
         mesh.b.knows_way_to(&mesh.a, "tenantA").await;
         eventually("the home to answer", async || streams.list_streams().await.ok()).await;
         Self { mesh, fabric, streams }

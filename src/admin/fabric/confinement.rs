@@ -11,7 +11,7 @@ const ANY_SITE: &str = "SITE";
 
 /// Returns the rights of the confined `regions`: one line for all without rules of their own, and one for each other.
 #[must_use]
-pub fn rights(section: &Section, regions: &[Label]) -> Vec<String> {
+pub fn permissions(section: &Section, regions: &[Label]) -> Vec<String> {
     let line = |who: &str, name: &Label| {
         let region = Region::new(&section.tenant, name, &section.rules);
         format!("{who} may write {}, and read {}", names(region, true), names(region, false))
@@ -120,7 +120,7 @@ mod tests {
             section(&format!("unlisted = 'deny'\n{rule}\nregion = 'plant'\n{plant}\n{rule}\nregion = 'south'\n{south}"))
         };
         let apart = fleets("agent = 'shelly*'", "agent = 'tasmota*'");
-        assert_eq!(rights(&apart, &regions)[1], "the region plant may write shelly*.>, and read nothing");
+        assert_eq!(permissions(&apart, &regions)[1], "the region plant may write shelly*.>, and read nothing");
         assert_eq!(warnings(&apart, &regions, &[]), [""; 0]);
 
         let alike = fleets("agent = 'shelly*'", "agent = 'shellyplug*'");
@@ -139,7 +139,7 @@ mod tests {
             rule("region = 'plant'\nfilter = 'x'")
         ));
         assert!(closed.confines_sites());
-        let lines = rights(&closed, &plant);
+        let lines = permissions(&closed, &plant);
         assert_eq!(lines[0], "each confined site may write readings.SITE.*, and read nothing");
         assert!(
             lines[1].starts_with("the region plant may write ") && lines[1].contains("readings.plant.*"),

@@ -63,7 +63,7 @@ impl PurposeScope<'_> {
 
     fn rules_of(&self, purpose: &Purpose) -> Result<Vec<AgentRule>, String> {
         let part = &purpose.part;
-        let mut rights = match &purpose.target {
+        let mut permissions = match &purpose.target {
             Target::Stream { name, .. } if purpose.write => Permissions::to_publish(self.stream(name)?, part)?,
             Target::Stream { name, consumers } => self.to_consume(self.stream(name)?, consumers, part)?,
             Target::Bucket { name, has_objects } => {
@@ -71,8 +71,9 @@ impl PurposeScope<'_> {
                 Permissions::to_use_bucket(kind, name, bucket_subjects(kind, name, part)?, purpose.write)
             }
         };
-        rights.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
-        let filters = rights.read.iter().map(|one| (false, one)).chain(rights.write.iter().map(|one| (true, one)));
+        permissions.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
+        let filters =
+            permissions.read.iter().map(|one| (false, one)).chain(permissions.write.iter().map(|one| (true, one)));
         let too_long = |filter| format!("'{filter}' is too long for a rule; choose shorter names");
         filters.map(|(write, filter)| purpose.rule(write, filter).ok_or_else(|| too_long(filter))).collect()
     }
@@ -105,12 +106,12 @@ impl PurposeScope<'_> {
         part: &[RawFilter],
     ) -> Result<Permissions, String> {
         let stream = &config.name;
-        let mut rights = Permissions::default();
-        rights.allow_reading(stream);
+        let mut permissions = Permissions::default();
+        permissions.allow_reading(stream);
         for name in consumers {
             let consumer = format!("{stream}.{name}");
-            rights.allow_requests(&["CONSUMER.INFO", "CONSUMER.MSG.NEXT", "CONSUMER.RESET"], &consumer);
-            rights.write.push(format!("$JS.ACK.{consumer}.*.*.*.*.*"));
+            permissions.allow_requests(&["CONSUMER.INFO", "CONSUMER.MSG.NEXT", "CONSUMER.RESET"], &consumer);
+            permissions.write.push(format!("$JS.ACK.{consumer}.*.*.*.*.*"));
             let filters = self.declared_filters(stream, name);
             if filters.is_some() && !part.is_empty() {
                 return Err(format!(
@@ -121,20 +122,23 @@ impl PurposeScope<'_> {
             if filters.is_none() {
                 // The file does not have this consumer, so its readers manage it. Libraries put its filter behind its
                 // name.
-                rights.allow_requests(&["CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE", "CONSUMER.DELETE"], &consumer);
-                rights.write.extend([format!("$JS.API.CONSUMER.CREATE.{consumer}.>"), format!("$JS.FC.{consumer}.*")]);
+                permissions
+                    .allow_requests(&["CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE", "CONSUMER.DELETE"], &consumer);
+                permissions
+                    .write
+                    .extend([format!("$JS.API.CONSUMER.CREATE.{consumer}.>"), format!("$JS.FC.{consumer}.*")]);
             }
             match filters.filter(|filters| !filters.is_empty()) {
-                Some(filters) => rights.read.extend(filters),
-                None if part.is_empty() => rights.read.extend(all_subjects(config)?),
+                Some(filters) => permissions.read.extend(filters),
+                None if part.is_empty() => permissions.read.extend(all_subjects(config)?),
                 None => {
                     // A stream that copies without a filter can have any subject.
                     let subjects = all_subjects(config).unwrap_or_else(|_| vec![">".to_owned()]);
-                    rights.read.extend(narrowed(stream, subjects, part)?);
+                    permissions.read.extend(narrowed(stream, subjects, part)?);
                 }
             }
         }
-        Ok(rights)
+        Ok(permissions)
     }
 
     /// Returns the filters of a consumer, if the file has it. Those of any other one are its readers' choice, and must
@@ -198,24 +202,25 @@ impl Permissions {
     fn to_use_bucket(kind: BucketKind, name: &str, subjects: Vec<String>, write: bool) -> Self {
         let stream = kind.stream(name);
         let has_objects = kind == BucketKind::Objects;
-        let mut rights = Self::default();
+        let mut permissions = Self::default();
         // A library reads an object's description before it replaces the object.
         if !write || has_objects {
-            rights.read.clone_from(&subjects);
-            rights.allow_reading(&stream);
-            rights.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &stream);
-            rights.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &format!("{stream}.>"));
-            rights.allow_requests(&["CONSUMER.INFO", "CONSUMER.MSG.NEXT", "CONSUMER.DELETE"], &format!("{stream}.*"));
-            rights.write.push(format!("$JS.FC.{stream}.*.*"));
+            permissions.read.clone_from(&subjects);
+            permissions.allow_reading(&stream);
+            permissions.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &stream);
+            permissions.allow_requests(&["DIRECT.GET", "CONSUMER.CREATE"], &format!("{stream}.>"));
+            permissions
+                .allow_requests(&["CONSUMER.INFO", "CONSUMER.MSG.NEXT", "CONSUMER.DELETE"], &format!("{stream}.*"));
+            permissions.write.push(format!("$JS.FC.{stream}.*.*"));
         }
         if write {
-            rights.write.extend(subjects);
-            rights.allow_requests(&["STREAM.INFO"], &stream);
+            permissions.write.extend(subjects);
+            permissions.allow_requests(&["STREAM.INFO"], &stream);
         }
         if write && has_objects {
-            rights.allow_requests(&["STREAM.PURGE", "STREAM.MSG.DELETE"], &stream);
+            permissions.allow_requests(&["STREAM.PURGE", "STREAM.MSG.DELETE"], &stream);
         }
-        rights
+        permissions
     }
 
     /// Allows the requests with which libraries find and open a stream, and get single messages.

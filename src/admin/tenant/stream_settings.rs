@@ -221,8 +221,8 @@ impl StreamSettings {
             config.subjects.clone_from(subjects);
             let schedules = schedule_subject(&config.name);
             // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
-            let has_room = !subjects.iter().any(|subject| collide(subject, &schedules));
-            if has_room && (config.sources.is_empty() || config.allow_msg_schedules) {
+            let has_capacity = !subjects.iter().any(|subject| collide(subject, &schedules));
+            if has_capacity && (config.sources.is_empty() || config.allow_msg_schedules) {
                 config.subjects.push(schedules);
             }
         }

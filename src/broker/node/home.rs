@@ -259,7 +259,7 @@ impl Task {
         }
 
         // The queues of the mesh announce only new messages, not those that were left for lack of room.
-        let takes_at = self.backlog.iter().any(|tenant| self.has_room(*tenant)).then_some(now.time);
+        let takes_at = self.backlog.iter().any(|tenant| self.has_capacity(*tenant)).then_some(now.time);
         let is_withholding = !self.withheld.is_empty();
         let acts_at =
             if is_withholding { Some(now.time.plus_millis(CELL_LEASE_CHECK_MS)) } else { self.home.wakes_at() };

@@ -309,7 +309,7 @@ impl Embedded {
     }
 
     fn measure_with(&self, sizes: Sizes) {
-        let is_full = self.lacks_room(sizes);
+        let is_full = self.lacks_capacity(sizes);
         if is_full && self.needs_shrinking(sizes, true) {
             // The next use opens the database again, which shrinks it.
             self.failure.lock().get_or_insert(StoreError::Full);
@@ -322,7 +322,7 @@ impl Embedded {
         }
     }
 
-    fn lacks_room(&self, sizes: Sizes) -> bool {
+    fn lacks_capacity(&self, sizes: Sizes) -> bool {
         self.disk.reserve.fill().is_err() || disk::is_nearly_full(&self.path, self.reusable_bytes(sizes))
     }
 

@@ -149,7 +149,7 @@ impl Log {
         self.end - self.start >= self.ring_bytes().saturating_sub(self.start - self.tail) / 2
     }
 
-    pub(crate) fn has_room(&self, edits: &[(u64, Edit)]) -> bool {
+    pub(crate) fn has_capacity(&self, edits: &[(u64, Edit)]) -> bool {
         let bytes = (HEADER_BYTES + edit::encoded_bytes(edits)) as u64;
         self.place(bytes) + bytes - self.tail <= self.ring_bytes()
     }

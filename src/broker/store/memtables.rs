@@ -34,11 +34,11 @@ impl Memtables {
 
     /// Returns true if the active memtable has no room left.
     pub(crate) fn is_overfull(&self, limits: &Limits) -> bool {
-        !self.has_room(&[], limits)
+        !self.has_capacity(&[], limits)
     }
 
     /// Returns true if the active memtable can take these changes without a checkpoint before them.
-    pub(crate) fn has_room(&self, edits: &[(u64, Edit)], limits: &Limits) -> bool {
+    pub(crate) fn has_capacity(&self, edits: &[(u64, Edit)], limits: &Limits) -> bool {
         let load = edits.iter().fold(self.active.load(), |load, (_, edit)| load.with(&edit.deleted, &edit.written));
         !reaches(load, MEMTABLE_OVERFILL, limits)
     }

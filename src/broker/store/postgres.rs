@@ -303,7 +303,7 @@ impl Postgres {
             self.raise_version(view.token, kinds)?;
         }
         let is_plain = changes.heads.is_empty() && changes.mark.is_none() && changes.master_id.is_none();
-        if is_plain && self.has_room(&view, &changes.edits) {
+        if is_plain && self.has_capacity(&view, &changes.edits) {
             return self.log(view, changes.edits);
         }
         drop(view);
@@ -314,15 +314,15 @@ impl Postgres {
             // than a checkpoint.
             self.log(view, Vec::new())?;
             view = self.snapshot()?.view;
-            if self.has_room(&view, &changes.edits) {
+            if self.has_capacity(&view, &changes.edits) {
                 return self.log(view, changes.edits);
             }
         }
         self.checkpoint(view, changes)
     }
 
-    fn has_room(&self, view: &View, edits: &Edits) -> bool {
-        view.memtable.has_room(edits, &self.limits)
+    fn has_capacity(&self, view: &View, edits: &Edits) -> bool {
+        view.memtable.has_capacity(edits, &self.limits)
             && view.logged.rows < MEMTABLE_OVERFILL * LOG_ROWS_MAX
             && (view.logged.bytes + edit::encoded_bytes(edits)) as u64
                 <= MEMTABLE_OVERFILL * self.limits.log_bytes as u64

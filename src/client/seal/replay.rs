@@ -70,7 +70,7 @@ impl Replays {
         if self.seen.contains_key(&entry) {
             return Err(OpenError::Repeated);
         }
-        if !self.has_room_for(&sender) {
+        if !self.has_capacity_for(&sender) {
             return Err(OpenError::TooMany);
         }
 
@@ -90,7 +90,7 @@ impl Replays {
         }
     }
 
-    fn has_room_for(&self, sender: &Sender) -> bool {
+    fn has_capacity_for(&self, sender: &Sender) -> bool {
         let held = self.by_sender.get(sender).unwrap_or(&0) + self.by_tenant.get(&sender.tenant).unwrap_or(&0);
         held < HELD_PER_FREE * self.capacity.saturating_sub(self.seen.len())
     }

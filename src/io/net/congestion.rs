@@ -240,7 +240,7 @@ impl Window {
     pub async fn write(&self, stream: &mut quinn::SendStream, mut parts: Vec<Bytes>) -> Result<(), WriteError> {
         let mut left: usize = parts.iter().map(Bytes::len).sum();
         while left > 0 {
-            let bytes = self.take_room(left).await;
+            let bytes = self.reserve_capacity(left).await;
             let mut piece = split_off_front(&mut parts, bytes);
             let written = tokio::time::timeout(UNREAD, stream.write_all_chunks(&mut piece)).await;
             written.map_err(|_| WriteError::Unread)??;
@@ -263,7 +263,7 @@ impl Window {
     }
 
     /// Waits for room, and takes at most `bytes` of it.
-    async fn take_room(&self, bytes: usize) -> usize {
+    async fn reserve_capacity(&self, bytes: usize) -> usize {
         loop {
             let taken = self.0.flight.lock().take(bytes as u64);
             if taken > 0 {

@@ -226,7 +226,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Takes the only place for a connection from `10.0.0.<host>`.
     async fn enter(handshakes: &Handshakes, host: u8) -> Option<Box<HandshakeSlot>> {
@@ -237,10 +237,10 @@ mod tests {
     async fn a_silent_handshake_ends_when_a_new_connection_needs_its_place() {
         let handshakes = Handshakes::new(Clock::start());
         let silent = enter(&handshakes, 1).await.unwrap();
-        let silent = tokio::spawn(async move { silent.step(PATIENCE, std::future::pending::<()>()).await });
+        let silent = tokio::spawn(async move { silent.step(TIMEOUT, std::future::pending::<()>()).await });
         let client = enter(&handshakes, 2).await.unwrap();
         assert_eq!(silent.await.unwrap(), Err(Unfinished::Displaced));
-        assert_eq!(client.step(PATIENCE, async { 7 }).await, Ok(7));
+        assert_eq!(client.step(TIMEOUT, async { 7 }).await, Ok(7));
         drop(client);
         assert_eq!(handshakes.held(), 0);
     }
@@ -251,7 +251,7 @@ mod tests {
         let honest = enter(&handshakes, 1).await.unwrap();
         honest.on_data();
         let (answer, answered) = oneshot::channel::<()>();
-        let mut step = pin!(honest.step(PATIENCE, answered));
+        let mut step = pin!(honest.step(TIMEOUT, answered));
         assert!(std::future::poll_fn(|cx| Poll::Ready(step.as_mut().poll(cx).is_pending())).await);
         assert!(enter(&handshakes, 2).await.is_none(), "it has time left for its answer");
         answer.send(()).unwrap();

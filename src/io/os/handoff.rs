@@ -158,8 +158,9 @@ impl<T: Send + 'static> Wake for Task<T> {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let has_room = IS_COLLECTING.get() && WAITING.with_borrow(VecDeque::len) < WAITING_MAX;
-        if has_room && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() && has_time(Instant::now()) {
+        let has_capacity = IS_COLLECTING.get() && WAITING.with_borrow(VecDeque::len) < WAITING_MAX;
+        if has_capacity && self.is_brief.load(Ordering::Relaxed) && self.is_runtime_asleep() && has_time(Instant::now())
+        {
             WAITING.with_borrow_mut(|waiting| waiting.push_back(Arc::<Self>::clone(self)));
         } else {
             self.owner.wake();

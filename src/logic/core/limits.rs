@@ -458,9 +458,9 @@ pub const PRESENCE_COMPARE_MS: u64 = 10_000;
 pub const PRESENCE_SUMS_MAX: usize = 2_048;
 /// Number of ticks, of about one second each, after which a broker proposes a new epoch for an edge whose agreement has
 /// become void.
-pub const LINK_PATIENCE_TICKS: u32 = 2;
+pub const LINK_TIMEOUT_TICKS: u32 = 2;
 /// Longest such wait of a calm or metered bridge, in ticks. A hub that has just started can answer this late.
-pub const LINK_PATIENCE_TICKS_MAX: u32 = 16;
+pub const LINK_TIMEOUT_TICKS_MAX: u32 = 16;
 /// Interval at which neighbours compare their records of the fabric's edges, in milliseconds.
 pub const LINK_DIGEST_MS: u64 = 10_000;
 /// Maximum number of records that a broker lists for a neighbour, so that it does not get them again: they fill one

@@ -158,7 +158,7 @@ pub const MQTT_RECEIVE_MAX: u16 = 1024;
 pub const MQTT_COMMIT_MS_MAX: u64 = 30_000;
 /// Longest wait of a publish for brokers without whose answer it is acknowledged all the same, in milliseconds. A cut
 /// that is not noticed yet must not stop a publisher.
-pub const MQTT_PATIENCE_MS_MAX: u64 = 1_000;
+pub const MQTT_TIMEOUT_MS_MAX: u64 = 1_000;
 /// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands
 /// wait longer.
 pub const MQTT_QUEUED_ACK_MS_MAX: u64 = 3_000;

@@ -187,9 +187,9 @@ impl Home {
     /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it
     /// works. Without them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new
     /// schedules and dead letters when they are due.
-    pub fn set_rights(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
+    pub fn set_permissions(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
         if let Some(member) = self.member(tenant) {
-            member.keeper.set_rights(store);
+            member.keeper.set_permissions(store);
         }
     }
 
@@ -332,8 +332,8 @@ impl Home {
 
     /// Returns true if a tenant's queue is short, so that the caller should pass on more operations.
     #[must_use]
-    pub fn has_room(&self, tenant: TenantKey) -> bool {
-        self.members.get(&tenant).is_some_and(|member| member.has_room())
+    pub fn has_capacity(&self, tenant: TenantKey) -> bool {
+        self.members.get(&tenant).is_some_and(|member| member.has_capacity())
     }
 
     /// Ends the pulls of a requester that has not received an answer. If the answer was a message, `reply` is its reply
@@ -548,9 +548,9 @@ impl Home {
         if self.tracks.backlog.has(tenant) || self.tracks.is_slow(now.time) {
             return;
         }
-        let has_room =
+        let has_capacity =
             |cycle: &Cycle| !cycle.is_full() && cycle.costs.get(&tenant).is_none_or(|cost| *cost < SPARSE_BYTES_MAX);
-        while has_room(&self.tracks.sparse.next)
+        while has_capacity(&self.tracks.sparse.next)
             && self.members.get(&tenant).is_some_and(|member| member.is_sparse(now.time))
             && let Some(Spent { weight, cost }) = self.turn(tenant, Track::Sparse, now)
         {

@@ -340,7 +340,7 @@ impl Keeper {
         let cost = self.cache.cost - cost_before;
         self.agenda.charge(due.is_some(), cost);
         self.limit_cache();
-        self.copies().watch_room();
+        self.copies().watch_capacity();
         match (progress, operation) {
             (Progress::Done(step), _) => step,
             (Progress::More, Some(operation)) if self.set_aside(operation, cost) => Step::SetAside,
@@ -438,7 +438,7 @@ impl Keeper {
         done!(self.request(request, operation)?);
         let fetched = std::mem::take(&mut self.fetched);
         self.charge_get(operation, first)?;
-        operation.rights.usage().inspect(|usage| usage.fetch(fetched));
+        operation.permissions.usage().inspect(|usage| usage.fetch(fetched));
         Ok(Progress::Done(()))
     }
 
@@ -453,7 +453,7 @@ impl Keeper {
             self.lost.count_refused(operation);
         }
         if operation.is_publish() {
-            operation.rights.usage().inspect(|usage| usage.add(Figure::NotStored, 1));
+            operation.permissions.usage().inspect(|usage| usage.add(Figure::NotStored, 1));
         }
         self.fetched = Volume::default();
         self.note_unqueued(operation);

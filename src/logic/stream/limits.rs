@@ -76,7 +76,7 @@ pub const COPY_CREATOR_BYTES_MAX: usize = 4096;
 /// Shortest pause before a copy asks again after a refusal or a loss, in milliseconds. Further refusals double it.
 pub const COPY_PAUSE_MS_MIN: u64 = 250;
 /// Time between two looks of a full copy for room, in milliseconds. A look reads no row and sends nothing.
-pub const COPY_ROOM_MS: u64 = 200;
+pub const COPY_WAIT_MS: u64 = 200;
 /// Time between two requests of a full copy, in milliseconds. They keep its lag true, and each costs the link one
 /// window.
 pub const COPY_FULL_MS: u64 = 30_000;
@@ -173,7 +173,7 @@ pub const GIVE_WAY_US_MAX: u64 = 4000;
 /// Time for which a backlog's ready commit lets new commits of small tenants go first, in microseconds. It covers two
 /// commits on a fast disk. A slower disk leaves no gap between them, so a longer wait would only cost the backlog its
 /// turn.
-pub const GIVE_WAY_PATIENCE_US: u64 = 1000;
+pub const GIVE_WAY_TIMEOUT_US: u64 = 1000;
 /// Maximum size of the messages in one commit of a cell while that track is in use, in bytes: its commits wait for such
 /// a statement.
 pub const CELL_SHARED_COMMIT_BYTES_MAX: u64 = 256 * 1024;
@@ -211,7 +211,7 @@ pub const HELD_GETS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// republishes takes more.
 pub const OUTBOX_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Time between two looks of a copy or a redrive for room among these messages, in milliseconds.
-pub const OUTBOX_ROOM_MS: u64 = 200;
+pub const OUTBOX_WAIT_MS: u64 = 200;
 /// Number of starts and imports for which a stream remembers the sequence with which it went on. Each takes 16 bytes.
 pub const RESUMPTIONS_MAX: usize = 8;
 /// Number of starts and imports before these that a stream remembers for its copies: one a day for almost three years.

@@ -23,7 +23,7 @@
 //! | a batch [follows](Batch::follows) its position | it stores the batch, and sends the new position with the same number |
 //! | a batch does not follow, or cannot be decoded | a batch was lost: it asks with a new number |
 //! | it has stored nothing for lack of room, and has room again | it asks with a new number |
-//! | the mirror of a bucket has had no room for long | it asks with a new number and the window [`Request::NO_ROOM`] |
+//! | the mirror of a bucket has had no room for long | it asks with a new number and the window [`Request::NO_CAPACITY`] |
 //! | it has started, or has a new route to the origin | it asks with a number that it has not used lately |
 //! | silence for twice [`COPY_IDLE_MS`](crate::limits::COPY_IDLE_MS) | it repeats the request, with the same number, and keeps the parts that it has |
 //! | the parts of one batch take long to arrive | it repeats the request, so that the origin keeps the run |

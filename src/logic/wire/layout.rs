@@ -71,7 +71,7 @@ impl FrameLimits {
     }
 
     /// Returns true if a payload of this size is allowed now.
-    pub(crate) fn has_room_for(&self, payload_bytes: usize) -> bool {
+    pub(crate) fn has_capacity_for(&self, payload_bytes: usize) -> bool {
         self.payload_bytes_max.is_some_and(|max| payload_bytes <= max)
     }
 }

@@ -22,7 +22,7 @@ const DEGREE: usize = 4;
 /// Number of brokers at which a tenant has subscribers.
 const ORIGINS: usize = 10;
 /// Maximum time until the mesh is idle, in simulated milliseconds.
-const PATIENCE_MS: u64 = 120_000;
+const TIMEOUT_MS: u64 = 120_000;
 /// Number of brokers without subscribers.
 const QUIET: usize = 2;
 
@@ -166,7 +166,7 @@ impl Mesh {
         let begun = self.now;
         let mut last = begun;
         while self.wires.next().is_some() || !self.sites.iter().all(Site::is_quiet) {
-            ensure!(millis(begun, self.now) < PATIENCE_MS, "still not quiet after {PATIENCE_MS} ms");
+            ensure!(millis(begun, self.now) < TIMEOUT_MS, "still not quiet after {TIMEOUT_MS} ms");
             if self.step()? {
                 last = self.now;
             }
@@ -252,7 +252,7 @@ impl Mesh {
         let traffic = self.traffic_of(|mesh| {
             mesh.publish_from(mesh.puller(), tenants);
             while synced.is_none() {
-                ensure!(millis(begun, mesh.now) < PATIENCE_MS, "not in sync after {PATIENCE_MS} ms");
+                ensure!(millis(begun, mesh.now) < TIMEOUT_MS, "not in sync after {TIMEOUT_MS} ms");
                 mesh.step()?;
                 synced = mesh.knows_all(tenants).then(|| millis(begun, mesh.now));
             }

@@ -64,7 +64,7 @@ impl Books {
         let apart = nodes.iter().copied().filter(|node| *node == far || (*node != home && random.chance(40))).collect();
 
         let mut world = World::of(plan, random)?;
-        world.hears_of_cuts = true;
+        world.wants_outage_notices = true;
         let mut sections = world.plan.sections();
         Arc::make_mut(&mut sections[TENANT]).set_streams(Some(StreamTerms::new(world.plan.nodes[home].clone())));
         for broker in world.brokers.iter().flatten() {

@@ -198,7 +198,7 @@ impl World {
         (0..self.tenants).for_each(|tenant| {
             let tenant = TenantKey(tenant);
             self.home.set(tenant, self.quota, 1, &self.pool.open(tenant), self.random.bits().into());
-            self.home.set_rights(tenant, Arc::new(Owner));
+            self.home.set_permissions(tenant, Arc::new(Owner));
             self.home.set_sites(tenant, self.sites.clone());
             self.home.set_mqtt(tenant, self.mqtt);
         });
@@ -214,7 +214,7 @@ impl World {
             headers: headers.into(),
             payload,
             reply,
-            rights: Arc::new(Owner),
+            permissions: Arc::new(Owner),
             mqtt: None,
         }
     }

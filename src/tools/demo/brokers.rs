@@ -27,7 +27,7 @@ use super::plan::{Fabric, GLOBAL, NODES};
 /// Maximum time for a broker to start, and for its bridges to connect.
 const START: Duration = Duration::from_secs(15);
 /// Maximum wait for a condition in a running fabric.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks of a condition.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -153,7 +153,7 @@ impl Brokers {
     /// Waits for a line in a broker's log that contains all `words`.
     pub(super) async fn log_line(&self, node: &str, words: &[&str]) -> anyhow::Result<String> {
         let process = self.processes.iter().find(|p| p.node == node).context("no such broker")?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let log = std::fs::read(&process.log)?;
             let log = String::from_utf8_lossy(&log);
@@ -182,7 +182,7 @@ impl Brokers {
 
     /// Waits until a broker's metric exceeds `before`.
     pub(super) async fn metric_above(&self, node: &str, name: &str, label: &str, before: u64) -> anyhow::Result<u64> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let now = self.metric(node, name, label).await?;
             if now > before {
@@ -243,7 +243,7 @@ pub(super) fn drops(status: &Status) -> Vec<String> {
 
 /// Returns a broker's response on its operators' socket.
 pub(crate) fn ask<T: DeserializeOwned>(socket: &Path, request: &Request) -> anyhow::Result<T> {
-    let response = exchange(socket, request, PATIENCE)?;
+    let response = exchange(socket, request, TIMEOUT)?;
     if let Ok(refusal) = Refusal::deserialize(&response) {
         anyhow::bail!("the broker refuses: {}", refusal.error);
     }

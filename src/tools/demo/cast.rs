@@ -10,7 +10,7 @@ use glocal_core::name::Class;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::brokers::{Brokers, PATIENCE};
+use super::brokers::{Brokers, TIMEOUT};
 use super::plan::{ADMIN, AGENTS, AMOS, Agent, CLEO, Fabric};
 
 /// Raw filter of every tenant's clients: the names are the same in each tenant.
@@ -60,7 +60,7 @@ pub(super) fn options(
     // A lost connection is a failure that the demo must show.
     options.reconnect.enabled = false;
     options.echo = false;
-    options.timeouts.answer = PATIENCE;
+    options.timeouts.answer = TIMEOUT;
     Ok(options)
 }
 
@@ -105,10 +105,10 @@ impl DemoClient {
 
     /// Publishes a payload until it finds a subscriber.
     pub(super) async fn send_until_known(&self, subject: &str, payload: &str) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         // The acknowledgement counts the targets, so it tells when the subscription is known.
         while self.send(Class::Ctrl, subject, payload).await? != Some(1) {
-            anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", PATIENCE.as_secs());
+            anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", TIMEOUT.as_secs());
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
@@ -139,9 +139,9 @@ impl DemoClient {
 
 /// Waits for the next message of a subscription, with the usual time limit.
 pub(super) async fn next(subscription: &mut Subscription) -> anyhow::Result<Message> {
-    let message = timeout(PATIENCE, subscription.next()).await;
+    let message = timeout(TIMEOUT, subscription.next()).await;
     message
-        .map_err(|_| anyhow::anyhow!("received nothing in {} s", PATIENCE.as_secs()))?
+        .map_err(|_| anyhow::anyhow!("received nothing in {} s", TIMEOUT.as_secs()))?
         .context("the connection has ended")
 }
 

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::brokers::{Brokers, PATIENCE, class_sum, drops};
+use crate::brokers::{Brokers, TIMEOUT, class_sum, drops};
 use crate::cast::{DemoClients, Traffic};
 use crate::plan::{Fabric, GLOBAL, NODES};
 pub use crate::story::Transcript;
@@ -204,7 +204,7 @@ async fn books(
     brokers: &Brokers,
     cast: &DemoClients,
 ) -> anyhow::Result<Vec<(&'static str, u64)>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     // The counters are read one after the other while the last messages may be under way, so they are read until they
     // agree.
     let (counted, traffic) = loop {

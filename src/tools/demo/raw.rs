@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::brokers::PATIENCE;
+use super::brokers::TIMEOUT;
 use super::plan::Fabric;
 
 /// Result of an attempt.
@@ -92,7 +92,7 @@ pub(super) async fn dial(
             Scheme::Quic => quic(config, at, sent).await,
         }
     };
-    let deadline = PATIENCE + Duration::from_secs(1);
+    let deadline = TIMEOUT + Duration::from_secs(1);
     tokio::time::timeout(deadline, attempt).await.context("the broker neither answers nor closes")?
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use glocal_client::{AckPolicy, ConsumerConfig, CopyInfo, Publish, Source, StreamConfig, Streams};
 
-use super::brokers::{Brokers, PATIENCE, POLL_INTERVAL};
+use super::brokers::{Brokers, POLL_INTERVAL, TIMEOUT};
 use super::cast::DemoClients;
 use super::plan::{ALICE, ANNA, Fabric, GLOBAL, REGION_A, SITE};
 use super::story::{Transcript, short};
@@ -24,8 +24,8 @@ pub(super) async fn run(
     cast: &DemoClients,
 ) -> anyhow::Result<()> {
     story.section("A site: region-a keeps storing while it is cut off, and the home catches up by itself")?;
-    let alice = cast.player(ALICE)?.client.streams(PATIENCE);
-    let anna = cast.player(ANNA)?.client.streams(PATIENCE);
+    let alice = cast.player(ALICE)?.client.streams(TIMEOUT);
+    let anna = cast.player(ANNA)?.client.streams(TIMEOUT);
     story.step(&format!("tenantA creates '{STREAM}' at the site '{SITE}' and at its home"), &create(&alice).await)?;
     let config = fabric.read_config(REGION_A)?;
     story.step(&format!("{REGION_A} loses its link to {GLOBAL}"), &cut(brokers, fabric, &config, &anna).await)?;
@@ -84,7 +84,7 @@ async fn read(home: &Streams) -> anyhow::Result<String> {
 
 /// Waits until the home's copy has this state, and its stream this number of messages.
 async fn await_copy(home: &Streams, state: &str, messages: u64) -> anyhow::Result<CopyInfo> {
-    let deadline = Instant::now() + PATIENCE * 2;
+    let deadline = Instant::now() + TIMEOUT * 2;
     loop {
         let info = home.stream_info(STREAM).await?;
         let copy = info.sources.first().context("the stream has no source")?;

@@ -8,7 +8,7 @@ use glocal_client::{
     AckPolicy, Acknowledgement, ConsumerConfig, Publish, Pulled, Retention, Scheme, StreamConfig, Streams,
 };
 
-use super::brokers::{Brokers, PATIENCE};
+use super::brokers::{Brokers, TIMEOUT};
 use super::cast::{DemoClients, connect};
 use super::plan::{ALICE, ANNA, BERTA, BOB, Fabric, GLOBAL};
 use super::story::{Transcript, short};
@@ -27,7 +27,7 @@ pub(super) async fn run(
     cast: &DemoClients,
 ) -> anyhow::Result<()> {
     story.section("A work queue: published in region-a, stored at the global broker, processed in region-b")?;
-    let streams = |agent| cast.player(agent).map(|player| player.client.streams(PATIENCE));
+    let streams = |agent| cast.player(agent).map(|player| player.client.streams(TIMEOUT));
     let alice = streams(ALICE)?;
     let anna = streams(ANNA)?;
     let bob = streams(BOB)?;
@@ -74,7 +74,7 @@ async fn nothing(streams: &Streams) -> anyhow::Result<String> {
 
 /// Pulls one message, which must have this payload.
 async fn take(streams: &Streams, stream: &str, consumer: &str, payload: &str) -> anyhow::Result<Pulled> {
-    let job = streams.pull(stream, consumer, 1, PATIENCE).await?.next().await?.context("received nothing")?;
+    let job = streams.pull(stream, consumer, 1, TIMEOUT).await?.next().await?.context("received nothing")?;
     ensure!(job.message.payload() == payload.as_bytes(), "received message {} instead of '{payload}'", job.seq);
     Ok(job)
 }
@@ -88,7 +88,7 @@ async fn work(streams: &Streams) -> anyhow::Result<String> {
 /// Connects a worker, which takes the job and closes its connection without an acknowledgement.
 async fn die(brokers: &Brokers, fabric: &Fabric, delivery: u32) -> anyhow::Result<String> {
     let worker = connect(brokers, fabric, ANNA, Scheme::Tls).await?;
-    let job = take(&worker.streams(PATIENCE), "invoices", "workers", BAD_JOB).await?;
+    let job = take(&worker.streams(TIMEOUT), "invoices", "workers", BAD_JOB).await?;
     worker.close().await;
     ensure!(job.deliveries == delivery, "this is delivery {}", job.deliveries);
     Ok(format!("'{BAD_JOB}', delivery {delivery} of {DELIVERIES}"))

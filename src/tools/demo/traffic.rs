@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use glocal_client::{Denied, Message, PublishError, RequestError, SubscribeError, Subscription};
 use glocal_core::name::Class;
 
-use super::brokers::{Brokers, PATIENCE, class_sum};
+use super::brokers::{Brokers, TIMEOUT, class_sum};
 use super::cast::{DemoClient, DemoClients, next};
 use super::plan::{ADMIN, ALICE, AMOS, ANNA, Agent, BERTA, BOB, CAROL, CHRIS, CLEO, GLOBAL, REGION_B, SUPERUSER};
 use super::story::{Transcript, short};
@@ -100,7 +100,7 @@ async fn request_reply(story: &mut Transcript, cast: &DemoClients) -> anyhow::Re
     cast.reach(alice, anna).await?;
     let answered = async {
         let sent = Instant::now();
-        let (reply, answer) = tokio::join!(alice.client.request("svc.time", "what time is it?", PATIENCE), async {
+        let (reply, answer) = tokio::join!(alice.client.request("svc.time", "what time is it?", TIMEOUT), async {
             let request = next(&mut service).await?;
             request.respond("tea time").await.context("the answer was not sent")
         });
@@ -111,7 +111,7 @@ async fn request_reply(story: &mut Transcript, cast: &DemoClients) -> anyhow::Re
         Ok(format!("{} answered after {}, four hops in all", anna.name(), short(took)))
     };
     story.step(&format!("tenantA {} asks 'svc.time'", alice.name()), &answered.await)?;
-    let foreign = match bob.client.request("svc.time", "", PATIENCE).await {
+    let foreign = match bob.client.request("svc.time", "", TIMEOUT).await {
         Err(RequestError::NoResponders(_)) if service.try_next().is_none() => {
             Ok("no service in tenantB, and an immediate error".to_owned())
         }
@@ -183,7 +183,7 @@ async fn superuser(cast: &DemoClients) -> anyhow::Result<String> {
 
 /// Waits until an observer receives messages of `from`. Acknowledgements do not count observers.
 async fn await_observer(from: &DemoClient, all: &mut Subscription, subject: &str) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let wanted = format!("T.{}.ctrl.{subject}", from.agent.tenant);
     while Instant::now() < deadline {
         from.send(Class::Ctrl, subject, "").await?;
@@ -194,7 +194,7 @@ async fn await_observer(from: &DemoClient, all: &mut Subscription, subject: &str
             }
         }
     }
-    anyhow::bail!("'{wanted}' has not arrived after {} s", PATIENCE.as_secs())
+    anyhow::bail!("'{wanted}' has not arrived after {} s", TIMEOUT.as_secs())
 }
 
 /// Checks that tenantC crosses only the edge that allows it.

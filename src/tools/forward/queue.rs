@@ -219,13 +219,19 @@ impl Queue {
     /// Returns up to `count` deliveries from a position on. The batch ends with the message that fills a window.
     pub(crate) fn batch(&self, first: usize, count: usize) -> Vec<Pulled> {
         let mut bytes = 0;
-        let has_room = |entry: &&Entry| {
-            let has_room = bytes < COPY_WINDOW_BYTES_MAX;
+        let has_capacity = |entry: &&Entry| {
+            let has_capacity = bytes < COPY_WINDOW_BYTES_MAX;
             bytes += entry.bytes;
-            has_room
+            has_capacity
         };
         let entries = self.entries.borrow();
-        entries.iter().skip(first).take(count).take_while(has_room).map(|entry| entry.lease.pulled.clone()).collect()
+        entries
+            .iter()
+            .skip(first)
+            .take(count)
+            .take_while(has_capacity)
+            .map(|entry| entry.lease.pulled.clone())
+            .collect()
     }
 
     pub(crate) fn remove(&self, index: usize) -> Option<Entry> {

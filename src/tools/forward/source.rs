@@ -24,7 +24,7 @@ const LAST_WAIT: Duration = Duration::from_millis(25);
 /// Pause in which a tenant's rate allows further repeats: its default burst.
 const RATE_PAUSE: Duration = Duration::from_secs(1);
 /// Longest time without progress in a pull. Pings and the broker find a dead link or store sooner.
-const PULL_PATIENCE: Duration = Duration::from_secs(120);
+const PULL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for the messages of a pull from which the next one is smaller, so that no lease ends on a slow link.
 const SLOW_PULL: Duration = Duration::from_secs(1);
 /// Size of the smallest pull. The broker would repeat a pull of one message in silence, and so hide a lost delivery.
@@ -298,7 +298,7 @@ impl<'f> Source<'f> {
     async fn pull(&mut self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
         let batch = room.min(run.batch).max(SMALL_PULL);
         let batch = run.repeats.batch().map_or(batch, |owed| owed.min(batch));
-        let streams = run.streams.with_timeout(PULL_PATIENCE);
+        let streams = run.streams.with_timeout(PULL_TIMEOUT);
         let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
         let mut count = 0;
         let mut first_at = None;

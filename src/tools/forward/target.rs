@@ -231,7 +231,7 @@ impl Flight {
 
     /// Sends the next messages of the queue, as far as the window allows.
     async fn fill(&mut self, client: &Client, queue: &Queue, takes_ttl: Option<bool>) {
-        while self.has_room(queue.window())
+        while self.has_capacity(queue.window())
             && let Some((publish, bytes, has_ttl)) = queue.publish_at(self.sent.len(), takes_ttl != Some(false))
         {
             let is_alone =
@@ -250,7 +250,7 @@ impl Flight {
         }
     }
 
-    fn has_room(&self, window: usize) -> bool {
+    fn has_capacity(&self, window: usize) -> bool {
         let (Some(first), Some(last)) = (self.sent.front(), self.sent.back()) else { return true };
         let is_full = self.sent.len() >= window || self.bytes >= COPY_WINDOW_BYTES_MAX;
         !is_full && !last.is_probe && !last.is_alone && last.storing.is_ok() && first.at.elapsed() < self.patience()

@@ -75,7 +75,7 @@ fn connect(near: &TcpStream, to: SocketAddr, ways: &Ways) -> Result<()> {
 fn carry(from: Arc<TcpStream>, to: Arc<TcpStream>, line: Arc<Line>) {
     let (waiting, due) = sync_channel(PIECES_MAX);
     let reading = Arc::clone(&from);
-    thread::spawn(move || read_as_there_is_room(&reading, &line, &waiting));
+    thread::spawn(move || read_while_capacity_lasts(&reading, &line, &waiting));
     thread::spawn(move || {
         if write_when_due(&to, &due).is_err() {
             // The receiver is gone, so the sender's connection must end as well.
@@ -84,7 +84,7 @@ fn carry(from: Arc<TcpStream>, to: Arc<TcpStream>, line: Arc<Line>) {
     });
 }
 
-fn read_as_there_is_room(mut from: &TcpStream, line: &Line, waiting: &SyncSender<(Instant, Vec<u8>)>) {
+fn read_while_capacity_lasts(mut from: &TcpStream, line: &Line, waiting: &SyncSender<(Instant, Vec<u8>)>) {
     let mut buffer = vec![0; PIECE_BYTES];
     while let Ok(bytes @ 1..) = from.read(&mut buffer) {
         let due = line.take(bytes, wire_bytes(bytes));

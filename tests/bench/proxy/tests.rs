@@ -15,7 +15,7 @@ use crate::{Options, Proxy};
 /// Maximum relative error of a measured rate.
 const TOLERANCE: f64 = 0.02;
 /// Maximum silence.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn proxy(to: std::net::SocketAddr, more: &str) -> Proxy {
     let line = format!("tbf-proxy --to {to} {more}");
@@ -113,7 +113,7 @@ fn datagrams_beyond_the_rate_wait_as_long_as_the_buffer_says_and_are_dropped_bey
     const BYTES: usize = 1_000;
     const MESSAGES: u32 = 1_600;
     let far = UdpSocket::bind("127.0.0.1:0").unwrap();
-    far.set_read_timeout(Some(PATIENCE)).unwrap();
+    far.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The buffer holds a tenth of a second.
     let proxy = proxy(far.local_addr().unwrap(), "--rate 4 --buffer 50000 --burst 5000");
     let near = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -172,13 +172,13 @@ fn datagrams_beyond_the_rate_wait_as_long_as_the_buffer_says_and_are_dropped_bey
 #[test]
 fn datagrams_of_many_senders_find_back_and_larger_ones_than_a_packet_do_not_pass() {
     let far = UdpSocket::bind("127.0.0.1:0").unwrap();
-    far.set_read_timeout(Some(PATIENCE)).unwrap();
+    far.set_read_timeout(Some(TIMEOUT)).unwrap();
     let proxy = proxy(far.local_addr().unwrap(), "--mtu 1500");
     let senders: Vec<UdpSocket> = (0..5)
         .map(|_| {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
             socket.connect(proxy.at).unwrap();
-            socket.set_read_timeout(Some(PATIENCE)).unwrap();
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
             socket
         })
         .collect();
@@ -209,11 +209,11 @@ fn the_end_of_a_stream_is_passed_on() {
     let mut near = TcpStream::connect(proxy.at).unwrap();
     let (far, _) = listener.accept().unwrap();
     drop(far);
-    near.set_read_timeout(Some(PATIENCE)).unwrap();
+    near.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert_eq!(near.read(&mut [0; 1]).unwrap(), 0);
     // Without a listener behind the link, a connection ends at once.
     drop(listener);
     let mut near = TcpStream::connect(proxy.at).unwrap();
-    near.set_read_timeout(Some(PATIENCE)).unwrap();
+    near.set_read_timeout(Some(TIMEOUT)).unwrap();
     assert!(near.read(&mut [0; 1]).map_or(true, |bytes| bytes == 0));
 }

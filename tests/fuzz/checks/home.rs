@@ -97,8 +97,14 @@ impl Site {
     fn send(&mut self, subject: &str, headers: &'static str, payload: &'static str) -> Vec<Answer> {
         let reply = Some(Address { inbox: "_INBOX.fuzz".into(), origin: BrokerIndex(0), token: 0 });
         let (headers, payload) = (Bytes::from(headers), Bytes::from(payload));
-        let operation =
-            Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Everything), mqtt: None };
+        let operation = Operation {
+            subject: subject.into(),
+            headers,
+            payload,
+            reply,
+            permissions: Arc::new(Everything),
+            mqtt: None,
+        };
         self.home.offer(TENANT, operation);
         let mut sent = Vec::new();
         for _ in 0..POLLS_MAX {

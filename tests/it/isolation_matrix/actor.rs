@@ -17,7 +17,7 @@ const ANSWERS: u32 = u32::MAX - 1;
 /// Payload of requests that all responders answer.
 pub(super) const EVERYBODY: &str = "everybody";
 /// Time limit for messages that must arrive.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Observed result of a cell.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -181,7 +181,7 @@ impl Actor {
     /// Waits for the messages that must arrive, and then for markers behind all others. Ends the subscriptions of all
     /// cells.
     async fn collect(&mut self) {
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         for (cell, expected) in &self.cells {
             let Some(outcome) = self.outcomes.get_mut(&cell.number) else { continue };
             while outcome.accepted && !expected.heard.is_subset(&outcome.heard) {

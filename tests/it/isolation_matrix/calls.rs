@@ -12,7 +12,7 @@ use serde_json::json;
 use super::entry::{Entry, Protocol};
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B};
-use crate::support::{PATIENCE, eventually, message};
+use crate::support::{TIMEOUT, eventually, message};
 
 const GRANTS: &str = r#"
 [[grant]]
@@ -64,9 +64,9 @@ impl Stage {
             "name": "s", "subjects": ["mark.stored", "mark.again"], "metadata": { "glocal.sender": "true" },
             "republish": { "src": "mark.again", "dest": "svc.republished" },
         });
-        let streams = owner.streams(PATIENCE);
+        let streams = owner.streams(TIMEOUT);
         eventually("the home", async || streams.api("STREAM.CREATE.s", config.clone()).await.ok()).await;
-        let caller = fabric.client(&a.at, "bob").await.streams(PATIENCE / 40);
+        let caller = fabric.client(&a.at, "bob").await.streams(TIMEOUT / 40);
         eventually("a confirmation", async || caller.publish(forged("mark.stored")).await.ok()).await;
         Self { brokers: [global, a, b], fabric, owner, requests, marks, failures: BTreeSet::new() }
     }
@@ -142,11 +142,11 @@ impl Stage {
             self.owner.publish_with(trap).await.unwrap();
             senders
         };
-        let (answer, senders) = tokio::join!(caller.request_with(forged("svc.x"), PATIENCE), answer);
+        let (answer, senders) = tokio::join!(caller.request_with(forged("svc.x"), TIMEOUT), answer);
         self.check(answer.unwrap().reply().is_none(), "a reply subject in the answer");
         self.check(senders == ["tenantB/region-a/bob"], "wrong sender");
 
-        let stored = self.owner.streams(PATIENCE).message("s", json!({ "seq": 1 })).await.unwrap();
+        let stored = self.owner.streams(TIMEOUT).message("s", json!({ "seq": 1 })).await.unwrap();
         self.check(stored.headers.iter().eq([("Glocal-Sender", "tenantB/region-a/bob")]), "wrong stored sender");
         caller.publish_with(forged("mark.plain")).await.unwrap();
         let plain = message(&mut self.marks).await;
@@ -157,7 +157,7 @@ impl Stage {
         self.check(republished.value("Glocal-Sender") == Some("tenantA"), "wrong republished sender");
 
         for name in ["plain.x", "other", "$JS.API.INFO"] {
-            let refused = caller.request(&format!("T.tenantA.live.{name}"), "", PATIENCE).await;
+            let refused = caller.request(&format!("T.tenantA.live.{name}"), "", TIMEOUT).await;
             self.check(matches!(refused, Err(RequestError::Denied(_))), "a request without its grant");
         }
     }

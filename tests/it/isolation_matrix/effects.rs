@@ -15,7 +15,7 @@ use self::speaker::{Answer, Speaker, http};
 use self::table::{CELLS, Cell};
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 
 mod sites;
 mod speaker;
@@ -72,7 +72,7 @@ impl Stage {
         fabric.point(REGION_A, home.at.bridge);
         let broker = Process::start_with(&fabric, REGION_A, &ports, &[]);
         let owner = fabric.client(&broker.at, "alice").await;
-        let streams = owner.streams(PATIENCE);
+        let streams = owner.streams(TIMEOUT);
         eventually("the home answers", async || streams.api("INFO", json!({})).await.ok()).await;
         let streams = site.map(|site| streams.at_site(site).unwrap()).unwrap_or(streams);
         eventually("the store answers", async || streams.api("INFO", json!({})).await.ok()).await;
@@ -102,7 +102,7 @@ impl Stage {
     async fn lease(&self, stream: &str) -> String {
         let config = json!({ "durable_name": "w", "ack_policy": "explicit", "ack_wait": 600_000_000_000_u64 });
         self.streams.api(&format!("CONSUMER.CREATE.{stream}.w"), json!({ "config": config })).await.unwrap();
-        let pulled = self.streams.pull(stream, "w", 1, PATIENCE).await.unwrap().next().await.unwrap().unwrap();
+        let pulled = self.streams.pull(stream, "w", 1, TIMEOUT).await.unwrap().next().await.unwrap().unwrap();
         pulled.message.reply().unwrap().to_owned()
     }
 
@@ -142,7 +142,7 @@ impl Stage {
     /// Returns true if a direct get of the second message has the home's facts, and none of the publisher's.
     async fn has_true_facts(&self, stream: &str) -> bool {
         let request = self.streams.api_subject(&format!("DIRECT.GET.{stream}"));
-        let headers = self.owner.request(&request, r#"{"seq":2,"batch":1}"#, PATIENCE).await.unwrap().headers();
+        let headers = self.owner.request(&request, r#"{"seq":2,"batch":1}"#, TIMEOUT).await.unwrap().headers();
         let facts = ["Stream", "Subject", "Sequence", "Time-Stamp", "Num-Pending", "Last-Sequence"];
         let stamps = ["Nats-Stream-Source", "Glocal-Origin", "Glocal-Path", "Glocal-Sender"];
         let has_origin = headers.iter().any(|(name, _)| stamps.contains(&name));
@@ -217,7 +217,7 @@ async fn http_and_push_consumers_have_the_same_limits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_republishes_only_while_the_agent_that_has_asked_for_it_has_the_rights() {
     let stage = Stage::start().await;
-    let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(PATIENCE);
+    let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(TIMEOUT);
     let republish = json!({ "src": "tenantA.s.in.x", "dest": "tenantA.out.in.x" });
     let config = json!({ "name": "s", "subjects": ["tenantA.s.in.x"], "republish": republish });
     narrow.api("STREAM.CREATE.s", config).await.unwrap();
@@ -266,7 +266,7 @@ async fn try_http(stage: &Stage) {
 
 /// A deliver subject is checked under its raw name, even if it looks like a name that all tenants share.
 async fn try_deliver_subjects(stage: &Stage) {
-    let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(PATIENCE);
+    let narrow = stage.fabric.client(&stage.broker.at, "andy").await.streams(TIMEOUT);
     for (subject, is_allowed) in
         [("tenantA.out.in.x", true), ("_INBOX.x", true), ("global.event.x", false), ("T.tenantA.live.x", false)]
     {

@@ -105,7 +105,7 @@ impl Site {
         home.set(TENANT, quota, 1, &memory.open(TENANT), 1);
         // Since 0.7.0, a schedule names its publisher. Earlier ones must run without any rights.
         if sample.is_since(V0_7) {
-            home.set_rights(TENANT, Arc::new(Everything));
+            home.set_permissions(TENANT, Arc::new(Everything));
         }
         Self { home, store, tenant: tenant(id), elapsed_ms: 0, sample }
     }
@@ -151,7 +151,7 @@ impl Site {
             headers: Bytes::from(headers.to_owned()),
             payload: Bytes::from(payload.to_owned()),
             reply: Some(Address { inbox: "_INBOX.sample".into(), origin: BrokerIndex(0), token: 0 }),
-            rights: Arc::new(Everything),
+            permissions: Arc::new(Everything),
             mqtt: None,
         };
         self.home.offer(TENANT, operation);

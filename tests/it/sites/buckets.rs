@@ -6,7 +6,7 @@ use glocal_client::{
 };
 
 use super::Sites;
-use crate::support::{PATIENCE, eventually, soon};
+use crate::support::{TIMEOUT, eventually, soon};
 
 async fn value(bucket: &KeyValue, key: &str) -> Option<(u64, String)> {
     let entry = bucket.get(key).await.unwrap()?;
@@ -43,7 +43,7 @@ async fn next(watch: &mut Watch) -> Result<(u64, String, Change), BucketError> {
 #[tokio::test(flavor = "multi_thread")]
 async fn mirrors_answer_in_a_cut_and_send_changes_to_their_origins() {
     let sites = Sites::start().await;
-    let home = sites.client(&sites.hub).await.streams(PATIENCE);
+    let home = sites.client(&sites.hub).await.streams(TIMEOUT);
     let site = sites.streams(&sites.north.broker, "north").await;
     let plain = BucketConfig::default();
     // The mirrors have other names than their origins, and the subjects of those.
@@ -107,7 +107,7 @@ async fn mirrors_answer_in_a_cut_and_send_changes_to_their_origins() {
 async fn buckets_of_one_name_at_the_home_and_at_a_site_stay_apart() {
     let sites = Sites::start().await;
     // Each client uses the store of the other broker.
-    let home = sites.client(&sites.north.broker).await.streams(PATIENCE);
+    let home = sites.client(&sites.north.broker).await.streams(TIMEOUT);
     let site = sites.streams(&sites.hub, "north").await;
     for (streams, text) in [(&home, "of the home"), (&site, "of the site")] {
         for kind in [BucketKind::KeyValue, BucketKind::Objects] {

@@ -59,7 +59,7 @@ async fn on_postgres_a_mirror_and_a_source_go_on_after_a_handover_of_the_home() 
         Process::start(&fabric, node)
     });
     let alice = fabric.client(&site.at, "alice").await;
-    let [home, north] = ["home", "north"].map(|store| alice.streams(PATIENCE).at_site(store).unwrap());
+    let [home, north] = ["home", "north"].map(|store| alice.streams(TIMEOUT).at_site(store).unwrap());
     let await_home = async || eventually("the home", async || home.api("INFO", json!({})).await.ok()).await;
     await_home().await;
     let user = User { fabric: &fabric, broker: &site };

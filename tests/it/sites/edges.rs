@@ -46,11 +46,11 @@ async fn a_copy_keeps_to_the_cap_and_to_the_edges_of_its_tenant() {
     let mut tenants = Vec::new();
     for (agent, letter) in [("alice", "a"), ("bob", "b")] {
         let publisher = sites.fabric.client(&sites.north.broker.at, agent).await;
-        create(&publisher.streams(PATIENCE).at_site("north").unwrap(), "files").await;
+        create(&publisher.streams(TIMEOUT).at_site("north").unwrap(), "files").await;
         for _ in 0..BACKLOG {
             put(&publisher, "files.large", &letter.repeat(PAYLOAD_BYTES.try_into().unwrap())).await.unwrap();
         }
-        tenants.push((publisher, sites.fabric.client(&sites.hub.at, agent).await.streams(PATIENCE)));
+        tenants.push((publisher, sites.fabric.client(&sites.hub.at, agent).await.streams(TIMEOUT)));
     }
     let [(alice, of_alice), (bob, of_bob)] = &tenants[..] else { unreachable!() };
 

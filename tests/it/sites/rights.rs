@@ -16,8 +16,8 @@ const RULES: [(&str, &str, &str); 5] = [
 async fn a_copy_ends_with_each_right_of_its_creator_and_skips_nothing_when_it_returns() {
     let sites = Sites::start().await;
     let alice = sites.client(&sites.north.broker).await;
-    let andy = sites.fabric.client(&sites.hub.at, "andy").await.streams(PATIENCE);
-    let [home, north, south] = ["home", "north", "south"].map(|store| alice.streams(PATIENCE).at_site(store).unwrap());
+    let andy = sites.fabric.client(&sites.hub.at, "andy").await.streams(TIMEOUT);
+    let [home, north, south] = ["home", "north", "south"].map(|store| alice.streams(TIMEOUT).at_site(store).unwrap());
     for (name, ..) in RULES {
         create(&north, name).await;
         put(&alice, &format!("{name}.a"), "before").await.unwrap();
@@ -71,7 +71,7 @@ async fn a_site_takes_the_subjects_of_the_home_only_for_an_agent_that_may_update
     create(&home, "notes").await;
     let alice = sites.client(&sites.north.broker).await;
     eventually("the subjects", async || put(&alice, "orders.new", "1").await.ok()).await;
-    let andy = sites.fabric.client(&sites.north.broker.at, "andy").await.streams(PATIENCE).at_site("north").unwrap();
+    let andy = sites.fabric.client(&sites.north.broker.at, "andy").await.streams(TIMEOUT).at_site("north").unwrap();
     let claim = async |name: &str, subject: &str| {
         andy.api(&format!("STREAM.CREATE.{name}"), json!({ "name": name, "subjects": [subject] })).await
     };
@@ -93,7 +93,7 @@ async fn a_site_takes_the_subjects_of_the_home_only_for_an_agent_that_may_update
 async fn a_service_does_not_take_the_author_of_a_pushed_message_for_its_caller() {
     let sites = Sites::start().await;
     let alice = sites.client(&sites.hub).await;
-    let home = alice.streams(PATIENCE);
+    let home = alice.streams(TIMEOUT);
     home.api("STREAM.CREATE.news", json!({ "name": "news", "metadata": { "glocal.sender": "true" } })).await.unwrap();
     put(&alice, "news", "x").await.unwrap();
     for (name, subject, sender) in [("door", "door.open", "tenantA"), ("own", "_INBOX.own", "tenantA/region-a/alice")] {

@@ -30,7 +30,7 @@ async fn one_store_takes_each_publish_also_in_a_cut_and_after_a_restart() {
     assert_eq!(put(&alice, "readings.a", "").await.unwrap().as_deref(), Some("north"));
     for (client, subject) in [(&alice, "readings.a"), (&bob, "T.tenantA.bulk.readings.a")] {
         client.publish_with(Publish { class: Some(Class::Bulk), ..Publish::new(subject, "") }).await.unwrap();
-        client.acknowledged(PATIENCE).await.unwrap();
+        client.acknowledged(TIMEOUT).await.unwrap();
     }
     assert_eq!(stored(&sites.streams(&sites.north.broker, "north").await, "readings").await, 4);
     assert_eq!(sum(&sites.north.broker, "glocal_dropped_total", &["no-route"]), 0);
@@ -61,8 +61,8 @@ async fn consumers_of_each_store_work_from_every_broker() {
         let subject = format!("out.{number}");
         let mut listener = client.subscribe(&subject, None).await.unwrap();
         for store in STORES {
-            let streams = client.streams(PATIENCE).at_site(store).unwrap();
-            let job = streams.pull("jobs", "workers", 1, PATIENCE).await.unwrap().next().await.unwrap().unwrap();
+            let streams = client.streams(TIMEOUT).at_site(store).unwrap();
+            let job = streams.pull("jobs", "workers", 1, TIMEOUT).await.unwrap().next().await.unwrap().unwrap();
             assert_eq!((job.message.payload(), job.seq), (store.as_bytes(), number as u64 + 1));
             streams.acknowledge(&job, Acknowledgement::Done).await.unwrap();
             let info = streams.api("CONSUMER.INFO.jobs.workers", json!({})).await.unwrap();
@@ -72,7 +72,7 @@ async fn consumers_of_each_store_work_from_every_broker() {
             streams.api("CONSUMER.CREATE.jobs", json!({ "config": config })).await.unwrap();
             assert_eq!(message(&mut listener).await.payload(), store.as_bytes());
         }
-        let unknown = client.streams(PATIENCE).at_site("east").unwrap().api("INFO", json!({})).await.unwrap_err();
+        let unknown = client.streams(TIMEOUT).at_site("east").unwrap().api("INFO", json!({})).await.unwrap_err();
         assert_eq!(unknown.kind(), Some(ErrorKind::UnknownSite), "{unknown}");
     }
 }
@@ -85,7 +85,7 @@ async fn one_session_reads_more_than_its_windows_from_two_sites() {
     let client = sites.client(&sites.hub).await;
     let mut stores = Vec::new();
     for (store, site) in [("north", &sites.north), ("south", &sites.south)] {
-        let streams = client.streams(PATIENCE).at_site(store).unwrap();
+        let streams = client.streams(TIMEOUT).at_site(store).unwrap();
         create(&streams, "files").await;
         let publisher = sites.client(&site.broker).await;
         for _ in 0..MESSAGES {
@@ -96,7 +96,7 @@ async fn one_session_reads_more_than_its_windows_from_two_sites() {
         stores.push(streams);
     }
 
-    let open = async |streams: &Streams| streams.pull("files", "all", MESSAGES, PATIENCE).await.unwrap();
+    let open = async |streams: &Streams| streams.pull("files", "all", MESSAGES, TIMEOUT).await.unwrap();
     let mut pulls = [open(&stores[0]).await, open(&stores[1]).await];
     for seq in 1..=MESSAGES as u64 {
         for (streams, pull) in stores.iter().zip(&mut pulls) {

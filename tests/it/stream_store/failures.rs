@@ -13,7 +13,7 @@ use super::{code, job, readiness, single, state_dir, unstored_traffic_continues}
 use crate::support::disk::SmallDisk;
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, Process, REGION_A};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 
 /// Starts the broker with `faults.c`. The switches are in the fabric's directory.
 pub(super) fn start_with_faults(fabric: &Fabric, guards_off: &str) -> Process {
@@ -86,7 +86,7 @@ async fn a_broker_starts_on_a_disk_without_a_free_byte_with_or_without_a_reserve
         let define = [("lame_duck_ms", "0"), ("ready_file", ready.to_str().unwrap())];
         let first = Local::start_with(&fabric, REGION_A, &define).await;
         if has_streams {
-            let streams = fabric.client(first.at(), "alice").await.streams(PATIENCE);
+            let streams = fabric.client(first.at(), "alice").await.streams(TIMEOUT);
             streams.api("STREAM.CREATE.log", json!({ "name": "log" })).await.unwrap();
         }
         let mut incarnation = first.0.context().shared.incarnation();
@@ -163,7 +163,7 @@ async fn a_commit_of_ten_seconds_is_answered_late_and_new_messages_are_refused()
     let stall = fabric.path().join("stall");
     let alice = Queue::create(&fabric, &node, "alice").await;
     let bob = Queue::create(&fabric, &node, "bob").await;
-    let patient = Queue(fabric.client(&node.at, "alice").await.streams(3 * PATIENCE));
+    let patient = Queue(fabric.client(&node.at, "alice").await.streams(3 * TIMEOUT));
     File::create(&stall).unwrap();
     let slow = tokio::spawn(async move { patient.put(0).await });
     eventually("the commit", async || fabric.path().join("stalled").exists().then_some(())).await;

@@ -9,7 +9,7 @@ use super::{Queue, STREAM, operate, printed, single, state_dir};
 use crate::isolation_matrix::devices::Device;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Process, REGION_A, REGION_B};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 
 const STATUS: &str = "status --state-dir state";
 
@@ -135,7 +135,7 @@ async fn no_device_gets_an_acknowledgement_for_a_stream_that_a_home_has_lost() {
     let _ = std::fs::remove_dir_all(state_dir(&fabric).join("streams.values"));
     let home = Process::start_with(&fabric, REGION_A, &define, &[]);
 
-    let streams = fabric.client(&far.at, "anna").await.streams(PATIENCE);
+    let streams = fabric.client(&far.at, "anna").await.streams(TIMEOUT);
     let create = async || streams.api("STREAM.CREATE.new", serde_json::json!({ "name": "new" })).await.ok();
     eventually("a new stream", create).await;
     let mut devices = Vec::new();

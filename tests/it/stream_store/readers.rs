@@ -6,7 +6,7 @@ use glocal_client::{BucketConfig, BucketError, BucketKind, KeyValue, Publish, Wa
 
 use super::{CONSUMER, Queue, STREAM, operate, single, state_dir};
 use crate::support::node::{Process, REGION_A};
-use crate::support::{PATIENCE, eventually, reserved_address, soon};
+use crate::support::{TIMEOUT, eventually, reserved_address, soon};
 
 async fn bucket(queue: &Queue) -> KeyValue {
     queue.0.create_bucket(BucketKind::KeyValue, "b", &BucketConfig::default()).await.unwrap();
@@ -82,7 +82,7 @@ async fn redeliveries_keep_to_the_rate_of_their_tenant() {
     let began = Instant::now();
     let pull = Publish::new(format!("$JS.API.CONSUMER.MSG.NEXT.{STREAM}.{CONSUMER}"), "120");
     let worker = fabric.client(&node.at, "alice").await;
-    let mut deliveries = worker.request_many(pull, 120, PATIENCE).await.unwrap();
+    let mut deliveries = worker.request_many(pull, 120, TIMEOUT).await.unwrap();
     for _ in 0..120 {
         deliveries.next().await.unwrap();
     }

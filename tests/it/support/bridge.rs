@@ -23,7 +23,7 @@ use tokio::io::AsyncReadExt;
 
 use super::fabric::{Credential, Fabric};
 use super::peer::frame;
-use super::{PATIENCE, soon, tunnel};
+use super::{TIMEOUT, soon, tunnel};
 use crate::fixtures;
 
 /// Incarnation in the hello, above that of any real broker.
@@ -284,7 +284,7 @@ pub(crate) async fn next(receive: &mut quinn::RecvStream, buffer: &mut BytesMut)
                 }
             }
             Next::Data { .. } => panic!("data on the control stream"),
-            Next::Need(_) => match tokio::time::timeout(PATIENCE, receive.read_buf(buffer)).await {
+            Next::Need(_) => match tokio::time::timeout(TIMEOUT, receive.read_buf(buffer)).await {
                 Ok(Ok(bytes)) if bytes > 0 => {}
                 _ => return None,
             },

@@ -15,7 +15,7 @@ use glocal_node::{Listening, Node};
 use serde_json::Value;
 
 use super::fabric::Fabric;
-use super::{PATIENCE, eventually, eventually_blocking, tunnel};
+use super::{TIMEOUT, eventually, eventually_blocking, tunnel};
 
 pub(crate) const GLOBAL: &str = "global/broker-g";
 pub(crate) const REGION_A: &str = "region-a/broker-a";
@@ -214,7 +214,7 @@ impl Mesh {
 /// Sends an HTTP request to an operators' listener. Returns status and body.
 pub(crate) fn http(at: SocketAddr, path: &str) -> Option<(u16, String)> {
     let mut stream = std::net::TcpStream::connect(at).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n").ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
@@ -368,7 +368,7 @@ impl Drop for Process {
 
 pub(crate) fn ask(socket: &Path, request: &str) -> Option<Value> {
     let mut stream = glocal_os::socket::connect(socket).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
+    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
     stream.write_all(format!("{request}\n").as_bytes()).ok()?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).ok()?;

@@ -25,7 +25,7 @@ impl Issuer<'_> {
             };
             // A missing section may still arrive. If the tenant was removed, all of its agents have ended, too.
             let is_known = self.bundle.section(tenant.as_str()).is_some() && !record.terms.is_removed(&removed);
-            if !is_known || record.is_marked_ended() || self.has_rights(&tenant, by) {
+            if !is_known || record.is_marked_ended() || self.has_permissions(&tenant, by) {
                 continue;
             }
             let turn = tokens::turn(self.directory)?;
@@ -44,7 +44,7 @@ impl Issuer<'_> {
 
     /// Returns true if the bundle lists the creator as an administrator, trusts its CA in its region, and does not
     /// revoke it.
-    pub(super) fn has_rights(&self, tenant: &TenantId, by: &Creator) -> bool {
+    pub(super) fn has_permissions(&self, tenant: &TenantId, by: &Creator) -> bool {
         let Ok(creator) = NodeId::parse(&by.name) else { return false };
         let issuers = self.bundle.section(tenant.as_str()).map_or(&[][..], |section| &section.issuers);
         let is_trusted = issuers.iter().any(|ca| ca.key == KeyId(by.issuer) && ca.regions.contains(creator.region()));
@@ -62,7 +62,7 @@ impl Issuer<'_> {
     }
 
     /// Returns the time at which the creator's certificate, or the tenant's own CA that has issued it, expires.
-    pub(super) fn end_of_rights(&self, tenant: &TenantId, by: &Creator) -> i64 {
+    pub(super) fn end_of_permissions(&self, tenant: &TenantId, by: &Creator) -> i64 {
         let cas = self.bundle.section(tenant.as_str()).map(own_ca::certificates).unwrap_or_default();
         let of_ca = cas.iter().filter(|ca| ca.key_id == KeyId(by.issuer)).map(|ca| ca.not_after.0).max();
         of_ca.into_iter().chain(by.not_after).min().unwrap_or(i64::MAX)

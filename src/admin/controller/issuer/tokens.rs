@@ -84,8 +84,8 @@ impl Issuer<'_> {
             if self.is_administrator(tenant, place) {
                 return Err(Refusal::Forbidden("only the operator makes tokens for administrators".to_owned()));
             }
-            self.check_room(tenant, uses, &removed)?;
-            expires = expires.min(self.end_of_rights(tenant, by));
+            self.check_capacity(tenant, uses, &removed)?;
+            expires = expires.min(self.end_of_permissions(tenant, by));
         }
         let warnings = match &holder {
             Holder::Agent(tenant, place) => {
@@ -190,7 +190,7 @@ impl Issuer<'_> {
 
         let Some(by) = &terms.by else { return Ok(false) };
         // The operator may have named other administrators since.
-        Ok(!self.has_rights(tenant, by) || self.is_administrator(tenant, place))
+        Ok(!self.has_permissions(tenant, by) || self.is_administrator(tenant, place))
     }
 
     fn check_extras(&self, purpose: &Purpose, extras: Extras) -> Result<(), Refusal> {
@@ -232,7 +232,7 @@ impl Issuer<'_> {
         Err(Refusal::Forbidden(format!("{mistake}; {advice}")))
     }
 
-    fn check_room(&self, tenant: &TenantId, uses: u32, removed: &Removed) -> Result<(), Refusal> {
+    fn check_capacity(&self, tenant: &TenantId, uses: u32, removed: &Removed) -> Result<(), Refusal> {
         let mut records = self.records(Some(tenant), removed)?;
         records.retain(|record| record.terms.by.is_some());
         let promised: u64 = records.iter().map(|record| u64::from(record.terms.uses)).sum();

@@ -78,7 +78,7 @@ impl Call {
     pub(super) fn queue_of_renewal(&self) -> Queue {
         match self.controller.context.trust().identify_client(&self.peer.chain, unix_now()) {
             Ok(agent) => Queue::Renewals(agent.tenant().clone()),
-            Err(_) => self.broker().map_or(Queue::Strangers, Queue::Broker),
+            Err(_) => self.broker().map_or(Queue::UnverifiedClients, Queue::Broker),
         }
     }
 

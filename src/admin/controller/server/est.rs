@@ -33,7 +33,7 @@ struct KnownAuthorities {
 /// Says what a token is for.
 pub(super) async fn purpose(call: Call) -> Result<Response, Refusal> {
     let secret = call.secret()?;
-    Ok(json(&call.controller.decide_in(Queue::Strangers, move |issuer| issuer.purpose(&secret)).await?))
+    Ok(json(&call.controller.decide_in(Queue::UnverifiedClients, move |issuer| issuer.purpose(&secret)).await?))
 }
 
 /// Answers a request below `/.well-known/est/`.
@@ -62,7 +62,7 @@ async fn of_region(call: Call, region: Label, operation: &str) -> Result<Respons
         (Method::POST, _) if chosen.is_some() => enrol(call, Some(region), chosen).await?,
         (Method::POST, _) if renewed.is_some() => renew_for(call, renewed.unwrap_or_default()).await?,
         (Method::GET, est::CA_CERTIFICATES) => {
-            call.controller.decide_in(Queue::Strangers, move |issuer| issuer.authorities(&region)).await?
+            call.controller.decide_in(Queue::UnverifiedClients, move |issuer| issuer.authorities(&region)).await?
         }
         (Method::POST, est::ENROL) => enrol(call, Some(region), None).await?,
         (Method::POST, est::RENEW) => renew(call, Some(region)).await?,
@@ -99,7 +99,7 @@ async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
     if let Some(known) = known.as_ref().filter(|known| now < known.until && known.regions == regions) {
         return Ok(known.body.clone());
     }
-    let certificates = controller.decide_in(Queue::Strangers, |issuer| issuer.all_authorities()).await?;
+    let certificates = controller.decide_in(Queue::UnverifiedClients, |issuer| issuer.all_authorities()).await?;
     let body = Bytes::from(est::encode_certificates(&certificates));
     *known = Some(KnownAuthorities { regions, until: now.plus_millis(AUTHORITIES_MS), body: body.clone() });
     Ok(body)
@@ -121,7 +121,7 @@ async fn enrol(
     let from = remote.ip().to_string();
     let roots = call.parameter("roots").map(str::to_owned);
     let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
-    let (owner, key) = call.controller.decide_in(Queue::Strangers, screen).await?;
+    let (owner, key) = call.controller.decide_in(Queue::UnverifiedClients, screen).await?;
     let (name, chain) = call
         .controller
         .decide_in(Queue::Enrolments(owner), move |issuer| {
@@ -177,7 +177,7 @@ async fn renew_for(mut call: Call, name: &str) -> Result<Vec<CertificateDer<'sta
     call.controller.require_settled()?;
     let roots = call.parameter("roots").map(str::to_owned);
     let screen = move |issuer: Issuer<'_>| Ok((issuer.screen(&secret, &key)?, key));
-    let (owner, key) = call.controller.decide_in(Queue::Strangers, screen).await?;
+    let (owner, key) = call.controller.decide_in(Queue::UnverifiedClients, screen).await?;
     let renewed = call.controller.decide_in(Queue::Enrolments(owner), move |issuer| {
         let (holder, chain) = issuer.renew_for(&secret, &name, &old, &key)?;
         issuer.note_follower(chain.leaf(), roots.as_deref());

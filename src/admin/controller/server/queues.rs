@@ -24,7 +24,7 @@ const ENROLL_QUEUE_REQUESTS_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
     /// Senders that have proved nothing yet. Each decision here must cost about as little as the handshake before it.
-    Strangers,
+    UnverifiedClients,
     /// Uses of the tokens of one tenant, or of one broker.
     Enrolments(String),
     /// Renewals of a tenant's agents.
@@ -54,7 +54,7 @@ impl Queue {
         match self {
             // The pool of connections shares the places by network. A lower limit would let one stranger shut out all
             // joiners.
-            Self::Strangers => ENROLL_CONNECTIONS_MAX,
+            Self::UnverifiedClients => ENROLL_CONNECTIONS_MAX,
             _ => ENROLL_QUEUE_REQUESTS_MAX,
         }
     }

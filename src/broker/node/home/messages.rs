@@ -22,10 +22,10 @@ use crate::context::Context;
 
 impl Task {
     /// Returns true if a tenant's messages can be taken: the home has room for them, or they are refused.
-    pub(super) fn has_room(&self, tenant: TenantKey) -> bool {
+    pub(super) fn has_capacity(&self, tenant: TenantKey) -> bool {
         // Take nothing while earlier refusals wait to be sent, because nothing else bounds their queue.
         let is_behind = self.refusing.get(&tenant).is_some_and(Port::is_behind);
-        !is_behind && (self.home.has_room(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
+        !is_behind && (self.home.has_capacity(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
     }
 
     pub(super) fn on_news(&mut self, news: HomeEvents) {
@@ -65,7 +65,7 @@ impl Task {
     pub(super) fn take_messages(&mut self) {
         let mut backlog = std::mem::take(&mut self.backlog);
         backlog.retain(|&tenant| {
-            if !self.has_room(tenant) {
+            if !self.has_capacity(tenant) {
                 return true;
             }
             let TenantArrivals { arrivals, since, left_since, is_left, is_overfull } =
@@ -92,12 +92,12 @@ impl Task {
     fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
             Arrival::Request(Request { subject, headers, payload, reply, caller, mqtt }) => {
-                let rights =
+                let permissions =
                     Arc::new(Checks { context: Arc::clone(&self.context), caller, subject: Arc::clone(&subject) });
                 let origin = reply.as_ref().map(|to| to.origin);
-                let operation = Operation { subject, headers, payload, reply, rights, mqtt };
+                let operation = Operation { subject, headers, payload, reply, permissions, mqtt };
                 let is_lost = self.is_of_lost_stream(tenant, &operation.subject);
-                if is_lost || (!is_answering && (operation.can_be_refused() || !self.home.has_room(tenant))) {
+                if is_lost || (!is_answering && (operation.can_be_refused() || !self.home.has_capacity(tenant))) {
                     let refusal = self.home.turn_away(&operation);
                     return self.send_unserved(tenant, refusal.and_then(response));
                 }
@@ -244,7 +244,7 @@ fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer)
 }
 
 /// Returns the rights of the store that has this port.
-pub(super) fn rights_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Permissions> {
+pub(super) fn permissions_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Permissions> {
     Arc::new(Checks { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
 }
 

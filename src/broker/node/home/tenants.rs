@@ -15,7 +15,7 @@ use glocal_os::random::rand_u64;
 use glocal_store::Role;
 use glocal_stream::keeper::{Answer, Quota, SiteBroker, Sites};
 
-use super::messages::rights_of;
+use super::messages::permissions_of;
 use super::sessions::Interests;
 use super::{JobResult, Task};
 use crate::context::home::served_store;
@@ -184,7 +184,7 @@ impl Task {
                 interests: Interests::default(),
             })
         });
-        self.home.set_rights(key, rights_of(&self.context, &served.port));
+        self.home.set_permissions(key, permissions_of(&self.context, &served.port));
         // The store checks the generation of a tenant's rows when it opens them, so they must be opened again.
         if served.generation != generation || has_switched {
             served.generation = generation;

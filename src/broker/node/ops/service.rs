@@ -21,7 +21,7 @@ const STOP_MARGIN: Duration = Duration::from_secs(30);
 /// Time by which a start that waits extends its limit, again and again.
 const START_EXTENSION: Duration = Duration::from_secs(60);
 /// Longest time for which a start that waits keeps the manager or a command waiting, too.
-pub const START_PATIENCE: Duration = Duration::from_secs(10);
+pub const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Socket of the service manager. It is opened at the start, because clients may later use all file descriptors.
 #[derive(Debug)]
@@ -65,18 +65,18 @@ impl ServiceManager {
     /// Tells the manager that the start waits, with the present `status` line. Never returns: drop it when the wait is
     /// over.
     ///
-    /// After [`START_PATIENCE`], the service counts as started. The wait has no limit, and neither the boot nor the
+    /// After [`START_TIMEOUT`], the service counts as started. The wait has no limit, and neither the boot nor the
     /// upgrade of a package may depend on it. From then on, a `watchdog` with this time limit runs.
     pub async fn waiting(&self, status: impl Fn() -> String, watchdog: Option<Duration>) -> std::convert::Infallible {
         self.notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}", START_EXTENSION.as_micros(), status()));
-        tokio::time::sleep(START_PATIENCE).await;
+        tokio::time::sleep(START_TIMEOUT).await;
         self.send_until_taken("READY=1").await;
         loop {
             if watchdog.is_some() {
                 self.notify("WATCHDOG=1");
             }
             self.notify(&format!("STATUS={}", status()));
-            tokio::time::sleep(watchdog.map_or(START_PATIENCE, |limit| limit / PINGS)).await;
+            tokio::time::sleep(watchdog.map_or(START_TIMEOUT, |limit| limit / PINGS)).await;
         }
     }
 

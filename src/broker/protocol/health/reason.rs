@@ -135,7 +135,7 @@ catalogue! {
     /// A tenant has all streams or consumers that it may have.
     CountFull in Store;
     /// The store has no memory or no room for retained messages, for clients within their shares.
-    NoRoom in Store;
+    NoCapacity in Store;
     /// A consumer finishes no messages.
     QueueStuck in Consumer;
     /// A consumer gives messages up.
@@ -163,7 +163,7 @@ catalogue! {
     /// Certificates of clients have not begun, by the broker's clock.
     CertificatesEarly in Clients;
     /// A limit of stored MQTT sessions is nearly used, or a client is above its share of it.
-    SessionRoom in Clients;
+    SessionCapacity in Clients;
     /// A stream refuses messages at a limit of its own.
     StreamFull in Clients;
     /// A client is above its share, or above a limit that its owner has set.

@@ -149,7 +149,7 @@ impl Embedded {
     }
 
     fn may_log(&self, files: &Files, edits: &[(u64, Edit)]) -> bool {
-        files.log.has_room(edits)
+        files.log.has_capacity(edits)
             && (files.logged.rows < LOGGED_MEMTABLES_MAX * self.limits.memtable_rows
                 || !self.view.lock().memtable.is_overfull(&self.limits))
             // On a full disk, the log must not acknowledge more changes than a checkpoint can store with the reserve.

@@ -173,7 +173,7 @@ impl Embedded {
         self.checkpoint_now(database, nothing)?;
 
         let sizes = self.with_files(|files| files.sizes)?;
-        let is_full = self.lacks_room(sizes);
+        let is_full = self.lacks_capacity(sizes);
         if self.needs_shrinking(sizes, is_full) && (is_full || sizes.live < START_COMPACTION_BYTES_MAX) {
             // The count is reset first, so that a compaction that fails is not repeated for ever.
             self.with_files(|files| files.sizes.free = 0)?;

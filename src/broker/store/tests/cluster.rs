@@ -20,7 +20,7 @@ use crate::postgres::Postgres;
 use crate::{Database, DatabaseUrl, Local, Role};
 
 /// Time that is enough for anything on a busy machine, in milliseconds.
-pub(super) const PATIENCE_MS: u64 = 90_000;
+pub(super) const TIMEOUT_MS: u64 = 90_000;
 
 pub(super) struct Cluster {
     pub(super) dir: TempDir,
@@ -100,7 +100,7 @@ impl Cluster {
         let role = watch::Sender::new(Role::Standby);
         let mut cell = Postgres::new(self.database(port), name.to_owned(), key_file.clone(), role.clone());
         cell.limits = limits;
-        cell.retries_ms = PATIENCE_MS.into();
+        cell.retries_ms = TIMEOUT_MS.into();
         cell.log_age_max = Duration::MAX;
         Local::with(Backend::Postgres(Box::new(cell)), &key_file, role)
     }
@@ -137,7 +137,7 @@ pub(super) fn await_active(store: &Local) -> u64 {
 
 #[track_caller]
 pub(super) fn await_that(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_millis(PATIENCE_MS);
+    let deadline = Instant::now() + Duration::from_millis(TIMEOUT_MS);
     while !condition() {
         assert!(Instant::now() < deadline, "the condition was never met");
         std::thread::sleep(Duration::from_millis(20));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use glocal_stream::store::{CommitError, KeyRange, Row, Store, TenantChanges};
 
-use super::cluster::{Cluster, Fault, LARGE_BYTES, PATIENCE_MS, Relay, await_active, await_that, started};
+use super::cluster::{Cluster, Fault, LARGE_BYTES, Relay, TIMEOUT_MS, await_active, await_that, started};
 use super::conformance::read;
 use super::{REPLACE, Random, SMALL, Site, key, refused, row, tenant, writes};
 use crate::limits::{LOG_ROWS_MAX, Limits, PAGE_ROWS_MAX, RENEW_MS, TAKEOVER_MS};
@@ -25,7 +25,7 @@ pub(super) async fn try_once(store: &Local, changes: TenantChanges) -> Result<()
     let retries_ms = &store.encrypted.tables.cell().unwrap().retries_ms;
     retries_ms.store(0, Ordering::SeqCst);
     let outcome = store.commit(&[changes]).await;
-    retries_ms.store(PATIENCE_MS, Ordering::SeqCst);
+    retries_ms.store(TIMEOUT_MS, Ordering::SeqCst);
     outcome
 }
 

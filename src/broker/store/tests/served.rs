@@ -60,7 +60,7 @@ impl Served {
         let mut home = Home::default();
         for key in (0..tenants).map(|number| TenantKey(number.into())) {
             home.set(key, QUOTA, 1, &pool.open(key), 7);
-            home.set_rights(key, Arc::new(Owner));
+            home.set_permissions(key, Arc::new(Owner));
         }
         Self { site, home, millis: 0, requests: 0, answers: BTreeMap::new(), is_behind: false }
     }
@@ -72,7 +72,7 @@ impl Served {
         let headers = if header.is_empty() { Bytes::new() } else { format!("NATS/1.0\r\n{header}\r\n\r\n").into() };
         let payload = payload.to_owned().into();
         let operation =
-            Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Owner), mqtt: None };
+            Operation { subject: subject.into(), headers, payload, reply, permissions: Arc::new(Owner), mqtt: None };
         self.home.offer(TenantKey(tenant.into()), operation);
         self.requests
     }

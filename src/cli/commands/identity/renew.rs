@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::shared::connection::context_store::{self, Store, saved_options};
 use crate::shared::connection::keys::{CERTIFICATE, KEY, Keys, ROOT};
-use crate::shared::connection::renewal::{EARLY_PATIENCE, keep_renewed};
+use crate::shared::connection::renewal::{EARLY_TIMEOUT, keep_renewed};
 use crate::shared::connection::retry::when_ready;
 use crate::shared::connection::{forms, spare};
 use crate::shared::control::ports;
@@ -211,7 +211,7 @@ async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     forms::warn_of_unmaintained(&options);
     // The certificate is valid, so a controller that is down is no failure.
     if let Ok(controller) = Controller::of(&options)
-        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_PATIENCE, controller.brokers()).await
+        && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_TIMEOUT, controller.brokers()).await
         && Keys::open()?.update_brokers(name, brokers)?
     {
         complain("note", &format!("{name}: its region has other brokers now; 'glocal context show {name}' lists them"));

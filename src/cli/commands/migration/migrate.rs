@@ -31,7 +31,7 @@ the same command again after an interruption.";
 /// Pause between two passes of `--follow`, and before a new attempt.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time without progress after which a run without `--follow` gives up.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `glocal migrate`.
 #[derive(Debug, clap::Args)]
@@ -83,7 +83,7 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let work = async {
         match args.follow {
             true => follow(&mut migration, &progress).await.map(|()| Vec::new()),
-            false => persist(&mut migration, Some(PATIENCE), Migration::finish).await,
+            false => persist(&mut migration, Some(TIMEOUT), Migration::finish).await,
         }
     };
     let moved = tokio::select! {

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use glocal_config::{self, Config};
 use glocal_controller::follower::Wait;
 use glocal_node::Node;
-use glocal_node::ops::service::{START_PATIENCE, ServiceManager};
+use glocal_node::ops::service::{START_TIMEOUT, ServiceManager};
 use glocal_node::ops::telemetry;
 use glocal_node::ops::waiting::WaitingSocket;
 use glocal_os::descriptors;
@@ -193,7 +193,7 @@ async fn show_wait(
 /// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not
 /// count.
 async fn release_command(wait: &RefCell<Wait>) -> Infallible {
-    tokio::time::sleep(START_PATIENCE).await;
+    tokio::time::sleep(START_TIMEOUT).await;
     while !wait.borrow().has_failed() {
         tokio::time::sleep(WAIT_CHECK_INTERVAL).await;
     }

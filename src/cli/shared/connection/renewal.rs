@@ -13,9 +13,9 @@ use crate::shared::terminal::output::complain;
 
 /// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is
 /// 2.4 s by satellite, and a lost packet adds a second or two.
-pub(crate) const EARLY_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const EARLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same if it has expired. A controller waits up to a minute after its start.
-const LATE_PATIENCE: Duration = Duration::from_secs(70);
+const LATE_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in
 /// memory.
@@ -47,7 +47,7 @@ pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
 pub(crate) async fn before_use(options: &ConnectOptions) {
     let Ok(chain) = Chain::of(options) else { return };
     let (patience, verb) =
-        if now() > chain.ends() { (LATE_PATIENCE, "expired at") } else { (EARLY_PATIENCE, "is valid until") };
+        if now() > chain.ends() { (LATE_TIMEOUT, "expired at") } else { (EARLY_TIMEOUT, "is valid until") };
     let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
         Ok(Ok(renewal)) => {
             let is_renewed = matches!(renewal, Renewal::Renewed(_));
@@ -68,7 +68,7 @@ pub(crate) async fn before_use(options: &ConnectOptions) {
 
 /// Follows a rekey or a move of the controller, if there was one. Returns true if the certificate is new.
 pub(crate) async fn after_rekey(options: &ConnectOptions) -> bool {
-    match tokio::time::timeout(EARLY_PATIENCE, when_ready(|| renew_if_needed(options))).await {
+    match tokio::time::timeout(EARLY_TIMEOUT, when_ready(|| renew_if_needed(options))).await {
         Ok(Ok(Renewal::Renewed(_))) => {
             forms::update_or_warn(options);
             true

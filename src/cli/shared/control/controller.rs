@@ -35,7 +35,7 @@ mod spread;
 pub(crate) use spread::Rollout;
 
 /// Longest wait for the brokers, without `--wait`.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Flags of all commands that change a running fabric.
@@ -213,7 +213,7 @@ impl Control {
     }
 
     fn await_controller(&self, version: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE * 3;
+        let deadline = Instant::now() + TIMEOUT * 3;
         loop {
             // A busy controller may miss the time limit of its socket, and still take the bundle.
             let report = socket::ask::<ReloadReport>(&self.installation.socket(), &Request::Reload).ok();

@@ -25,7 +25,7 @@ use crate::shared::terminal::output::{complain, escape};
 use crate::shared::terminal::runtime::block_on;
 
 /// Longest wait for each store. The revocation is in force already.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of schedules that get a line each.
 const NAMED_MAX: usize = 10;
 
@@ -96,8 +96,8 @@ fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> 
 async fn search(mut options: ConnectOptions, authors: &BTreeSet<String>, flag: &str) -> Option<LeftSchedules> {
     options.reconnect.enabled = false;
     let sites = planned_sites(&options).await.unwrap_or_default();
-    let client = tokio::time::timeout(PATIENCE, Client::connect(options)).await.ok()?.ok()?;
-    let home = Home::new(client, PATIENCE, false);
+    let client = tokio::time::timeout(TIMEOUT, Client::connect(options)).await.ok()?.ok()?;
+    let home = Home::new(client, TIMEOUT, false);
     let left = search_stores(&home, sites, authors, flag).await;
     home.client.close().await;
     left
@@ -107,7 +107,7 @@ async fn search(mut options: ConnectOptions, authors: &BTreeSet<String>, flag: &
 async fn planned_sites(options: &ConnectOptions) -> Option<BTreeSet<String>> {
     let controller = Controller::of(options).ok()?;
     let path = format!("{}?version=0", api::REACH);
-    let reach: api::Reach = tokio::time::timeout(PATIENCE, controller.get(&path)).await.ok()?.ok()?;
+    let reach: api::Reach = tokio::time::timeout(TIMEOUT, controller.get(&path)).await.ok()?.ok()?;
     Some(reach.sites.into_keys().collect())
 }
 
@@ -142,7 +142,7 @@ async fn search_stores(
 
 /// Returns `None` if the store has not answered, or is of a release that names no authors.
 async fn search_store(store: &Home, authors: &BTreeSet<String>, flag: &str) -> Option<Vec<Value>> {
-    let all = tokio::time::timeout(PATIENCE, schedule_list::list(store, None, ">")).await.ok()?.ok()?;
+    let all = tokio::time::timeout(TIMEOUT, schedule_list::list(store, None, ">")).await.ok()?.ok()?;
     let mut found = Vec::new();
     for schedule in &all {
         if schedule.get("author")?.as_str().is_some_and(|author| authors.contains(author)) {

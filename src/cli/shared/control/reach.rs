@@ -8,7 +8,7 @@ use glocal_core::name::NodeId;
 use glocal_enroll::api::{self, Reach};
 use glocal_enroll::{Controller, EnrollError};
 
-use super::controller::{PATIENCE, WaitArgs};
+use super::controller::{TIMEOUT, WaitArgs};
 use crate::shared::terminal::failure::with_hint;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ impl Reporter {
     /// Waits for the tenant's brokers, and returns those that have not confirmed a version. Returns `None` if the
     /// controller does not say, as after an administrator has revoked itself.
     pub(crate) async fn pending(&self, version: u64) -> Option<Vec<String>> {
-        let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
+        let deadline = Instant::now() + self.wait.wait.unwrap_or(TIMEOUT);
         loop {
             let is_last = Instant::now() >= deadline;
             match ask(&self.controller, version).await {

@@ -17,7 +17,7 @@ use crate::shared::terminal::output::{Out, complain, escape, further_table};
 use crate::shared::terminal::units::seconds;
 
 /// Longest wait for the sites without `--wait`.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time in which a site answers again after a repeated definition.
 const SECOND_ANSWER: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ pub(crate) async fn await_sites(
     wait: Option<Duration>,
     insists: bool,
 ) -> anyhow::Result<Vec<SiteState>> {
-    let ends_at = Instant::now() + wait.unwrap_or(PATIENCE);
+    let ends_at = Instant::now() + wait.unwrap_or(TIMEOUT);
     let mut lacking = Vec::new();
     for stream in streams {
         // This update changes no setting. A client that may not send it only waits.
@@ -128,7 +128,7 @@ pub(crate) async fn await_sites(
                 lacking.extend(open);
                 break;
             }
-            if began.elapsed() > PATIENCE && !std::mem::replace(&mut has_told, true) {
+            if began.elapsed() > TIMEOUT && !std::mem::replace(&mut has_told, true) {
                 let sites = Vec::from_iter(open.iter().map(|site| site.site.as_str())).join(", ");
                 complain("note", &format!("the change is made; waiting until these sites have {stream}: {sites}"));
             }

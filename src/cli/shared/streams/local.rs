@@ -10,7 +10,7 @@ use glocal_core::name::NodeId;
 use glocal_engine::inquiry::{OwnSite, Question};
 
 /// Longest wait for the answer. It only improves a hint.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the name of the site at the client's broker. Returns `None` if that broker is not a site, or does not say.
 pub(crate) async fn site_of_broker(client: &Client) -> Option<String> {
@@ -26,6 +26,6 @@ pub(crate) async fn sites_with_devices(client: &Client) -> Vec<String> {
 
 async fn ask(client: &Client, broker: &str) -> Option<OwnSite> {
     let question = Publish::new(inquiry_name(&NodeId::parse(broker).ok()?), serde_json::to_vec(&Question::Site).ok()?);
-    let answer = client.request_with(Publish { class: Some(Class::Ctrl), ..question }, PATIENCE).await.ok()?;
+    let answer = client.request_with(Publish { class: Some(Class::Ctrl), ..question }, TIMEOUT).await.ok()?;
     serde_json::from_slice(answer.payload()).ok()
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::home::{Home, at, number};
 
 /// Longest wait for a site. It allows for a link by satellite.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const CURRENT: &str = "current";
 
 /// State of the messages of one stream at one site.
@@ -95,7 +95,7 @@ impl SiteData {
 }
 
 fn streams_at(home: &Home, site: &str) -> Result<Streams, StreamError> {
-    home.client.streams(home.timeout.min(PATIENCE)).at_site(site)
+    home.client.streams(home.timeout.min(TIMEOUT)).at_site(site)
 }
 
 async fn ask(home: &Home, site: &str, stream: &str) -> Result<Value, StreamError> {

@@ -48,7 +48,7 @@ struct Output {
 }
 
 impl Output {
-    const fn has_room(&self) -> bool {
+    const fn has_capacity(&self) -> bool {
         self.batch.len() + SEGMENTS * FULL_FRAME_BYTES <= BATCH_BYTES
     }
 }
@@ -152,7 +152,7 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let mut output = self.output.lock();
-        if !output.has_room() {
+        if !output.has_capacity() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         if output.batch.len() + transmit.contents.len() > FULL_FRAME_BYTES {
@@ -194,7 +194,7 @@ struct Poller(Arc<Socket>);
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let output = self.0.output.lock();
-        if output.has_room() {
+        if output.has_capacity() {
             return Poll::Ready(Ok(()));
         }
         self.0.emptied.register(cx.waker());

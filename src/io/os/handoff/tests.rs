@@ -9,7 +9,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A runtime that sleeps, with one future that waits for a signal. The tests set all measured times themselves.
 struct Sleeper<T> {
@@ -33,10 +33,10 @@ impl<T: Send + 'static> Sleeper<T> {
         drop(entered);
         let task = Arc::clone(&handoff.task);
         let result = runtime.spawn(handoff);
-        begun.recv_timeout(PATIENCE).unwrap();
+        begun.recv_timeout(TIMEOUT).unwrap();
         let began = Instant::now();
         while !task.is_runtime_asleep() {
-            assert!(began.elapsed() < PATIENCE);
+            assert!(began.elapsed() < TIMEOUT);
             thread::yield_now();
         }
         Self { runtime, task, signal: Some(signal), result }
@@ -51,7 +51,7 @@ impl<T: Send + 'static> Sleeper<T> {
             signal.send(()).unwrap();
             DEADLINE.set(Some(Instant::now() + time_left));
         });
-        DEADLINE.set(Some(Instant::now() + PATIENCE));
+        DEADLINE.set(Some(Instant::now() + TIMEOUT));
         waking.now_or_never().unwrap();
     }
 
@@ -67,7 +67,7 @@ fn this_thread() -> ThreadId {
 #[test]
 fn the_waking_thread_polls_the_future_of_a_sleeping_runtime_in_that_runtime() {
     let mut sleeper = Sleeper::new(|| (this_thread(), Handle::current().runtime_flavor()));
-    sleeper.wake(PATIENCE);
+    sleeper.wake(TIMEOUT);
     assert_eq!(sleeper.join().unwrap(), (this_thread(), tokio::runtime::RuntimeFlavor::MultiThread));
 }
 
@@ -82,7 +82,7 @@ fn a_thread_that_has_run_out_of_time_wakes_the_owner() {
 fn a_future_whose_last_poll_was_long_stays_on_its_runtime() {
     let mut sleeper = Sleeper::new(this_thread);
     sleeper.task.poll_measured(&mut sleeper.task.state.lock(), Instant::now() - AWAKE_MAX);
-    sleeper.wake(PATIENCE);
+    sleeper.wake(TIMEOUT);
     assert_ne!(sleeper.join().unwrap(), this_thread());
 }
 
@@ -92,7 +92,7 @@ fn a_future_does_not_overtake_the_work_of_a_busy_runtime() {
     let (block, blocked) = mpsc::sync_channel(0);
     sleeper.runtime.spawn(async move { blocked.iter().count() });
     block.send(()).unwrap();
-    sleeper.wake(PATIENCE);
+    sleeper.wake(TIMEOUT);
     drop(block);
     assert_ne!(sleeper.join().unwrap(), this_thread());
 }
@@ -100,7 +100,7 @@ fn a_future_does_not_overtake_the_work_of_a_busy_runtime() {
 #[test]
 fn a_panic_ends_the_owner_and_not_the_waking_task() {
     let mut sleeper = Sleeper::<()>::new(|| std::panic::panic_any(this_thread()));
-    sleeper.wake(PATIENCE);
+    sleeper.wake(TIMEOUT);
     let panic = sleeper.join().unwrap_err().into_panic();
     assert_eq!(panic.downcast_ref(), Some(&this_thread()));
 }

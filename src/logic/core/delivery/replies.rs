@@ -122,7 +122,7 @@ impl RouteMap {
     }
 
     /// Returns false if there is no room for one more route.
-    fn has_room(&mut self, subject: &str) -> bool {
+    fn has_capacity(&mut self, subject: &str) -> bool {
         let more = held_bytes(subject);
         let bytes_max = self.memory.as_ref().map_or(usize::MAX, |memory| memory.limit() / REPLY_ROUTES_RESERVED_PARTS);
         self.routes.len() < REPLY_ROUTES_MAX && self.bytes + more <= bytes_max && self.reserve(more)
@@ -162,9 +162,9 @@ impl ReplyRoutes {
     pub fn remember(&self, subject: &str, route: ReplyRoute, lifetime_ms: u64, now: Time) -> bool {
         let mut held = self.held.lock();
         if !held.routes.contains_key(subject) {
-            if !held.has_room(subject) {
+            if !held.has_capacity(subject) {
                 held.evict(now);
-                if !held.has_room(subject) {
+                if !held.has_capacity(subject) {
                     return false;
                 }
             }

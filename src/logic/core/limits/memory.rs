@@ -25,7 +25,7 @@ pub const BURST_PARTS: usize = 64;
 pub const TIGHT_PARTS: usize = 8;
 /// Number of a tenant's names that may each read one large message without room. With one, a client that stops within
 /// its message would stop all others.
-pub const READING_NAMES_WITHOUT_ROOM: usize = 2;
+pub const READING_NAMES_WITHOUT_CAPACITY: usize = 2;
 /// Divisor of the memory that a tenant can still reserve: the routing caches for messages of other brokers take at most
 /// that part. So they get a quarter of all, however many subjects a client there makes up.
 pub const FAR_CACHES_FREE_PARTS: usize = 3;

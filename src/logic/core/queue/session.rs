@@ -70,7 +70,7 @@ pub struct SessionHandle {
     live_until: AtomicU64,
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
-    hears_of_cuts: AtomicBool,
+    wants_outage_notices: AtomicBool,
     /// Number of messages for which its lanes had no capacity.
     pub lost: Counter,
 }
@@ -101,7 +101,7 @@ impl SessionHandle {
             live_until: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
-            hears_of_cuts: AtomicBool::new(false),
+            wants_outage_notices: AtomicBool::new(false),
             lost: Counter::default(),
         }
     }
@@ -155,13 +155,13 @@ impl SessionHandle {
     }
 
     /// Notes that the client wants to know of publishes that miss a broker.
-    pub fn tell_of_cuts(&self) {
-        self.hears_of_cuts.store(true, Ordering::Relaxed);
+    pub fn enable_outage_notices(&self) {
+        self.wants_outage_notices.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true after [`Self::tell_of_cuts`].
-    pub fn hears_of_cuts(&self) -> bool {
-        self.hears_of_cuts.load(Ordering::Relaxed)
+    /// Returns true after [`Self::enable_outage_notices`].
+    pub fn wants_outage_notices(&self) -> bool {
+        self.wants_outage_notices.load(Ordering::Relaxed)
     }
 
     /// Returns the name of the protocol that the client speaks.
@@ -470,7 +470,7 @@ impl Subscription {
 
     /// Returns true if a message of a reliable class waits for capacity in the session's lane.
     #[inline]
-    pub fn needs_room(&self) -> bool {
+    pub fn needs_capacity(&self) -> bool {
         !self.observer && !self.is_lossy()
     }
 

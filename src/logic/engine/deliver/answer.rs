@@ -100,7 +100,7 @@ fn deliver(call: &Call, answer: &Message<'_>, now: Time, batch: &mut Batch) -> b
         tenant.note_withheld(inbox, [&copy], now);
         return false;
     }
-    if class.is_reliable() && !batch.have_room(std::iter::once(session), &message, now) {
+    if class.is_reliable() && !batch.all_have_capacity(std::iter::once(session), &message, now) {
         message.counters().dropped(DropReason::Congested, 1);
         return false;
     }

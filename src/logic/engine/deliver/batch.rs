@@ -195,7 +195,7 @@ impl Batch {
     }
 
     /// Returns true if the lanes of all sessions have capacity. All are checked, since each full one starts a timeout.
-    pub(crate) fn have_room<'p>(
+    pub(crate) fn all_have_capacity<'p>(
         &mut self,
         sessions: impl Iterator<Item = &'p Arc<SessionHandle>>,
         message: &Message<'_>,
@@ -203,13 +203,13 @@ impl Batch {
     ) -> bool {
         let mut all = true;
         for session in sessions {
-            all &= self.has_room(session, message, now);
+            all &= self.has_capacity(session, message, now);
         }
         all
     }
 
     /// Returns true if a session's lane can take one more message in a reliable class, after the collected ones.
-    fn has_room(&mut self, session: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
+    fn has_capacity(&mut self, session: &Arc<SessionHandle>, message: &Message<'_>, now: Time) -> bool {
         /// Allowance for the other parts of a delivery: head, extensions, qualified name.
         const FRAMING_BYTES: usize = 512;
 

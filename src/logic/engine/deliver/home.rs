@@ -286,7 +286,7 @@ pub(crate) fn deliver(shared: &Shared, message: &Message<'_>, now: Time, batch: 
     let message = &Message { headers, ..*message };
 
     batch.begin();
-    if subs.iter().any(|sub| !sub.is_observer()) && !batch.have_room(std::iter::once(session), message, now) {
+    if subs.iter().any(|sub| !sub.is_observer()) && !batch.all_have_capacity(std::iter::once(session), message, now) {
         return Err(Full);
     }
     count_answer(session, message, now);

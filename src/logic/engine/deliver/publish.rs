@@ -79,7 +79,7 @@ impl Publisher<'_> {
     fn awaits_home(&self, message: &Message<'_>, class: Class) -> bool {
         // Clients of earlier releases expect no acknowledgement that waits for another class.
         let own = message.destination.class();
-        own == class || (self.session.hears_of_cuts() && (own.is_reliable() || message.reply.is_empty()))
+        own == class || (self.session.wants_outage_notices() && (own.is_reliable() || message.reply.is_empty()))
     }
 }
 
@@ -346,7 +346,7 @@ fn tell_missed(
     progress: &mut Progress,
 ) {
     let Publisher { shared, session, number, is_granted, .. } = *publisher;
-    if !session.hears_of_cuts() {
+    if !session.wants_outage_notices() {
         return;
     }
 

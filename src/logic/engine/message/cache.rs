@@ -249,7 +249,7 @@ impl<V: Value> Cache<V> {
 
     /// Reserves `more` bytes beside the entries until the next one is added. Returns false and changes nothing if the
     /// tenant has no memory left.
-    pub(crate) fn keep_room(&mut self, more: usize) -> bool {
+    pub(crate) fn keep_capacity(&mut self, more: usize) -> bool {
         self.cover(self.bytes + more)
     }
 

@@ -92,7 +92,7 @@ pub(crate) fn answer(session: &SessionHandle, answer: &Control) {
 }
 
 /// Queues the frame that `write` makes ahead of a session's messages.
-fn push_answer(session: &SessionHandle, write: impl FnOnce(&mut BytesMut)) {
+fn push_response(session: &SessionHandle, write: impl FnOnce(&mut BytesMut)) {
     let mut frame = BytesMut::new();
     write(&mut frame);
     let _ = session.inbox().push_batch(|lanes| lanes.push_control(frame.freeze()));

@@ -122,7 +122,7 @@ impl<V: Value> MatchCache<V> {
     /// due. The search is then dropped, and begins again when the claim is due.
     fn keep_search(&mut self) -> bool {
         let room = self.search.begun.as_ref().map_or(0, |begun| begun.room);
-        let is_kept = self.entries.keep_room(room) || self.is_due();
+        let is_kept = self.entries.keep_capacity(room) || self.is_due();
         if !is_kept {
             // This was the first turn, so there is little to drop.
             self.search.begun = None;
@@ -179,7 +179,7 @@ impl<V: Value> MatchCache<V> {
         if self.is_unfinished {
             self.is_unfinished = false;
             self.search.begun = None;
-            self.entries.keep_room(0);
+            self.entries.keep_capacity(0);
         }
     }
 

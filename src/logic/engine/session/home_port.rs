@@ -241,11 +241,11 @@ impl Port {
     /// Returns true if the caller may hold back one more answer until other brokers know the subscriptions. It must
     /// then call [`Self::release`] for the same payload.
     pub const fn hold(&mut self, payload: &[u8]) -> bool {
-        let has_room = self.held_bytes < HOME_HELD_BYTES_MAX;
-        if has_room {
+        let has_capacity = self.held_bytes < HOME_HELD_BYTES_MAX;
+        if has_capacity {
             self.held_bytes += payload.len() + HOME_MESSAGE_OVERHEAD_BYTES;
         }
-        has_room
+        has_capacity
     }
 
     /// Ends the wait of an answer that was held back.

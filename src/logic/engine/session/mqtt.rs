@@ -140,11 +140,11 @@ impl MqttSession {
         (self.terms.keep_alive > 0).then(|| u64::from(self.terms.keep_alive) * 1_500)
     }
 
-    /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_room` is
+    /// Waits until [`Self::work`] has something to do, or until input that waits may be passed again. `has_capacity` is
     /// true if the connection can take more output.
-    pub fn poll_work(&self, cx: &Context<'_>, has_room: bool) -> Poll<()> {
+    pub fn poll_work(&self, cx: &Context<'_>, has_capacity: bool) -> Poll<()> {
         if !self.has_parted {
-            return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_room));
+            return self.state.as_ref().map_or(Poll::Pending, |state| state.poll_work(cx, has_capacity));
         }
         // Under the lock, so that the waker of this task cannot replace that of a connection which has taken the
         // session.

@@ -331,7 +331,7 @@ impl NativeSession {
         if let Some(session) = self.handle()
             && features & FEATURE_UNREACHED != 0
         {
-            session.tell_of_cuts();
+            session.enable_outage_notices();
         }
 
         let shared = &self.identity.shared;
@@ -436,7 +436,7 @@ struct Operation<'o> {
 fn write_response(frame: &DataFrame<'_>, published: Published, session: &SessionHandle, effects: &mut Effects) {
     // In `live` and `tele`, only the copy for a home is acknowledged, but the client cannot know which messages have
     // one.
-    let is_acknowledged = published.class.is_reliable() || (session.hears_of_cuts() && frame.reply.is_empty());
+    let is_acknowledged = published.class.is_reliable() || (session.wants_outage_notices() && frame.reply.is_empty());
     if let Some(seq) = frame.seq
         && is_acknowledged
         && !published.pending

@@ -334,7 +334,7 @@ impl NatsSession {
         let Some(client) = &self.client else { return };
         effects.flush(&self.identity.shared, now);
         // If the responses overflow, the session's task closes the session.
-        let _ = client.handle().inbox().push_batch(|lanes| lanes.push_answer(class, answer, now));
+        let _ = client.handle().inbox().push_batch(|lanes| lanes.push_response(class, answer, now));
     }
 
     /// Sends a second INFO with the addresses of other brokers, once, if the client supports it.

@@ -18,7 +18,7 @@ use super::pace::{CommitCost, CommitPace};
 use crate::keeper::{Answer, Operation};
 use crate::limits::{
     CELL_COMMIT_BYTES_MAX, CELL_COMMIT_FACTOR, CELL_SHARED_COMMIT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_OPERATIONS_MAX,
-    COMMIT_SLOW_MS, GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX,
+    COMMIT_SLOW_MS, GIVE_WAY_TIMEOUT_US, GIVE_WAY_US_MAX,
 };
 
 /// Multiple of the usual size that a [long](Cycle::is_long) cycle of large messages may have: about 4 MiB.
@@ -162,11 +162,11 @@ impl Tracks {
     /// sparse track never waits.
     ///
     /// Sparse commits can follow each other without a gap, so the backlog gives way to no new one after it has waited
-    /// [`GIVE_WAY_PATIENCE_US`].
+    /// [`GIVE_WAY_TIMEOUT_US`].
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
         let is_patient =
-            next.ready_since.is_some_and(|since| self.sparse.began < since.plus_micros(GIVE_WAY_PATIENCE_US));
+            next.ready_since.is_some_and(|since| self.sparse.began < since.plus_micros(GIVE_WAY_TIMEOUT_US));
         let gives_way = track == Track::Backlog && next.is_short && is_patient && !self.sparse.running.is_empty();
         if gives_way { self.sparse.began.plus_micros(GIVE_WAY_US_MAX) } else { Time::IMMEDIATELY }
     }

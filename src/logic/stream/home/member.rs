@@ -150,7 +150,7 @@ impl Member {
         is_large && !self.keeper.quota.is_replicated && self.keeper.memory_bytes_max >= MEMORY_BYTES_MIN
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         // Two operations always fit, however large they are.
         self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
@@ -271,7 +271,7 @@ impl Member {
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
         for Queued { arrival, operation } in self.take_unbegun() {
-            // `has_room` must stay true, so that the caller keeps taking the tenant's messages.
+            // `has_capacity` must stay true, so that the caller keeps taking the tenant's messages.
             let fits = self.queue.len() + 1 < 2 * COMMIT_OPERATIONS_MAX
                 && self.queue_bytes + operation.bytes() < UNDECIDED_BYTES_MAX;
             if fits && !sheds(&operation) {

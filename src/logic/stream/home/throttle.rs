@@ -17,9 +17,9 @@ use crate::key::Kind;
 use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
 
 /// Room that a store has left when it falls behind, in bytes: about one memtable.
-const BEHIND_ROOM_BYTES: u64 = 1024 * 1024;
+const BACKLOG_CAPACITY_BYTES: u64 = 1024 * 1024;
 /// Divisor of the part of this room that is still free. A tenant that has written as much waits for the checkpoint.
-const BEHIND_ROOM_PARTS: u64 = 4;
+const BACKLOG_CAPACITY_PARTS: u64 = 4;
 /// Room that a row of weight 1 takes, in bytes: a memtable also has a limit of rows.
 const BEHIND_ROW_BYTES_MIN: u64 = 256;
 
@@ -55,7 +55,7 @@ impl Throttle {
 
     /// Returns true if a track must begin no commit.
     pub(super) fn stops(&self, track: Track) -> bool {
-        track == Track::Backlog && self.backlog_logged >= BEHIND_ROOM_BYTES / 2
+        track == Track::Backlog && self.backlog_logged >= BACKLOG_CAPACITY_BYTES / 2
     }
 
     /// Counts the changes of a commit that begins.
@@ -65,10 +65,10 @@ impl Throttle {
         }
         let load = Load::default().with(&changes.deleted, &changes.written);
         let (bytes, total) = match track {
-            Track::Sparse => (sparse_room_for(load), &mut self.sparse_total),
+            Track::Sparse => (sparse_capacity_for(load), &mut self.sparse_total),
             Track::Backlog => {
-                self.backlog_logged += room_for(Load { bytes: load.bytes - separated_bytes(changes), ..load });
-                (room_for(load), &mut self.backlog_total)
+                self.backlog_logged += capacity_for(Load { bytes: load.bytes - separated_bytes(changes), ..load });
+                (capacity_for(load), &mut self.backlog_total)
             }
         };
         let written = self.written.entry(changes.tenant).or_default();
@@ -76,8 +76,8 @@ impl Throttle {
         *total += bytes;
         // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the other
         // tenants.
-        let free = BEHIND_ROOM_BYTES.saturating_sub(*total).max(BEHIND_ROOM_BYTES / BEHIND_ROOM_PARTS);
-        if *written >= free / BEHIND_ROOM_PARTS {
+        let free = BACKLOG_CAPACITY_BYTES.saturating_sub(*total).max(BACKLOG_CAPACITY_BYTES / BACKLOG_CAPACITY_PARTS);
+        if *written >= free / BACKLOG_CAPACITY_PARTS {
             self.held.insert(changes.tenant);
         }
     }
@@ -85,14 +85,14 @@ impl Throttle {
 
 /// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight
 /// of its rows.
-fn room_for(load: Load) -> u64 {
+fn capacity_for(load: Load) -> u64 {
     load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
 }
 
 /// The same for a commit on the sparse track. Most of its rows replace those of the last one, but it takes a block of
 /// the log.
-fn sparse_room_for(load: Load) -> u64 {
-    room_for(Load { rows: (load.rows / SPARSE_COMMIT_ROWS).max(SPARSE_COMMIT_ROWS), ..load })
+fn sparse_capacity_for(load: Load) -> u64 {
+    capacity_for(Load { rows: (load.rows / SPARSE_COMMIT_ROWS).max(SPARSE_COMMIT_ROWS), ..load })
 }
 
 /// Returns the size of the values that an embedded store writes to a segment instead of its log.

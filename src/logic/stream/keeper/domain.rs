@@ -106,7 +106,8 @@ impl Keeper {
             self.lost.refused += 1;
             return;
         };
-        let of_mirror = self.copies_view().refusal_of_mirror(&operation.subject).filter(|_| operation.rights.is_own());
+        let of_mirror =
+            self.copies_view().refusal_of_mirror(&operation.subject).filter(|_| operation.permissions.is_own());
         let refusal = of_mirror.and_then(|(mirror, error)| operation.refusal(&error, &mirror));
         self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
     }
@@ -115,8 +116,11 @@ impl Keeper {
     /// operation.
     pub(in crate::keeper) fn refuse_unknown_site(&mut self, operation: &Operation) -> bool {
         let Some(addressed) = Addressed::parse(&operation.subject) else { return false };
-        let error =
-            if operation.rights.is_own() { ApiError::unknown_site(addressed.store) } else { ApiError::not_permitted() };
+        let error = if operation.permissions.is_own() {
+            ApiError::unknown_site(addressed.store)
+        } else {
+            ApiError::not_permitted()
+        };
         let at_home = Operation { subject: addressed.home_form().into(), ..operation.clone() };
         self.lost.refused += u64::from(at_home.is_publish() && at_home.reply.is_none());
         self.output.answers.extend(at_home.refusal(&error, ""));

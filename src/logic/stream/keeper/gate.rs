@@ -66,7 +66,7 @@ use super::requests::answers::rewrite;
 use super::writers::WRITER_HEADER;
 use super::{Author, ConsumerId, Keeper, Owner, Permissions, StreamId};
 use crate::config::literal;
-use crate::limits::OUTBOX_ROOM_MS;
+use crate::limits::OUTBOX_WAIT_MS;
 use crate::rows::Stored;
 
 /// Proof that a message may enter a stream.
@@ -145,12 +145,13 @@ impl From<ApiError> for Stop {
 impl Gate {
     /// Returns the present rights of an agent of the tenant.
     fn agent(&mut self, name: &str) -> Result<Arc<dyn Permissions>, ApiError> {
-        if let Some((_, rights)) = self.last_agent.as_ref().filter(|(last, _)| **last == *name) {
-            return Ok(Arc::clone(rights));
+        if let Some((_, permissions)) = self.last_agent.as_ref().filter(|(last, _)| **last == *name) {
+            return Ok(Arc::clone(permissions));
         }
-        let rights = self.store.as_ref().and_then(|store| store.of_agent(name)).ok_or_else(ApiError::not_permitted)?;
-        self.last_agent = Some((name.into(), Arc::clone(&rights)));
-        Ok(rights)
+        let permissions =
+            self.store.as_ref().and_then(|store| store.of_agent(name)).ok_or_else(ApiError::not_permitted)?;
+        self.last_agent = Some((name.into(), Arc::clone(&permissions)));
+        Ok(permissions)
     }
 
     pub(super) fn free_memory(&mut self) {
@@ -166,7 +167,7 @@ impl fmt::Debug for Gate {
 
 impl Keeper {
     /// Gives the keeper the rights of its store, through which it finds those of the tenant's agents.
-    pub(crate) fn set_rights(&mut self, store: Arc<dyn Permissions>) {
+    pub(crate) fn set_permissions(&mut self, store: Arc<dyn Permissions>) {
         self.gate = Gate { store: Some(store), last_agent: None };
     }
 
@@ -182,13 +183,18 @@ impl Keeper {
 
     /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is
     /// removed.
-    fn with_writer(&self, stream: StreamId, message: Stored, rights: &dyn Permissions) -> Result<Stored, ApiError> {
+    fn with_writer(
+        &self,
+        stream: StreamId,
+        message: Stored,
+        permissions: &dyn Permissions,
+    ) -> Result<Stored, ApiError> {
         /// Size of the first line of a header block, and of the line ends.
         const FRAME_BYTES: usize = 16;
         if !self.has_writers(stream, &message.subject) {
             return Ok(message);
         }
-        let AccountId(writer) = AccountId::of_sender(rights);
+        let AccountId(writer) = AccountId::of_sender(permissions);
         let value = format!("{writer:016x} 0 0 0");
         if message.headers.len() + WRITER_HEADER.len() + value.len() + FRAME_BYTES > HEADERS_BYTES_MAX {
             return Err(ApiError::message_too_large());
@@ -218,7 +224,7 @@ impl Keeper {
     /// Lets the store's own work wait for the tenant's rate.
     fn await_turn(&mut self, work: Work, owner: Owner, stream: StreamId, bytes: u64) -> Result<Payment, Stop> {
         if self.lacks_outbox(stream) {
-            return Err(Stop::Waits(self.now.plus_millis(OUTBOX_ROOM_MS)));
+            return Err(Stop::Waits(self.now.plus_millis(OUTBOX_WAIT_MS)));
         }
         self.budget.await_turn(work, owner, bytes, self.now).map_err(Stop::Waits)?;
         Ok(Payment::InTurn(work, owner))
@@ -232,46 +238,51 @@ impl Keeper {
 }
 
 /// Returns the name under which the store remembers an agent. That of a guest is empty, and names nobody.
-pub(super) fn name_of(rights: &dyn Permissions) -> &str {
-    match rights.author() {
+pub(super) fn name_of(permissions: &dyn Permissions) -> &str {
+    match permissions.author() {
         Author::Agent(name) => name,
         Author::Guest(_) => "",
     }
 }
 
 /// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A lack of this right is not logged.
-pub(super) fn may_request(rights: &dyn Permissions, action: &str, stream: &str) -> bool {
-    matches!(rights.author(), Author::Agent(_)) && writes(rights, &format!("$JS.API.STREAM.{action}.{stream}"))
+pub(super) fn may_request(permissions: &dyn Permissions, action: &str, stream: &str) -> bool {
+    matches!(permissions.author(), Author::Agent(_))
+        && writes(permissions, &format!("$JS.API.STREAM.{action}.{stream}"))
 }
 
 /// Returns true if an agent may write all names of a filter. A lack of this right is not logged.
-fn writes(rights: &dyn Permissions, filter: &str) -> bool {
-    RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| rights.writes_all(&filter))
+fn writes(permissions: &dyn Permissions, filter: &str) -> bool {
+    RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| permissions.writes_all(&filter))
 }
 
 /// Returns true if a sender may read the messages of a subject. A lack of this right is not logged.
-fn sees(rights: &dyn Permissions, subject: &str) -> bool {
-    RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| rights.readable(&filter) == Extent::All)
+fn sees(permissions: &dyn Permissions, subject: &str) -> bool {
+    RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| permissions.readable(&filter) == Extent::All)
 }
 
 /// Checks that a sender may write a subject.
-fn check_write(rights: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
-    if literal(subject).is_some_and(|name| rights.may_write(name)) { Ok(()) } else { Err(ApiError::not_permitted()) }
+fn check_write(permissions: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
+    if literal(subject).is_some_and(|name| permissions.may_write(name)) {
+        Ok(())
+    } else {
+        Err(ApiError::not_permitted())
+    }
 }
 
 /// Checks that an agent could have published a message itself, under a subject to which the store moves it.
-fn check_move(rights: &dyn Permissions, subject: &str, headers: &[u8]) -> Result<(), ApiError> {
+fn check_move(permissions: &dyn Permissions, subject: &str, headers: &[u8]) -> Result<(), ApiError> {
     if subject.starts_with(RETAINED_PREFIX) {
-        return check_retained(rights, subject, &Directives::parse(headers));
+        return check_retained(permissions, subject, &Directives::parse(headers));
     }
-    check_write(rights, subject)
+    check_write(permissions, subject)
 }
 
 /// Checks a retained message of MQTT. A broker of an earlier release has checked only the name with its prefix.
-fn check_retained(rights: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
-    check_write(rights, subject)?;
+fn check_retained(permissions: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
+    check_write(permissions, subject)?;
     // Readers of stored messages are not checked for the ownership of inboxes.
     let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);
-    let may_ask = |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| rights.may_deliver_to(name));
+    let may_ask = |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| permissions.may_deliver_to(name));
     if is_storable && directives.texts(Header::Response).all(may_ask) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }

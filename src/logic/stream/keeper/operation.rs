@@ -153,7 +153,7 @@ pub struct Operation {
     /// Requester, if the message has a reply subject.
     pub reply: Option<Address>,
     /// Rights of the sender.
-    pub rights: Arc<dyn Permissions>,
+    pub permissions: Arc<dyn Permissions>,
     /// Request of an MQTT session at this broker. It takes the place of headers and payload.
     pub mqtt: Option<Arc<Request>>,
 }

@@ -22,7 +22,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         self.copies_view().check_bucket_name(stream, filters)?;
         let is_blind = filters.is_empty() || filters.iter().any(is_everything);
@@ -30,15 +30,15 @@ impl Keeper {
             let subjects = &self.catalog.stream(stream)?.filters;
             self.cache.visit(subjects.len());
             if let Some(first) = subjects.first()
-                && subjects.iter().all(|subject| rights.readable(subject) == Extent::Nothing)
+                && subjects.iter().all(|subject| permissions.readable(subject) == Extent::Nothing)
             {
-                return Err(refusal(self.catalog.stream(stream)?, rights, first));
+                return Err(refusal(self.catalog.stream(stream)?, permissions, first));
             }
         }
         filters
             .iter()
             .filter(|filter| !is_everything(filter))
-            .try_for_each(|one| self.check_filter(stream, one, rights))
+            .try_for_each(|one| self.check_filter(stream, one, permissions))
     }
 
     /// Checks that a sender may learn about all messages of a stream that a filter matches.
@@ -46,12 +46,12 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filter: &RawFilter,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
-        if self.reads_all(stream, filter, rights)? {
+        if self.reads_all(stream, filter, permissions)? {
             return Ok(());
         }
-        Err(refusal(self.catalog.stream(stream)?, rights, filter))
+        Err(refusal(self.catalog.stream(stream)?, permissions, filter))
     }
 
     /// Returns true if a sender may read all messages of a stream that a filter matches. The filter may be wider than
@@ -60,11 +60,11 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         filter: &RawFilter,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<bool, ApiError> {
         self.cache.visit(1);
         let stream = self.catalog.stream(stream)?;
-        let is_open = |filter: &RawFilter| rights.readable(filter) == Extent::All;
+        let is_open = |filter: &RawFilter| permissions.readable(filter) == Extent::All;
         let sees =
             |filter: &RawFilter| is_open(filter) && retained_in(stream, filter).is_none_or(|names| is_open(&names));
         if sees(filter) {
@@ -85,11 +85,12 @@ impl Keeper {
 /// Checks that an agent may read all messages that these filters match in a stream.
 pub(super) fn check_filters_in(
     stream: &Stream,
-    rights: &dyn Permissions,
+    permissions: &dyn Permissions,
     filters: &[RawFilter],
 ) -> Result<(), ApiError> {
-    let may_read =
-        |filter| rights.may_read(filter) && retained_in(stream, filter).is_none_or(|names| rights.may_read(&names));
+    let may_read = |filter| {
+        permissions.may_read(filter) && retained_in(stream, filter).is_none_or(|names| permissions.may_read(&names))
+    };
     if filters.iter().all(may_read) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
@@ -106,7 +107,7 @@ fn is_everything(filter: &RawFilter) -> bool {
 }
 
 /// Returns the refusal of a filter, and has it counted and logged.
-fn refusal(stream: &Stream, rights: &dyn Permissions, filter: &RawFilter) -> ApiError {
-    let _ = check_filters_in(stream, rights, std::slice::from_ref(filter));
+fn refusal(stream: &Stream, permissions: &dyn Permissions, filter: &RawFilter) -> ApiError {
+    let _ = check_filters_in(stream, permissions, std::slice::from_ref(filter));
     ApiError::not_permitted()
 }

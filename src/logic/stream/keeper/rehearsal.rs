@@ -98,7 +98,7 @@ impl Rehearsal {
             headers,
             payload: body.into(),
             reply,
-            rights: Arc::new(Owner),
+            permissions: Arc::new(Owner),
             mqtt: None,
         }));
         let answers = std::mem::take(&mut self.keeper.output).answers;

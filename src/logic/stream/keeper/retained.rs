@@ -110,11 +110,11 @@ impl Keeper {
         job.turn_to(Owner::Stream(stream));
         let mut page = match job.take_state::<Collected>().filter(|page| page.stream == stream) {
             Some(page) => page,
-            None => done!(self.begin_page(stream, request.unread, &filters, &*operation.rights)?),
+            None => done!(self.begin_page(stream, request.unread, &filters, &*operation.permissions)?),
         };
         self.job().may_step_aside = true;
 
-        let result = self.fill_page(&mut page, &filters, &*operation.rights);
+        let result = self.fill_page(&mut page, &filters, &*operation.permissions);
         if matches!(result, Ok(Progress::Done(()))) {
             self.cache.cost += page.messages.len() as u64;
             self.answer(operation, Page { unread: page.unread, messages: &page.messages }.encode().into());
@@ -129,7 +129,7 @@ impl Keeper {
         stream: StreamId,
         asked: Unread,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress<Collected>, StepError> {
         // Until then, a subject may still have its older message.
         done!(self.settle(stream)?);
@@ -138,7 +138,7 @@ impl Keeper {
             && literal(only.as_str()).is_some()
         {
             // The answer has this sequence, so a denied name must look like one without a message.
-            let seq = if rights.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
+            let seq = if permissions.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
             let seq = seq.unwrap_or(0);
             unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
         }
@@ -149,7 +149,7 @@ impl Keeper {
         &mut self,
         page: &mut Collected,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let stream = page.stream;
         let walk = Walk::new(self.spans(stream)?, filters, page.unread.last.min(self.state(stream)?.last));
@@ -161,7 +161,7 @@ impl Keeper {
             };
             let stored = self.message(stream, entry.seq, READ_AHEAD.min(page.unread.last - entry.seq + 1))?;
             // A message that the sender may not read must not even end a page.
-            if let Ok(stored) = self.release_to_request(stored, rights) {
+            if let Ok(stored) = self.release_to_request(stored, permissions) {
                 // No subscriber needs the writer, and a value of the largest size would not fit a page with it.
                 let stored = Stored { headers: without(&stored.headers, &[WRITER_HEADER]), ..stored };
                 let message = self.as_retained(&stored);

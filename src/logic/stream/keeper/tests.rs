@@ -147,7 +147,7 @@ pub(super) struct Home {
     /// Largest answer of the store in bytes.
     pub(super) read_bytes: usize,
     pub(super) reads: usize,
-    pub(super) rights: Arc<dyn Permissions>,
+    pub(super) permissions: Arc<dyn Permissions>,
     /// True if the next commit fails and is stored all the same, false if it fails and is not stored.
     pub(super) fails: Option<bool>,
     /// Number of commits that succeed before `fails` applies.
@@ -201,14 +201,14 @@ impl Home {
             compresses: true,
         };
         let mut keeper = Keeper::new(quota, 7);
-        keeper.set_rights(Arc::new(All));
+        keeper.set_permissions(Arc::new(All));
         Self {
             keeper,
             rows: BTreeMap::new(),
             millis: 0,
             read_bytes: glocal_core::limits::STREAM_READ_BYTES,
             reads: 0,
-            rights: Arc::new(All),
+            permissions: Arc::new(All),
             fails: None,
             good_commits: 0,
             mqtt: None,
@@ -325,8 +325,8 @@ impl Home {
         let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 });
         let headers = Bytes::copy_from_slice(headers.as_ref());
         let payload = Bytes::from(payload.to_owned());
-        let rights = Arc::clone(&self.rights);
-        let operation = Operation { subject: Arc::from(subject), headers, payload, reply, rights, mqtt: None };
+        let permissions = Arc::clone(&self.permissions);
+        let operation = Operation { subject: Arc::from(subject), headers, payload, reply, permissions, mqtt: None };
         self.run(Some(&operation))
     }
 

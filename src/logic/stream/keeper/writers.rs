@@ -158,13 +158,13 @@ impl Keeper {
 
         let RetainedLimits { all, one_writer } = self.retained_limits();
         // An operator who lets one writer have more than half wants no room to be kept for others.
-        let leaves_room = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
+        let leaves_capacity = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
         let exceeds_own = more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer;
         let reason = if exceeds_own {
             format!(
                 "this client's retained messages may have {one_writer} bytes: delete some, or raise retained_agent_percent"
             )
-        } else if more_in_all > 0 && (!leaves_room || self.state(stream)?.bytes + more_in_all > all) {
+        } else if more_in_all > 0 && (!leaves_capacity || self.state(stream)?.bytes + more_in_all > all) {
             format!("all retained messages may have {all} bytes: delete some, or raise retained_percent")
         } else {
             return Ok(None);
@@ -183,10 +183,10 @@ impl Keeper {
         let bytes = message.size();
         // With twice the limits, a writer at its limit can still change each of its values in a cut.
         let RetainedLimits { all, one_writer } = self.retained_limits();
-        let has_room = self.ledger.held(writer, Resource::Pending) + bytes <= 2 * one_writer
+        let has_capacity = self.ledger.held(writer, Resource::Pending) + bytes <= 2 * one_writer
             && self.ledger.total(Resource::Pending) + bytes <= 2 * all;
         let memory_bytes = pending_memory_bytes(&message.subject);
-        if has_room && self.ledger.admits(writer, Resource::Memory, memory_bytes, self.memory_bytes_max) {
+        if has_capacity && self.ledger.admits(writer, Resource::Memory, memory_bytes, self.memory_bytes_max) {
             return Ok(());
         }
         let reason = "too many retained messages of this client wait for the home: try again when the link is up";

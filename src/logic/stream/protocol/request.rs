@@ -25,7 +25,7 @@ pub struct Request {
     /// Number of the run.
     pub number: u64,
     /// Upper bound for the origin's window in bytes, or 0 for none. Even the smallest window admits one batch.
-    /// See also [`Self::NO_ROOM`].
+    /// See also [`Self::NO_CAPACITY`].
     pub window_bytes: u64,
     /// Name of the agent that has created the copy, see [`crate::keeper::Permissions::of_agent`].
     pub creator: String,
@@ -87,7 +87,7 @@ pub enum Start {
 impl Request {
     /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions
     /// first.
-    pub const NO_ROOM: u64 = 1;
+    pub const NO_CAPACITY: u64 = 1;
 
     /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are
     /// far lower.

@@ -97,7 +97,7 @@ impl<'a> PlainRelay<'a> {
             return None;
         }
         let Prefix { frame_bytes, payload_bytes, headers_bytes, name_bytes, ext_bytes, .. } =
-            Prefix::read(prefix).ok().filter(|prefix| limits.has_room_for(prefix.payload_bytes))?;
+            Prefix::read(prefix).ok().filter(|prefix| limits.has_capacity_for(prefix.payload_bytes))?;
         let (seq, rest) = rest.split_first_chunk::<SEQ_BYTES>()?;
         let (middle, rest) = rest.split_at_checked(ext_bytes + name_bytes)?;
         let (headers, rest) = rest.split_at_checked(headers_bytes)?;
@@ -137,7 +137,7 @@ impl<'a> PlainPublish<'a> {
         }
         let Prefix { kind, class, frame_bytes, payload_bytes, headers_bytes, name_bytes, .. } =
             Prefix::read(prefix).ok()?;
-        if kind != DataKind::Publish || !limits.has_room_for(payload_bytes) {
+        if kind != DataKind::Publish || !limits.has_capacity_for(payload_bytes) {
             return None;
         }
         let (name, rest) = rest.split_at_checked(name_bytes)?;

@@ -135,7 +135,7 @@ impl<'r, 'm> Run<'r, 'm> {
         let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
         let mut home = Home::default();
         home.set(tenant.key(), QUOTA, 1, tenant.memory(), 1);
-        home.set_rights(tenant.key(), Arc::new(Owner));
+        home.set_permissions(tenant.key(), Arc::new(Owner));
         Some(Self {
             port: Port::open(shared, Arc::clone(&tenant)),
             advisor: Advisor::new(Arc::clone(shared)),
@@ -169,7 +169,7 @@ impl<'r, 'm> Run<'r, 'm> {
         for at in 0..step.times {
             for Message { subject, headers, payload } in (Repetition { step, at }).messages(&mut self.delivered) {
                 bytes += subject.len() + headers.len() + payload.len();
-                while !self.home.has_room(tenant) && self.round() {}
+                while !self.home.has_capacity(tenant) && self.round() {}
                 let reply = Some(self.address.clone());
                 self.offer(&subject, headers.into(), payload.into(), reply);
             }
@@ -199,7 +199,7 @@ impl<'r, 'm> Run<'r, 'm> {
 
     fn offer(&mut self, subject: &str, headers: Bytes, payload: Bytes, reply: Option<Address>) {
         let operation =
-            Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(Owner), mqtt: None };
+            Operation { subject: subject.into(), headers, payload, reply, permissions: Arc::new(Owner), mqtt: None };
         self.home.offer(self.tenant.key(), operation);
     }
 

@@ -23,7 +23,7 @@ use crate::random::Random;
 use crate::world::World;
 
 /// Time after which a message counts as lost, in milliseconds.
-const PATIENCE_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = 20_000;
 const CONNECT: &str = r#"CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true}"#;
 
 /// Number of a connection.
@@ -198,7 +198,7 @@ impl Apps {
         let began = self.world.now;
         while !holds(self) {
             let waited_micros = self.world.now.micros_since(began);
-            if waited_micros > PATIENCE_MS * 1_000 {
+            if waited_micros > TIMEOUT_MS * 1_000 {
                 return Ok(false);
             }
             // Short rounds at first let the tasks race, and long ones later save time.

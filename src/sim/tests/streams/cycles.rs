@@ -2,7 +2,7 @@
 
 use glocal_core::name::SiteName;
 use glocal_stream::home::Totals;
-use glocal_stream::limits::{GIVE_WAY_PATIENCE_US, GIVE_WAY_US_MAX};
+use glocal_stream::limits::{GIVE_WAY_TIMEOUT_US, GIVE_WAY_US_MAX};
 
 use super::*;
 
@@ -13,7 +13,7 @@ const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.Q.w";
 /// Fills the queue of the first tenant with small messages.
 fn fill_queue(world: &mut World) {
     let payload = "x".repeat(256);
-    while world.home.has_room(FIRST) {
+    while world.home.has_capacity(FIRST) {
         world.send(FIRST, "q.a", "", &payload);
     }
 }
@@ -28,7 +28,7 @@ fn longest_wait(flood: Option<(&str, &str)>) -> u64 {
     for round in 0..100 {
         // An honest tenant publishes once in five rounds. The flood keeps its queue full, however fast the home takes
         // it.
-        while let Some((subject, payload)) = flood.filter(|_| world.home.has_room(FIRST)) {
+        while let Some((subject, payload)) = flood.filter(|_| world.home.has_capacity(FIRST)) {
             world.send(FIRST, subject, "", payload);
             world.send(FIRST, "q.a", "", "");
         }
@@ -167,7 +167,7 @@ fn a_flood_gets_its_commits_if_those_of_a_small_tenant_leave_no_gap() {
         let longest_us = floods.windows(2).map(|pair| pair[1].micros_since(pair[0])).max().unwrap();
         // The simulated store reports a commit 100 µs after its time.
         let commit_us = 1000 * commit_ms + 100;
-        let waiting_us_max = GIVE_WAY_PATIENCE_US + commit_us.min(GIVE_WAY_US_MAX);
+        let waiting_us_max = GIVE_WAY_TIMEOUT_US + commit_us.min(GIVE_WAY_US_MAX);
         assert!(longest_us <= commit_us + waiting_us_max, "{longest_us} µs between commits of {commit_ms} ms");
     }
 }
@@ -181,7 +181,7 @@ fn a_small_tenant_leaves_a_flood_of_large_messages_its_large_commits() {
         world.quota.is_replicated = is_replicated;
         world.crash();
         for round in 0..60 {
-            while world.home.has_room(FIRST) {
+            while world.home.has_capacity(FIRST) {
                 world.send(FIRST, "q.a", "", &large);
             }
             if has_company && round % 5 == 0 {
@@ -206,7 +206,7 @@ fn while_the_store_is_behind_only_the_tenants_that_fill_it_wait() {
         world.home.set_behind(true);
         for _ in 0..20 {
             for tenant in (0..floods).map(TenantKey) {
-                while world.home.has_room(tenant) {
+                while world.home.has_capacity(tenant) {
                     world.send(tenant, "q.a", "", &payload);
                 }
             }
@@ -232,7 +232,7 @@ fn busy_tenants_share_the_commits_by_weight() {
             world.received.clear();
         }
         for tenant in [FIRST, SECOND] {
-            while world.home.has_room(tenant) {
+            while world.home.has_capacity(tenant) {
                 world.send(tenant, "q.a", "", &"x".repeat(256));
             }
         }
@@ -343,14 +343,14 @@ fn during_a_slow_commit_new_publishes_are_refused_and_heartbeats_continue() {
 fn a_tenant_with_slow_reads_delays_no_other_and_its_queue_keeps_moving() {
     let mut world = World::new(1, 2, &json!({}));
     world.slow_reader = Some(FIRST);
-    while world.home.has_room(FIRST) {
+    while world.home.has_capacity(FIRST) {
         world.send(FIRST, "q.a", "", "");
     }
     let other = world.send(SECOND, "q.a", "", "");
     world.pass(15);
     assert_eq!(world.take(other).unwrap().json()["seq"], 1);
     world.pass(2000);
-    assert!(world.home.has_room(FIRST));
+    assert!(world.home.has_capacity(FIRST));
     assert!(world.received.iter().all(|received| received.json()["error"]["err_code"] == 10008));
 }
 
@@ -426,7 +426,7 @@ fn behind_long_work_no_operation_is_dropped_and_no_lease_ends() {
     }
     tell(&mut world, &job);
     world.pass(3000);
-    assert!(!world.home.has_room(FIRST), "publishers wait");
+    assert!(!world.home.has_capacity(FIRST), "publishers wait");
     world.commit_ms = 2;
     world.pass(2000);
     let Totals { messages, acknowledged, dead, lost, .. } = world.home.totals();
@@ -548,7 +548,7 @@ fn messages_in_a_commit(backlog_ms: u64, has_neighbour: bool) -> usize {
     }
     let third = world.commits + 3;
     while world.commits < third {
-        while world.home.has_room(FIRST) {
+        while world.home.has_capacity(FIRST) {
             world.send(FIRST, "q.a", "", &payload);
         }
         world.pass_until(world.time.plus_micros(100));

@@ -18,7 +18,7 @@ const STORES: usize = 3;
 /// Unanswered publishes of a client.
 const WINDOW: usize = 5;
 /// Time after which a client gives up a connection that does not answer.
-const PATIENCE_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = 30_000;
 
 /// Publish that its client has not completed.
 #[derive(Clone, Copy, Debug)]
@@ -187,7 +187,7 @@ impl Trial {
             device.waits_since = world.time;
         }
         let waits = !device.is_open || !device.orders.is_empty();
-        if waits && world.time > device.waits_since.plus_millis(PATIENCE_MS) {
+        if waits && world.time > device.waits_since.plus_millis(TIMEOUT_MS) {
             self.disconnect(number);
         }
     }

@@ -218,7 +218,10 @@ impl Stores {
             Target::Store { stream, .. } => {
                 let subject = format!("{COPY_PREFIX}{stream}").into();
                 let reply = Some(Address { inbox: reply.into(), origin: broker(from), token: COPY_TOKEN });
-                home.offer(TENANT, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
+                home.offer(
+                    TENANT,
+                    Operation { subject, headers, payload, reply, permissions: Arc::new(Owner), mqtt: None },
+                );
             }
             Target::Requester { to, .. } => home.copied(TENANT, site(from).as_ref(), &to.inbox, &headers, payload),
             Target::Subject(_)
@@ -237,9 +240,10 @@ impl World {
             let Target::Store { stream, .. } = target else { continue };
             let subject = format!("{COPY_PREFIX}{stream}").into();
             let reply = Some(Address { inbox: reply.into(), origin: BrokerIndex(0), token: COPY_TOKEN });
-            origin
-                .home
-                .offer(tenant, Operation { subject, headers, payload, reply, rights: Arc::new(Owner), mqtt: None });
+            origin.home.offer(
+                tenant,
+                Operation { subject, headers, payload, reply, permissions: Arc::new(Owner), mqtt: None },
+            );
         }
         for Received { tenant, answer, .. } in origin.received.extract_if(.., |received| received.token == COPY_TOKEN) {
             let Target::Requester { to, .. } = answer.target else { continue };

@@ -14,7 +14,7 @@ use crate::cpu::Cpu;
 use crate::spread::{cpu_json, cpu_lines, ends, median, per_second, rounds_json};
 
 /// Longest silence of the subscriber.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of messages in one turn of the window.
 const BURST: u32 = 64;
 
@@ -107,7 +107,7 @@ impl Pair {
         };
         let mut received = 0u64;
         while received < self.messages {
-            let next = tokio::time::timeout(PATIENCE, feed.next()).await;
+            let next = tokio::time::timeout(TIMEOUT, feed.next()).await;
             let Ok(Some(message)) = next else {
                 sending.abort();
                 anyhow::bail!("{} of {} messages of {size} B are missing", self.messages - received, self.messages);

@@ -25,7 +25,7 @@ use crate::error::explain;
 use crate::passwords::folder_of;
 
 /// Longest wait for the controller while a device or the start waits.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// File with the broker that the controller has named, for a start in a cut.
 pub const BROKER: &str = ".broker";
 /// Pause between two rounds of renewals, and the shortest one after a refused certificate.
@@ -101,15 +101,15 @@ impl Devices {
         let chain = Chain::of(&options).map_err(|error| Unusable::Lasting(explain(&error)))?;
         // No controller knows the clients of a tenant's own CA.
         if chain.controller().is_some() && !is_marked_as_device(&folder, &chain) {
-            self.check_rights(name, &chain).await?;
+            self.check_permissions(name, &chain).await?;
         }
         Ok(options)
     }
 
     /// Makes a request that the controller answers only for administrators.
-    async fn check_rights(&self, name: &str, chain: &Chain) -> Result<(), Unusable> {
+    async fn check_permissions(&self, name: &str, chain: &Chain) -> Result<(), Unusable> {
         let ask = async { Controller::of(&self.options(name))?.get::<serde_json::Value>(api::TOKENS).await };
-        let answer = tokio::time::timeout(PATIENCE, ask).await;
+        let answer = tokio::time::timeout(TIMEOUT, ask).await;
         let is_device = match answer {
             Ok(Ok(_)) => false,
             Ok(Err(EnrollError::Refused(_))) => true,
@@ -153,7 +153,7 @@ impl Devices {
         let mut failure = "no login has a folder".to_owned();
         for login in self.logins.all().iter() {
             let Ok(controller) = Controller::of(&self.options(&login.name)) else { continue };
-            match tokio::time::timeout(PATIENCE, controller.brokers()).await {
+            match tokio::time::timeout(TIMEOUT, controller.brokers()).await {
                 Ok(Ok(brokers)) => return Ok(brokers.mqtt),
                 Ok(Err(error @ EnrollError::Refused(_))) => failure = explain(&error),
                 Ok(Err(error)) => return Err(explain(&error)),
@@ -190,7 +190,7 @@ impl Devices {
             };
             match result {
                 // The plan may have made this name an administrator since the last check.
-                Ok(Renewal::Renewed(chain)) => drop(self.check_rights(&login.name, &chain).await),
+                Ok(Renewal::Renewed(chain)) => drop(self.check_permissions(&login.name, &chain).await),
                 Ok(Renewal::NotDue(_)) => current.extend(trust_of(&options)),
                 Ok(Renewal::NotRenewable | Renewal::Waiting(_)) => {}
                 Err(error) => {

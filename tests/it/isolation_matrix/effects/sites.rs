@@ -6,7 +6,7 @@ use serde_json::json;
 use super::Stage;
 use super::speaker::Speaker;
 use crate::support::node::Process;
-use crate::support::{PATIENCE, eventually, message};
+use crate::support::{TIMEOUT, eventually, message};
 
 /// Owner, narrow agent, holder of a grant for all names, and superuser.
 const AGENTS: [&str; 4] = ["alice", "andy", "bob", "chief"];
@@ -96,7 +96,7 @@ async fn listen_to_all(stage: &Stage, broker: &Process, agent: &str) -> (Client,
 }
 
 async fn fill_stores(stage: &Stage) {
-    let home = stage.owner.streams(PATIENCE);
+    let home = stage.owner.streams(TIMEOUT);
     stage.create("s", "secret").await;
     stage.lease("s").await;
     let mirror = json!({ "name": "copy", "mirror": { "name": "s", "domain": "north" } });

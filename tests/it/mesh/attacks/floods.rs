@@ -19,7 +19,7 @@ use rustls::{ClientConnection, ConnectionTrafficSecrets};
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process};
 use crate::support::peer::{BRIDGE, NATIVE, frame, hello, server_name, tls_of};
-use crate::support::{PATIENCE, bounds, eventually, resident, soon};
+use crate::support::{TIMEOUT, bounds, eventually, resident, soon};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -53,8 +53,8 @@ impl Session {
         }
         let mut tls = ClientConnection::new(Arc::new(config), server_name()).unwrap();
         let mut tcp = TcpStream::connect(at).unwrap();
-        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
-        tcp.set_write_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_read_timeout(Some(TIMEOUT)).unwrap();
+        tcp.set_write_timeout(Some(TIMEOUT)).unwrap();
         let first = if nats { b"CONNECT {\"verbose\":false}\r\nPING\r\n".to_vec() } else { frame(hello()).to_vec() };
         let mut stream = rustls::Stream::new(&mut tls, &mut tcp);
         stream.write_all(&first).unwrap();
@@ -276,7 +276,7 @@ async fn floods_of_records_close_the_bridge_or_cost_little() {
 /// memory.
 async fn watch(node: &Process, witness: &Client, is_over: impl Fn() -> bool) -> u64 {
     let mut most = 0;
-    let deadline = Instant::now() + 6 * PATIENCE;
+    let deadline = Instant::now() + 6 * TIMEOUT;
     while !is_over() {
         assert!(Instant::now() < deadline, "a flood that does not end");
         most = most.max(resident(node.child.id()));

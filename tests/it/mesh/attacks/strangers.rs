@@ -20,7 +20,7 @@ use crate::support::bridge::{Opening, bridge_hello};
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, REGION_A};
 use crate::support::peer::{BRIDGE, Heard, NATIVE, Peer, frame, hello, publish, quic, tls_of};
-use crate::support::{PATIENCE, bounds, soon};
+use crate::support::{TIMEOUT, bounds, soon};
 
 /// Additional time beyond the deadline, for two busy cores.
 const SLACK: Duration = Duration::from_secs(4);
@@ -221,10 +221,7 @@ async fn silent_and_slow_connections_end_at_the_deadline_and_disturb_no_client()
     let mut cut = 0;
     while let Some(held) = strangers.join_next().await {
         let held = held.unwrap();
-        assert!(
-            held > deadline - SLACK && held < deadline + bounds::or_generous(SLACK, PATIENCE),
-            "cut after {held:?}"
-        );
+        assert!(held > deadline - SLACK && held < deadline + bounds::or_generous(SLACK, TIMEOUT), "cut after {held:?}");
         cut += 1;
     }
     assert_eq!(cut, expected);

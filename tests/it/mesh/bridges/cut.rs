@@ -13,7 +13,7 @@ use glocal_core::limits::DIAL_MS_MAX;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, REGION_A};
 use crate::support::proxy::{TcpProxy, UdpProxy};
-use crate::support::{PATIENCE, bounds, eventually, soon};
+use crate::support::{TIMEOUT, bounds, eventually, soon};
 
 const EDGE: &str = "global-region-a";
 const POINTS: u64 = 20;
@@ -32,7 +32,7 @@ fn options(fabric: &Fabric, scheme: Scheme, at: std::net::SocketAddr, node: &Loc
 
 /// Connects over a link that works, however long a busy machine takes for it.
 async fn connect(mut options: ConnectOptions) -> Client {
-    options.timeouts.connect = bounds::or_generous(CONNECT, PATIENCE);
+    options.timeouts.connect = bounds::or_generous(CONNECT, TIMEOUT);
     Client::connect(options).await.unwrap()
 }
 

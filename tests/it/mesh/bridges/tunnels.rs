@@ -158,12 +158,12 @@ async fn the_state_of_an_edge_names_its_obstacle() {
     let fabric = Fabric::new();
     let (hub, _) = hub(&fabric).await;
     let other = Fabric::new();
-    let (_stranger, of_stranger) = self::hub(&other).await;
+    let (_unverified_client, of_unverified_client) = self::hub(&other).await;
     let (inspected, inspector) = inspector().await;
     let firewall = UdpProxy::with(hub.at().bridge, |_| false).await;
     for (entry, expected, words) in [
         (tcp(inspected), Failure::Inspected, "issued by 'CN=rcgen self signed cert'"),
-        (tcp(of_stranger), Failure::WrongCa, "tcp://"),
+        (tcp(of_unverified_client), Failure::WrongCa, "tcp://"),
         (tcp(hub.at().native_tcp), Failure::Unreachable, "dial the peer's single_port"),
         (firewall.at.to_string(), Failure::Unreachable, "without UDP, set single_port at the peer"),
     ] {

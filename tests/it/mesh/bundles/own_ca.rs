@@ -19,7 +19,7 @@ use crate::support::{eventually, eventually_blocking, message, soon};
 
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const CLIENT: &str = "extendedKeyUsage=clientAuth";
 const CARLA: &str = "/O=tenantA/OU=region-a/CN=carla";
 
@@ -104,7 +104,7 @@ impl Organisation {
 async fn store(client: &Client, id: &str) -> u64 {
     let mut publish = Publish::new("jobs", "");
     publish.headers.add("Nats-Msg-Id", id).unwrap();
-    eventually("the home", async || client.streams(PATIENCE).publish(publish.clone()).await.ok()).await.seq
+    eventually("the home", async || client.streams(TIMEOUT).publish(publish.clone()).await.ok()).await.seq
 }
 
 fn revocations_in(fabric: &Fabric, file: &Path) -> Vec<Revocation> {
@@ -168,7 +168,7 @@ async fn a_running_mesh_gets_a_ca_and_loses_it_with_its_sessions() {
     let Mesh { global: _global, a, b } = Mesh::start(&fabric).await;
     let alice = fabric.client(a.at(), "alice").await;
     let stream = serde_json::json!({ "name": "jobs", "subjects": ["jobs"] });
-    eventually("the stream", async || alice.streams(PATIENCE).api("STREAM.CREATE.jobs", stream.clone()).await.ok())
+    eventually("the stream", async || alice.streams(TIMEOUT).api("STREAM.CREATE.jobs", stream.clone()).await.ok())
         .await;
     assert_eq!(store(&alice, "before").await, 1);
     alice.close().await;

@@ -19,7 +19,7 @@ use glocal_protocol::bundle::ReloadReport;
 
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, REGION_A, REGION_B, http};
-use crate::support::{PATIENCE, arrived, bounds, eventually, message};
+use crate::support::{TIMEOUT, arrived, bounds, eventually, message};
 
 const EDGE_A: &str = "global-region-a";
 const EDGE_B: &str = "global-region-b";
@@ -540,7 +540,7 @@ filter = \"desk.>\"
     apply(&plan, fabric.path(), &mut |_| {}).unwrap();
     let context = node.0.context();
     assert!(context.reloader.reload(context).await.is_whole());
-    let end = tokio::time::timeout(PATIENCE, of_bob.next()).await.expect("the grant ends");
+    let end = tokio::time::timeout(TIMEOUT, of_bob.next()).await.expect("the grant ends");
     assert!(end.is_none());
     assert_eq!(denied(&bob, "T.tenantA.live.desk.>").await, "cross-tenant");
     bob.publish("T.tenantA.live.desk.x", "too late").await.unwrap();

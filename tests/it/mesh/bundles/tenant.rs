@@ -22,7 +22,7 @@ use crate::support::node::{Local, Mesh, REGION_A};
 use crate::support::{bounds, eventually, message};
 
 /// Longest wait for one answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a fabric with the re-signer in region A, in which these are administrators of tenantA.
 fn administered(administrators: &str) -> Fabric {
@@ -56,7 +56,7 @@ async fn send(
 ) -> Result<Result<TenantAnswer, String>, RequestError> {
     let client = fabric.client(at, agent).await;
     let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, request.encode().unwrap()) };
-    let reply = client.request_with(publish, PATIENCE).await?;
+    let reply = client.request_with(publish, TIMEOUT).await?;
     Ok(decode_answer(reply.payload()).unwrap())
 }
 

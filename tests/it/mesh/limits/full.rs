@@ -38,7 +38,7 @@ fn silent_connections_on_every_port_keep_no_client_out() {
     let node = start(&fabric);
     let at = &node.at;
     let ports = [at.native_tcp, at.nats.unwrap(), at.nats_ws.unwrap()];
-    let _strangers: Vec<_> = ports.into_iter().flat_map(|at| silent(at, 60)).collect();
+    let _unverified_clients: Vec<_> = ports.into_iter().flat_map(|at| silent(at, 60)).collect();
     let ops = at.ops.unwrap();
     let closed = || metric(ops, "glocal_handshakes_failed_total", &[]);
     eventually_blocking("most strangers to be closed for others", || (closed() > 150).then_some(()));

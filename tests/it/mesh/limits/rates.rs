@@ -18,7 +18,7 @@ use glocal_core::quota::rate::RateLimits;
 use crate::support::fabric::{Credential, Fabric};
 use crate::support::node::{Local, NATS_TLS_FIRST, REGION_A};
 use crate::support::peer::{NATIVE, server_name, tls_of};
-use crate::support::{PATIENCE, bounds, eventually, message};
+use crate::support::{TIMEOUT, bounds, eventually, message};
 
 /// Returns a fabric with these limits for tenantA.
 fn limited(lines: &str) -> Fabric {
@@ -88,10 +88,7 @@ async fn a_flood_above_the_rate_is_refused_exactly_and_affects_no_other_tenant()
         }
     };
     assert_eq!(denied.code, "rate-limited");
-    assert!(
-        denied.retry_after.is_some_and(|after| after >= Duration::from_millis(1) && after < PATIENCE),
-        "{denied:?}"
-    );
+    assert!(denied.retry_after.is_some_and(|after| after >= Duration::from_millis(1) && after < TIMEOUT), "{denied:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,7 +111,7 @@ async fn a_flood_of_ctrl_is_slowed_and_nothing_of_it_is_lost() {
     let (took, ()) = tokio::join!(slowed, read);
     assert!(took >= Duration::from_millis(1_900), "{took:?}");
     assert_eq!(counts(&node, "tenantA", Class::Ctrl), (2_000, 0, 0));
-    alice.acknowledged(PATIENCE).await.unwrap();
+    alice.acknowledged(TIMEOUT).await.unwrap();
     // It is not much slower than the limit either.
     bounds::check!(took < Duration::from_secs(10), "{took:?}");
 }
@@ -135,7 +132,7 @@ async fn limits_change_under_live_sessions() {
     assert!(published() < 100);
     // A newer bundle without limits: waiting publishers continue at once.
     limit(&fabric, "");
-    alice.acknowledged(PATIENCE).await.unwrap();
+    alice.acknowledged(TIMEOUT).await.unwrap();
     assert_eq!((published(), limits()), (500, RateLimits::NONE));
     // The node's own limits apply to all tenants, and can only lower theirs.
     let file = fabric.config(REGION_A);
@@ -160,7 +157,7 @@ fn nats(fabric: &Fabric, at: std::net::SocketAddr, who: &Credential, text: &str)
     config.alpn_protocols.clear();
     let mut tls = rustls::ClientConnection::new(Arc::new(config), server_name()).unwrap();
     let mut tcp = TcpStream::connect(at).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stream = rustls::Stream::new(&mut tls, &mut tcp);
     stream.write_all(b"CONNECT {\"verbose\":false}\r\n").unwrap();
     stream.write_all(text.as_bytes()).unwrap();

@@ -11,7 +11,7 @@ use glocal_core::name::Class;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, Mesh};
-use crate::support::{PATIENCE, bounds, eventually, message};
+use crate::support::{TIMEOUT, bounds, eventually, message};
 
 const EDGE_A: &str = "global-region-a";
 const CAP: u64 = 128 * 1024;
@@ -109,7 +109,7 @@ async fn a_cap_holds_for_its_tenant_alone_and_changes_with_queued_messages() {
     assert_eq!(read(&mut of_anna, got..COUNT, None).await, COUNT - got);
     println!("the other {} in {:?}", COUNT - got, lifted.elapsed());
     let alice = flood.await.unwrap();
-    alice.acknowledged(PATIENCE).await.unwrap();
+    alice.acknowledged(TIMEOUT).await.unwrap();
     let expected = EdgeTerms { class_weights: [1, 4, 2, 9], ..EdgeTerms::DEFAULT };
     for (node, edge) in [(&mesh.a, EDGE_A), (&mesh.global, EDGE_A), (&mesh.global, "global-region-b")] {
         eventually("the new weights", async || (terms(node, edge) == expected).then_some(())).await;

@@ -18,7 +18,7 @@ use crate::fixtures::node;
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Process, REGION_A, REGION_B};
 use crate::support::proxy::{UdpProxy, Way};
-use crate::support::{PATIENCE, arrived, bounds, eventually, message, reserved_address, soon};
+use crate::support::{TIMEOUT, arrived, bounds, eventually, message, reserved_address, soon};
 
 const EDGE_A: &str = "global-region-a";
 const EDGE_B: &str = "global-region-b";
@@ -129,7 +129,7 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
         clients.push((client, subscription));
     }
     let bob = fabric.client(a.at(), "bob").await;
-    let mut stranger = bob.subscribe(">", None).await.unwrap();
+    let mut unverified_client = bob.subscribe(">", None).await.unwrap();
     for node in nodes {
         node.knows_filters("tenantA", 2).await;
     }
@@ -177,7 +177,7 @@ async fn in_a_triangle_with_doubled_links_every_subscriber_gets_each_message_onc
         assert!(ups.0 <= 3 && ups.1 <= 3, "two dials of {edge} have become one link, and stay one: {ups:?}");
     }
     bob.flush().await.unwrap();
-    assert_eq!(arrived(&mut stranger), [""; 0]);
+    assert_eq!(arrived(&mut unverified_client), [""; 0]);
 }
 
 /// Case RB-40: messages without subscribers beyond an edge do not cross it. The test counts bytes on the wire.
@@ -427,7 +427,7 @@ async fn after_stress_every_publisher_delivers_everything() {
     let bound = if asked.is_some() {
         Duration::from_secs(5)
     } else {
-        bounds::or_generous(Duration::from_secs(10), 3 * PATIENCE)
+        bounds::or_generous(Duration::from_secs(10), 3 * TIMEOUT)
     };
     let stress = Stress::start();
     let until = Instant::now() + Duration::from_secs(seconds);

@@ -13,7 +13,7 @@ use tokio::process::Command;
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, NATS_TLS_FIRST, Process, REGION_A, REGION_B, metric, program};
 use crate::support::proxy::UdpProxy;
-use crate::support::{PATIENCE, eventually, message, soon};
+use crate::support::{TIMEOUT, eventually, message, soon};
 
 mod books;
 
@@ -81,7 +81,7 @@ impl Pair {
 
     /// Creates a stream without a publisher at the site. Waits until the site has its subjects on disk.
     async fn create_stream_at(&self, home: &Process) {
-        let streams = self.client(home).await.streams(PATIENCE);
+        let streams = self.client(home).await.streams(TIMEOUT);
         streams.api("STREAM.CREATE.alarms", json!({ "name": "alarms", "subjects": ["alarms.>"] })).await.unwrap();
         let file = self.fabric.node_dir(REGION_A).join("state/stream-subjects");
         let has_subject = async || std::fs::read_to_string(&file).ok().filter(|text| text.contains("alarms.>"));

@@ -9,13 +9,13 @@ use glocal_client::Client;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Local, REGION_A};
-use crate::support::{PATIENCE, eventually, soon};
+use crate::support::{TIMEOUT, eventually, soon};
 
 const KEY: &str = "busy_poll_us = ";
 
 async fn ask(alice: &Client, requests: u32) {
     for number in 0..requests {
-        let reply = alice.request("service", number.to_string(), PATIENCE).await.unwrap();
+        let reply = alice.request("service", number.to_string(), TIMEOUT).await.unwrap();
         assert_eq!(reply.payload(), format!("re: {number}").as_bytes());
     }
 }

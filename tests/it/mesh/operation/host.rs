@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Process, REGION_A, http, metric};
-use crate::support::{PATIENCE, eventually, reserved_address, soon};
+use crate::support::{TIMEOUT, eventually, reserved_address, soon};
 
 const GLOCAL: &str = env!("CARGO_BIN_EXE_glocal");
 
@@ -111,7 +111,7 @@ async fn no_counter_falls_when_streams_tenants_or_edges_go() {
         let output = command.output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
-    let streams = fabric.client(&node.at, "alice").await.streams(PATIENCE);
+    let streams = fabric.client(&node.at, "alice").await.streams(TIMEOUT);
     let store = async |count| {
         let create = async || streams.api("STREAM.CREATE.jobs", json!({ "name": "jobs" })).await.ok();
         eventually("the stream", create).await;

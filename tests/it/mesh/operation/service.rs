@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, ask};
-use crate::support::{PATIENCE, soon};
+use crate::support::{TIMEOUT, soon};
 
 /// Returns a unit that runs the built program through a link in `directory`. The program's own path may have spaces,
 /// quotes or `%`, which all have a meaning in a unit.
@@ -143,16 +143,16 @@ async fn the_commands_of_the_unit_start_reload_and_stop_a_broker() {
     let mut start = command(&unit, "ExecStart=");
     start.args(["-D", "lame_duck_ms=200000"]);
     let mut broker = start.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "1000000").spawn().unwrap();
-    assert_eq!(next(&socket, PATIENCE).unwrap(), "READY=1");
+    assert_eq!(next(&socket, TIMEOUT).unwrap(), "READY=1");
     assert!(ask(&fabric.path().join("lib/glocal.sock"), "status").is_some());
     assert!(command(&unit, "ExecReload=").status().await.unwrap().success());
     // Makes room in the socket's queue.
     while next(&socket, Duration::from_millis(1)).is_some() {}
     for _ in 0..2 {
-        assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
+        assert_eq!(next(&socket, TIMEOUT).unwrap(), "WATCHDOG=1");
     }
     crate::support::signal(broker.id().unwrap(), "TERM");
-    let states = std::iter::from_fn(|| next(&socket, PATIENCE)).take(100);
+    let states = std::iter::from_fn(|| next(&socket, TIMEOUT)).take(100);
     let others: Vec<_> = states.filter(|state| state != "WATCHDOG=1").take(2).collect();
     assert_eq!(others, ["STOPPING=1", "EXTEND_TIMEOUT_USEC=250000000"]);
     assert!(soon("the broker to end", broker.wait()).await.unwrap().success());
@@ -174,9 +174,9 @@ fn the_watchdog_gets_nothing_while_sessions_or_bridges_hang() {
         let manager = ServiceManager::open(format!("@{name}").as_ref()).unwrap();
         let context = broker.0.context().clone();
         watchdog.spawn(async move { manager.serve(&context, Some(Duration::from_millis(100))).await });
-        assert_eq!(next(&socket, PATIENCE).unwrap(), "READY=1");
+        assert_eq!(next(&socket, TIMEOUT).unwrap(), "READY=1");
         assert_eq!(next(&socket, Duration::from_millis(300)), None, "{name}");
         drop(hang);
-        assert_eq!(next(&socket, PATIENCE).unwrap(), "WATCHDOG=1");
+        assert_eq!(next(&socket, TIMEOUT).unwrap(), "WATCHDOG=1");
     }
 }

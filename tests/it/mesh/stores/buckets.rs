@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{GLOBAL, Local, Process, REGION_A, REGION_B};
-use crate::support::{PATIENCE, eventually, reserved_address, soon};
+use crate::support::{TIMEOUT, eventually, reserved_address, soon};
 
 /// The fabric's largest payload, and so the size of a chunk. Small objects then have many chunks.
 const CHUNK_BYTES: usize = 8 * 1024;
@@ -39,7 +39,7 @@ impl Single {
         let fabric = homed(REGION_A);
         let node = Local::start(&fabric, REGION_A).await;
         let client = fabric.client(node.at(), "alice").await;
-        let streams = client.streams(PATIENCE);
+        let streams = client.streams(TIMEOUT);
         Self { client, streams, _node: node, _fabric: fabric }
     }
 }
@@ -163,7 +163,7 @@ async fn a_watch_notices_lost_deliveries_and_a_replaced_bucket() {
         let mut watch = store.watch(filter, WatchFrom::Latest).await.unwrap();
         let names = streams.list("CONSUMER.NAMES.KV_b", "consumers").await.unwrap();
         let name = names.iter().find(|name| !known.contains(name)).unwrap().as_str().unwrap();
-        streams.pull("KV_b", name, 1, PATIENCE).await.unwrap().next().await.unwrap().unwrap();
+        streams.pull("KV_b", name, 1, TIMEOUT).await.unwrap().next().await.unwrap().unwrap();
         for revision in expected {
             assert_eq!(next_revision(&mut watch).await, Some(*revision));
         }
@@ -208,7 +208,7 @@ async fn survive_a_crash_of_region_b(home: &str) {
     let start = || Process::start_with(&fabric, REGION_B, &[("broker_port", &port)], &[]);
     let mut region = start();
     let client = fabric.client(if home == GLOBAL { &region.at } else { global.at() }, "anna").await;
-    let streams = client.streams(PATIENCE);
+    let streams = client.streams(TIMEOUT);
     let store = keys(&streams, 10).await;
     let files = objects(&streams, None).await;
 

@@ -14,7 +14,7 @@ use tokio::process::{Child, Command};
 
 use crate::support::fabric::Fabric;
 use crate::support::node::{Mesh, REGION_B};
-use crate::support::{PATIENCE, eventually, soon};
+use crate::support::{TIMEOUT, eventually, soon};
 
 /// Mesh in which tenantA has a home and tenantB has none. `andy` may not read `jobs.secret`.
 struct Shell {
@@ -195,8 +195,8 @@ async fn the_library_reports_stale_leases_and_reads_all_pages() {
     let shell = Shell::start().await;
     shell.ok("create jobs --queue").await;
     shell.ok("put jobs x").await;
-    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
-    let take = async || streams.pull("jobs", "workers", 1, PATIENCE).await.unwrap().next().await.unwrap().unwrap();
+    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(TIMEOUT);
+    let take = async || streams.pull("jobs", "workers", 1, TIMEOUT).await.unwrap().next().await.unwrap().unwrap();
     let first = take().await;
     streams.acknowledge(&first, Acknowledgement::InProgress).await.unwrap();
     streams.acknowledge(&first, Acknowledgement::Retry(Duration::ZERO)).await.unwrap();
@@ -225,7 +225,7 @@ async fn a_change_of_syncs_keeps_the_other_settings_and_adds_no_stream() {
     shell.run("create jobs --sync never --update", b"", 2).await;
 
     shell.ok("create plain --queue --no-consumer").await;
-    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
+    let streams = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(TIMEOUT);
     streams.create_consumer("plain", &ConsumerConfig::durable("workers")).await.unwrap();
     assert!(!shell.ok("create plain --sync none --update").await.contains("plain-dead"));
 }
@@ -278,7 +278,7 @@ async fn a_follower_keeps_its_leases_while_its_reader_waits() {
         if seq == 1 {
             // The reader stops for longer than a lease.
             tokio::time::sleep(Duration::from_secs(5)).await;
-            let info = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(PATIENCE);
+            let info = shell.fabric.client(shell.mesh.a.at(), "alice").await.streams(TIMEOUT);
             let info = info.api("CONSUMER.INFO.jobs.workers", json!({})).await.unwrap();
             assert!(info["num_pending"].as_u64() > Some(0), "it has taken more than it can finish: {info}");
         }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::fabric::{Fabric, Shape};
 use crate::support::node::{GLOBAL, Local, Mesh, Mode, Process, REGION_A, REGION_B, http};
 use crate::support::peer::{Heard, NATIVE, Peer, tls_of};
-use crate::support::{PATIENCE, arrived, eventually, message};
+use crate::support::{TIMEOUT, arrived, eventually, message};
 
 mod push;
 mod typed;
@@ -35,7 +35,7 @@ async fn connect(fabric: &Fabric, node: &Local, agent: &str) -> (Client, Streams
     let client = fabric.client(node.at(), agent).await;
     let probe = client.streams(Duration::from_secs(1));
     eventually("the home answers", async || probe.api("INFO", json!({})).await.ok()).await;
-    (client.clone(), client.streams(PATIENCE))
+    (client.clone(), client.streams(TIMEOUT))
 }
 
 /// Creates the stream `jobs` with the consumer `workers`, whose leases outlast every test.
@@ -55,7 +55,7 @@ async fn put(streams: &Streams, subject: &str, payload: &str) -> Result<u64, Str
 }
 
 async fn pull(streams: &Streams, consumer: &str) -> Result<Pulled, StreamError> {
-    Ok(streams.pull("jobs", consumer, 1, PATIENCE).await?.next().await?.expect("a message"))
+    Ok(streams.pull("jobs", consumer, 1, TIMEOUT).await?.next().await?.expect("a message"))
 }
 
 /// Waits until a number in the information about `workers` is as wanted.
@@ -177,7 +177,7 @@ async fn a_stop_stores_acknowledgements_and_a_start_without_the_key_refuses_publ
     let define = [("stream_key_file", key.to_str().unwrap()), ("lame_duck_ms", "0")];
     let mut first = Process::start_with(&fabric, REGION_A, &define, &[]);
     let client = fabric.client(&first.at, "alice").await;
-    let alice = client.streams(PATIENCE);
+    let alice = client.streams(TIMEOUT);
     create(&alice, "jobs.>").await;
     put(&alice, "jobs.new", "first").await.unwrap();
     pull(&alice, "workers").await.unwrap().message.respond("+ACK").await.unwrap();
@@ -187,7 +187,7 @@ async fn a_stop_stores_acknowledgements_and_a_start_without_the_key_refuses_publ
 
     std::fs::rename(&key, &aside).unwrap();
     let node = Local::start_with(&fabric, REGION_A, &define).await;
-    let alice = fabric.client(node.at(), "alice").await.streams(PATIENCE);
+    let alice = fabric.client(node.at(), "alice").await.streams(TIMEOUT);
     assert!(matches!(put(&alice, "jobs.new", "refused").await, Err(StreamError::Refused { err_code: 10008, .. })));
     let (status, text) = readiness(&node).await;
     assert!(status == 503 && text.contains("tenantA") && text.contains("master"), "{status} {text}");
@@ -209,7 +209,7 @@ async fn a_starting_home_opens_every_stored_tenant() {
             let agent = Client::connect(fabric.options(&home.at, Scheme::Tls, Some(&credential)))
                 .await
                 .unwrap()
-                .streams(PATIENCE);
+                .streams(TIMEOUT);
             if seq == 1 {
                 create(&agent, "jobs.>").await;
             }
@@ -245,7 +245,7 @@ async fn no_job_is_leased_to_a_broker_that_is_gone() {
     let anna = fabric.client(&far.at, "anna").await;
     let probe = anna.streams(Duration::from_secs(1));
     eventually("the home answers", async || probe.api("INFO", json!({})).await.ok()).await;
-    let _waiting = probe.pull("jobs", "workers", 10, 10 * PATIENCE).await.unwrap();
+    let _waiting = probe.pull("jobs", "workers", 10, 10 * TIMEOUT).await.unwrap();
     shows(&alice, "num_waiting", |pulls| pulls == 1).await;
     far.kill();
     shows(&alice, "num_waiting", |pulls| pulls == 0).await;
@@ -300,7 +300,7 @@ async fn publishes_above_the_rate_limit_wait_and_are_all_stored() {
 async fn the_home_follows_the_bundle() {
     let fabric = Fabric::new();
     let node = Local::start(&fabric, REGION_A).await;
-    let alice = fabric.client(node.at(), "alice").await.streams(PATIENCE);
+    let alice = fabric.client(node.at(), "alice").await.streams(TIMEOUT);
     assert!(has_no_responders(&alice.api("INFO", json!({})).await));
     fabric.edit_plan(|plan| with_home(&plan, REGION_A));
     reload(&node).await;
@@ -311,7 +311,7 @@ async fn the_home_follows_the_bundle() {
     let limit = async || alice.api("USAGE", json!({})).await.unwrap()["limits"]["streams"].as_u64();
     eventually("the new quota", async || limit().await.filter(|streams| *streams == 7)).await;
 
-    let mut waiting = alice.pull("jobs", "workers", 1, PATIENCE).await.unwrap();
+    let mut waiting = alice.pull("jobs", "workers", 1, TIMEOUT).await.unwrap();
     shows(&alice, "num_waiting", |pulls| pulls == 1).await;
     fabric.edit_plan(|plan| plan.replace(&format!("home = \"{REGION_A}\""), &format!("home = \"{REGION_B}\"")));
     reload(&node).await;

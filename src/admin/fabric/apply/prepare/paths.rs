@@ -68,7 +68,8 @@ impl Work<'_> {
     fn tell_of_confinement(&mut self, before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) {
         let of_tenant = |line: String| format!("tenant {}: {line}", after.section.tenant);
         if before.is_none() {
-            self.notes.extend(confinement::rights(after.section, &after.confined_regions()).into_iter().map(of_tenant));
+            self.notes
+                .extend(confinement::permissions(after.section, &after.confined_regions()).into_iter().map(of_tenant));
         }
         let known = before.map(SectionWithHead::confinement_warnings).unwrap_or_default();
         let new = after.confinement_warnings().into_iter().filter(|line| !known.contains(line));

@@ -52,7 +52,7 @@ fn remarks(status: &Status) -> Vec<Remark> {
         (Reason::StreamsRefused, &status.refused_streams),
         (Reason::StreamExpected, &status.expected_streams),
         (Reason::QueueDrops, &status.dropping_queues),
-        (Reason::SessionRoom, &status.session_shortages),
+        (Reason::SessionCapacity, &status.session_shortages),
         (Reason::CopyStopped, &copies),
         (Reason::SiteGap, &status.site_gaps),
         (Reason::RestartAwaited, &status.awaits_restart),

@@ -54,15 +54,15 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
         }
         StoreResource::Retained => {
             let remedy = "Delete some, or raise retained_percent in the plan. At a site, they also wait for the link.";
-            (Reason::NoRoom, "Its space for retained messages", remedy, holders())
+            (Reason::NoCapacity, "Its space for retained messages", remedy, holders())
         }
         StoreResource::SessionMemory => {
             let remedy = "Delete the stored sessions of the clients that use the most, or raise memory_bytes.";
-            (Reason::NoRoom, "Its memory for stored MQTT sessions", remedy, holders())
+            (Reason::NoCapacity, "Its memory for stored MQTT sessions", remedy, holders())
         }
         StoreResource::StreamMemory | StoreResource::Stream | StoreResource::Count | StoreResource::Request => {
             let remedy = "Delete consumers, shorten a duplicate_window, or raise memory_bytes.";
-            (Reason::NoRoom, "Its memory for streams", remedy, owner.command("stream usage", None))
+            (Reason::NoCapacity, "Its memory for streams", remedy, owner.command("stream usage", None))
         }
     };
     (reason, format!("{room} {} full.", if refusal.is_lasting { "is" } else { "was" }), remedy, step)

@@ -25,7 +25,7 @@ fn describe(facts: &Facts, remark: &Remark) -> Problem {
     };
     let words = match (reason, tenant) {
         (Reason::FileRefused, _) => "reload".to_owned(),
-        (Reason::SessionRoom, Some(tenant)) => format!("sessions --sort backlog --tenant {}", shell_word(tenant)),
+        (Reason::SessionCapacity, Some(tenant)) => format!("sessions --sort backlog --tenant {}", shell_word(tenant)),
         _ => "status".to_owned(),
     };
     let problem = Problem::new(level, *reason, title, &line, facts.ask(&words));
@@ -53,7 +53,7 @@ const fn judge(reason: Reason) -> (Level, &'static str) {
         Reason::StreamsLeft => (Warning, "The store has streams that it no longer serves"),
         Reason::SiteGap => (Warning, "A home and a site disagree about a stream"),
         Reason::CopyStopped => (Warning, "Replication has stopped"),
-        Reason::SessionRoom => (Warning, "The store of MQTT sessions is short of space"),
+        Reason::SessionCapacity => (Warning, "The store of MQTT sessions is short of space"),
         Reason::FarTopics => (Warning, "Devices publish for a stream that this site lacks"),
         Reason::DeviceFailing => (Warning, "A device cannot stay connected"),
         _ => (Warning, "This broker has a problem"),

@@ -98,7 +98,7 @@ fn quotas(facts: &Facts) -> Vec<Problem> {
     let mut told = BTreeSet::new();
     for (key, storage) in &store.survey.tenants {
         let Some(owner) = store.owners.get(key) else { continue };
-        if refusing.contains(key) || storage.is_out_of_room {
+        if refusing.contains(key) || storage.is_out_of_capacity {
             told.insert(&owner.tenant);
         }
         found.extend(used_quota(owner, storage).filter(|_| !refusing.contains(key)));
@@ -110,7 +110,7 @@ fn quotas(facts: &Facts) -> Vec<Problem> {
 
 fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
     let used = Use { used: storage.bytes + storage.queued_bytes, max: storage.quota.bytes };
-    let (level, reason, state, effect) = if storage.is_out_of_room {
+    let (level, reason, state, effect) = if storage.is_out_of_capacity {
         (Level::Critical, Reason::QuotaFull, "is full", "Its streams refuse new messages.")
     } else if owner.site.is_none() && (used.used >= used.max || (storage.is_rolling && used.is_nearly_full())) {
         let effect =

@@ -64,7 +64,7 @@ fn dropped(facts: &Facts, incident: &Incident, tenant: &str, class: Class, reaso
 fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Problem {
     let (cause, step) = if matches!(reason, Deny::Memory | Deny::Limit) {
         (
-            explain_no_room(facts, tenant, reason).to_owned(),
+            explain_no_capacity(facts, tenant, reason).to_owned(),
             facts.ask(&format!("sessions --sort memory --tenant {tenant}")),
         )
     } else {
@@ -85,7 +85,7 @@ fn locked_out(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) ->
     let (clients, idle_ms): &(ClientNames, u64) = incident.locked_out.as_ref()?;
     let title = format!("connections of {tenant} refused ({}){}", reason.code(), naming(clients));
     let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
-    let cause = explain_no_room(facts, tenant, reason);
+    let cause = explain_no_capacity(facts, tenant, reason);
     let problem = Problem::new(Level::of_failure(*idle_ms), Reason::ConnectionsRefused, title, cause, step);
     Some(problem.tenant(tenant).clients(clients).last(*idle_ms))
 }
@@ -180,7 +180,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
 }
 
 /// Returns the cause of refused sessions or subscriptions, with its repair.
-fn explain_no_room(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
+fn explain_no_capacity(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
     if reason == Deny::Memory {
         "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of \
          memory_bytes. Close some, or raise memory_bytes. Each client's memory for partly sent large messages is also \

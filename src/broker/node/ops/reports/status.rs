@@ -60,7 +60,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         stream_warnings: facts.texts(&[Reason::StreamsMissing]),
         left_streams: facts.texts(&[Reason::StreamsLeft]),
         dropping_queues: facts.texts(&[Reason::QueueDrops]),
-        session_shortages: facts.texts(&[Reason::SessionRoom]),
+        session_shortages: facts.texts(&[Reason::SessionCapacity]),
         site_gaps: facts.texts(&[Reason::SiteGap]),
         expected_streams: facts.texts(&[Reason::StreamExpected]),
         awaits_restart: facts.texts(&[Reason::RestartAwaited]),

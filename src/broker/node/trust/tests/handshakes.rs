@@ -129,8 +129,8 @@ fn only_mqtt_can_allow_tls_1_2_and_it_checks_the_certificate_in_each_handshake()
         assert_eq!(outcome.server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_2));
         assert_eq!(outcome.server.handshake_kind(), Some(HandshakeKind::Full));
     }
-    let stranger = old_client(&Fabric::new().agent("acme", "region-a", "x"));
-    assert_eq!(handshake(&stranger, &server).refusal(), Some(Deny::CertUntrusted));
+    let unverified_client = old_client(&Fabric::new().agent("acme", "region-a", "x"));
+    assert_eq!(handshake(&unverified_client, &server).refusal(), Some(Deny::CertUntrusted));
     let new = handshake(&Arc::new(client_config(&fabric, Some(&leaf), b"mqtt")), &server);
     assert_eq!(new.server.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
 }

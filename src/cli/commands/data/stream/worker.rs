@@ -14,7 +14,7 @@ use crate::shared::terminal::output::complain;
 
 /// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is
 /// harmless.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the first pull, before the speed of the path is known.
 const FIRST_BATCH: usize = 8;
 /// Size of the largest pull: a second of small messages at 10 Mbit/s.
@@ -42,7 +42,7 @@ impl<'w> Worker<'w> {
         let allowed = consumer.info.json().pointer("/config/max_batch").and_then(Value::as_u64);
         let allowed = allowed.and_then(|max| usize::try_from(max).ok()).filter(|max| *max > 0);
         let timely = BatchSize::new(FIRST_BATCH, allowed.unwrap_or(BATCH_MAX).min(BATCH_MAX), duration);
-        Self { home, consumer, waits_for_home, timely: Cell::new(timely), patience: Cell::new(PATIENCE) }
+        Self { home, consumer, waits_for_home, timely: Cell::new(timely), patience: Cell::new(TIMEOUT) }
     }
 
     /// Works as [`Self::take`], but takes no more than the path carries well within a lease.
@@ -83,7 +83,7 @@ impl<'w> Worker<'w> {
             let sent_at = Instant::now();
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
-                    self.set_patience(4 * sent_at.elapsed());
+                    self.set_timeout(4 * sent_at.elapsed());
                     self.home.note_answer();
                     return Ok(());
                 }
@@ -93,7 +93,7 @@ impl<'w> Worker<'w> {
                 }
                 Err(error) => {
                     if error == RequestError::Timeout.into() {
-                        self.set_patience(2 * patience);
+                        self.set_timeout(2 * patience);
                     }
                     self.home.outlast(&self.consumer.title, error).await?;
                 }
@@ -123,8 +123,8 @@ impl<'w> Worker<'w> {
         self.home.streams.with_timeout(self.patience.get())
     }
 
-    fn set_patience(&self, patience: Duration) {
-        self.patience.set(patience.min(self.home.timeout).max(PATIENCE));
+    fn set_timeout(&self, patience: Duration) {
+        self.patience.set(patience.min(self.home.timeout).max(TIMEOUT));
     }
 }
 

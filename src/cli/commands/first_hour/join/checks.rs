@@ -19,7 +19,7 @@ use crate::shared::connection::keys::BrokerAccess;
 use crate::shared::terminal::output::complain;
 
 /// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
-const UDP_PATIENCE: Duration = Duration::from_secs(3);
+const UDP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval at which a probe is sent again.
 const RESEND: Duration = Duration::from_millis(300);
 /// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server
@@ -144,7 +144,7 @@ async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
         return Some(format!("the token had no --host, so {reason}"));
     }
     let probes = select_ok(targets.into_iter().map(|target| Box::pin(probe(target))));
-    let has_answer = timeout(UDP_PATIENCE, probes).await.is_ok_and(|result| result.is_ok());
+    let has_answer = timeout(UDP_TIMEOUT, probes).await.is_ok_and(|result| result.is_ok());
     (!has_answer).then(|| format!("no answer from UDP port {port} of {host}"))
 }
 

@@ -29,7 +29,7 @@ pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
 
 /// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it
 /// needs. The controller refuses other such rules by itself.
-pub(super) fn check_own_rights(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
+pub(super) fn check_own_permissions(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
     let Some((own, refusal)) = lock_out(options, after).filter(|_| AgentRule::are_closed(&after.rules)) else {
         return Ok(());
     };

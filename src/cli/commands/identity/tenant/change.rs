@@ -133,7 +133,7 @@ impl Change<'_> {
             let is_outdated = file.base.is_some_and(|base| base != held.digest);
             anyhow::ensure!(!is_outdated, "refused: {}", TenantRefusal::Outdated);
             safeguard::check_request(self.options, &desk.tenant, (&held.part, &file.part), &self.consent).await?;
-            cautions::check_own_rights(self.options, &after)?;
+            cautions::check_own_permissions(self.options, &after)?;
             if file.part.has_fleet_rules() && !held.part.has_fleet_rules() {
                 desk.check_releases().await?;
             }

@@ -21,7 +21,7 @@ use crate::shared::ranking::survey::Surveyor;
 use crate::shared::terminal::output::{complain, escape};
 
 /// Time for the answers of the sites. One that is cut off must not hold up the apply.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Prints the rights of confined sites under new rules, and warns of what a thief would get.
 pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
@@ -41,7 +41,7 @@ pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: 
     let reach = reach.unwrap_or_default();
     let regions: Vec<_> = reach.site_regions.iter().filter_map(|name| Label::parse(name).ok()).collect();
     let administrators: Vec<_> = reach.administrators.iter().filter_map(|name| NodeId::parse(name).ok()).collect();
-    for line in confinement::rights(after, &regions) {
+    for line in confinement::permissions(after, &regions) {
         complain("note", &line);
     }
     for line in confinement::warnings(after, &regions, &administrators) {
@@ -61,7 +61,7 @@ pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: 
 }
 
 async fn tell_of_clients(client: Client, regions: &[Label]) {
-    let mut surveyor = Surveyor::new(InquiryRoute::Session(Inquirer::new(client, PATIENCE)), None);
+    let mut surveyor = Surveyor::new(InquiryRoute::Session(Inquirer::new(client, TIMEOUT)), None);
     let survey = surveyor.survey(Query { limit: USAGE_ROWS_MAX - 1, ..Query::default() }).await;
     surveyor.close().await;
     let Ok(survey) = survey else {
@@ -91,8 +91,8 @@ fn strangers(row: &Row, regions: &[Label]) -> Vec<String> {
 
 async fn tell_of_copies(client: &Client, sites: &[String]) {
     let list = async |site: &String| {
-        let streams = client.streams(PATIENCE).at_site(site).ok()?;
-        tokio::time::timeout(PATIENCE, streams.list("STREAM.LIST", "streams")).await.ok()?.ok()
+        let streams = client.streams(TIMEOUT).at_site(site).ok()?;
+        tokio::time::timeout(TIMEOUT, streams.list("STREAM.LIST", "streams")).await.ok()?.ok()
     };
     let (mut from_sites, mut from_home, mut silent) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for (site, streams) in sites.iter().zip(join_all(sites.iter().map(list)).await) {

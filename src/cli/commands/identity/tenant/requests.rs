@@ -20,7 +20,7 @@ use crate::shared::terminal::failure::{rehint, with_hint};
 use crate::shared::terminal::output::{complain, counted, escape};
 
 /// Longest wait for the refusal of an unknown site. A site that exists may be out of reach.
-const SITE_PATIENCE: Duration = Duration::from_secs(2);
+const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Way in which checked steps are sent.
 #[derive(Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ async fn known_sites(home: &Home, steps: &Steps) -> Vec<SiteName> {
     let mut known = Vec::new();
     for site in steps.stores.iter().filter_map(|store| SiteName::parse_store(store).ok()?) {
         let Ok(streams) = home.streams.at_site(site.as_str()) else { continue };
-        let answer = tokio::time::timeout(SITE_PATIENCE, streams.api("USAGE", Value::Null)).await;
+        let answer = tokio::time::timeout(SITE_TIMEOUT, streams.api("USAGE", Value::Null)).await;
         if !matches!(answer, Ok(Err(error)) if error.kind() == Some(ErrorKind::UnknownSite)) {
             known.push(site);
         }

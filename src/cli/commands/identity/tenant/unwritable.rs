@@ -20,7 +20,7 @@ use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{complain, escape};
 
 /// Time for reading the half that a file does not state. The apply does not need it, and goes on without the warning.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The facts that tell rules for devices from those for the headquarters.
 struct Places {
@@ -56,12 +56,12 @@ fn is_collected(stream: &StreamConfig) -> bool {
 }
 
 async fn in_time(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec<String>> {
-    tokio::time::timeout(PATIENCE, Box::pin(lines)).await.ok().flatten()
+    tokio::time::timeout(TIMEOUT, Box::pin(lines)).await.ok().flatten()
 }
 
 async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
     let places = Some(Places::read(desk, options).await).filter(|places| !places.site_regions.is_empty())?;
-    let home = Home::new(connect(options.clone()).await.ok()?, PATIENCE, false);
+    let home = Home::new(connect(options.clone()).await.ok()?, TIMEOUT, false);
     let held = streams::read(&home, Some(&Declared::default())).await;
     home.client.close().await;
     let streams = Vec::from_iter(held.ok()?.streams.into_values().filter(is_collected));
@@ -69,7 +69,7 @@ async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[Agent
 }
 
 async fn for_streams(options: &ConnectOptions, streams: &[StreamConfig]) -> Option<Vec<String>> {
-    let desk = AdminSession::open(options.clone(), PATIENCE).await.ok()?;
+    let desk = AdminSession::open(options.clone(), TIMEOUT).await.ok()?;
     let lines = match desk.ask(None).await {
         Ok(held) => Some(Places::read(&desk, options).await.warnings(&held.part.rules, streams)),
         Err(_) => None,

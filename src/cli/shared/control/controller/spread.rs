@@ -16,7 +16,7 @@ use glocal_fabric::plan::{NodePlan, sections_of};
 use glocal_fabric::words::{join, some};
 use serde_json::{Value, json};
 
-use super::{Control, PATIENCE, POLL_INTERVAL, WaitArgs};
+use super::{Control, POLL_INTERVAL, TIMEOUT, WaitArgs};
 use crate::shared::terminal::output;
 
 /// State of each broker after a change: whether it has the new bundle, and otherwise why not.
@@ -62,7 +62,7 @@ impl Control {
         let version = changed.applied.bundle_version;
         let is_running = self.installation.is_running();
         let bundle = self.directory.bundle()?;
-        let deadline = Instant::now() + self.wait.wait.unwrap_or(PATIENCE);
+        let deadline = Instant::now() + self.wait.wait.unwrap_or(TIMEOUT);
         let mut spread = self.survey(&changed.plan, &bundle, version, is_running);
         while is_running && !spread.awaited().is_empty() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);

@@ -123,9 +123,9 @@ impl Section {
     /// # Errors
     /// [`Deny::ConfinedRegion`].
     pub fn check_served_at(&self, broker: &NodeId, client: &Principal) -> Result<(), Deny> {
-        let is_stranger = client.region() != Some(broker.region());
+        let is_unverified_client = client.region() != Some(broker.region());
         let is_confined = || self.confined_region(broker.region()).is_some();
-        if is_stranger && is_confined() { Err(Deny::ConfinedRegion) } else { Ok(()) }
+        if is_unverified_client && is_confined() { Err(Deny::ConfinedRegion) } else { Ok(()) }
     }
 }
 

@@ -231,8 +231,8 @@ fn nodes_are_admitted_by_the_head() {
     assert_eq!(admit(&node_leaf("ra/n"), CA_B), Err(Deny::IssuerBinding), "another region's CA");
     assert_eq!(admit(&node_leaf("ra/other"), CA_A), Err(Deny::UnknownNode));
     assert_eq!(admit(&leaf("operator", Some("ra"), Some("n")), CA_A), Err(Deny::ClientOnBridgePort));
-    let stranger = LeafName { tenant: tenant("acme"), ..node_leaf("ra/n") };
-    assert_eq!(admit(&stranger, CA_A), Err(Deny::IssuerBinding), "another tenant's node");
+    let unverified_client = LeafName { tenant: tenant("acme"), ..node_leaf("ra/n") };
+    assert_eq!(admit(&unverified_client, CA_A), Err(Deny::IssuerBinding), "another tenant's node");
 }
 
 #[test]

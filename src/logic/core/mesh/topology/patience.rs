@@ -5,7 +5,7 @@
 //! doubles each later wait.
 
 use crate::backoff::Backoff;
-use crate::limits::{DEAD_ROUND_TRIPS, LINK_PATIENCE_TICKS, LINK_PATIENCE_TICKS_MAX};
+use crate::limits::{DEAD_ROUND_TRIPS, LINK_TIMEOUT_TICKS, LINK_TIMEOUT_TICKS_MAX};
 use crate::mesh::edge::Pace;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,8 +19,8 @@ impl ProposalTimer {
     /// Returns the wait of a new bridge.
     pub(super) const fn new(pace: Pace) -> Self {
         let longest_ticks = match pace {
-            Pace::Fast => LINK_PATIENCE_TICKS,
-            Pace::Calm | Pace::Metered => LINK_PATIENCE_TICKS_MAX,
+            Pace::Fast => LINK_TIMEOUT_TICKS,
+            Pace::Calm | Pace::Metered => LINK_TIMEOUT_TICKS_MAX,
         };
         Self { waited_ticks: 0, limit_ticks: longest_ticks, longest_ticks }
     }
@@ -29,13 +29,13 @@ impl ProposalTimer {
     pub(super) fn tick(&mut self, rtt_micros: u64) -> bool {
         self.waited_ticks = self.waited_ticks.saturating_add(1);
         // On a saturated link, a round trip takes seconds, and each lost packet costs another one.
-        let path_ticks = (rtt_micros.saturating_mul(DEAD_ROUND_TRIPS) / 1_000_000).min(LINK_PATIENCE_TICKS_MAX.into());
+        let path_ticks = (rtt_micros.saturating_mul(DEAD_ROUND_TRIPS) / 1_000_000).min(LINK_TIMEOUT_TICKS_MAX.into());
         self.waited_ticks >= self.limit_ticks && u64::from(self.waited_ticks) >= path_ticks
     }
 
     pub(super) fn note_proposal(&mut self) {
         self.waited_ticks = 0;
-        self.limit_ticks = Backoff { first: LINK_PATIENCE_TICKS, longest: self.longest_ticks }.after(self.limit_ticks);
+        self.limit_ticks = Backoff { first: LINK_TIMEOUT_TICKS, longest: self.longest_ticks }.after(self.limit_ticks);
     }
 
     pub(super) const fn note_agreement(&mut self) {
@@ -45,6 +45,6 @@ impl ProposalTimer {
 
     /// Switches to the shortest wait. The time that has passed still counts.
     pub(super) const fn shorten(&mut self) {
-        self.limit_ticks = LINK_PATIENCE_TICKS;
+        self.limit_ticks = LINK_TIMEOUT_TICKS;
     }
 }

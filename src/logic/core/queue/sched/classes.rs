@@ -174,7 +174,7 @@ impl ClassQueue {
 
         // A full `live` lane drops from its head, if that can free enough. Every other full lane drops at its tail.
         let mut lost = DroppedFrames::default();
-        if !frame.admitted && (excess > 0 || !self.has_room(config, class, frame.len())) {
+        if !frame.admitted && (excess > 0 || !self.has_capacity(config, class, frame.len())) {
             let lane = self.lane(class);
             let fits = lane.kept() == lane.pinned_held() || lane.kept() + frame.held() <= config.lane_max(class);
             if class != Class::Live || !fits || lane.held() - lane.kept() < excess {
@@ -222,7 +222,7 @@ impl ClassQueue {
     }
 
     /// Returns true if a frame of `len` bytes would be queued without a drop.
-    pub(super) fn has_room(&self, config: &ClassConfig, class: Class, len: usize) -> bool {
+    pub(super) fn has_capacity(&self, config: &ClassConfig, class: Class, len: usize) -> bool {
         let lane = self.lane(class);
         lane.takes_any() || lane.held() + len + QUEUED_FRAME_OVERHEAD_BYTES <= config.lane_max(class)
     }
@@ -231,7 +231,7 @@ impl ClassQueue {
     /// keeps its turn, since a frame follows at once.
     fn drop_until(&mut self, config: &ClassConfig, class: Class, len: usize, held_max: usize) -> DroppedFrames {
         let mut lost = DroppedFrames::default();
-        while self.lane(class).held() > held_max || !self.has_room(config, class, len) {
+        while self.lane(class).held() > held_max || !self.has_capacity(config, class, len) {
             let Some(one) = self.lane_mut(class).drop_oldest() else { break };
             lost += one;
         }

@@ -228,7 +228,7 @@ impl SessionLanes {
     ///
     /// # Errors
     /// Same as [`Self::push_control`].
-    pub fn push_answer(&mut self, class: Class, answer: Bytes, now: Time) -> Result<(), ControlOverflow> {
+    pub fn push_response(&mut self, class: Class, answer: Bytes, now: Time) -> Result<(), ControlOverflow> {
         let frame = QueuedFrame::new(answer.clone()).pinned();
         if self.classes.lane(class).pinned_held() + frame.held() > self.config.lane_max(class) {
             return self.push_control(answer);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Account, Charge, Owner};
-use crate::limits::{READING_NAMES_WITHOUT_ROOM, READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
+use crate::limits::{READING_NAMES_WITHOUT_CAPACITY, READING_NODE_PARTS, READING_TENANT_PARTS, RELIABLE_WAIT_MS_MAX};
 use crate::time::Time;
 
 /// Answer to a session that asks for memory for a large message.
@@ -28,7 +28,7 @@ pub enum ReadGrant {
 /// memory, and half of a tenant's; the rest is for messages that wait to be sent.
 ///
 /// A name gets a further buffer only if that leaves as much free as its other buffers take. So it gets about half of
-/// the room, and its first message may have any size. Without room, [`READING_NAMES_WITHOUT_ROOM`] names of each tenant
+/// the room, and its first message may have any size. Without room, [`READING_NAMES_WITHOUT_CAPACITY`] names of each tenant
 /// may still read one message each.
 #[derive(Debug)]
 pub struct Reading {
@@ -77,8 +77,8 @@ impl Reading {
         let mut readers = self.account.readers.lock();
         let further_bytes = readers.held(self.owner).saturating_sub(self.held);
         let fits = self.free_after(bytes).is_some_and(|free_bytes| further_bytes <= free_bytes);
-        let needs_no_room = further_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_ROOM;
-        if !fits && !needs_no_room {
+        let needs_no_capacity = further_bytes == 0 && readers.others(self.owner) < READING_NAMES_WITHOUT_CAPACITY;
+        if !fits && !needs_no_capacity {
             return false;
         }
         readers.replace(self.owner, self.held, bytes);

@@ -53,8 +53,8 @@ impl<'s> Sessions<'s> {
     /// publisher.
     pub(super) fn needing_capacity(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
         let plain = self.plain().filter(move |target| !takes_from_store(self.takers, &target.session, &target.subs));
-        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
-        let members = self.members().filter(|sub| sub.needs_room());
+        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
+        let members = self.members().filter(|sub| sub.needs_capacity());
         plain.map(|target| &target.session).chain(members.map(|sub| sub.session()))
     }
 

@@ -34,12 +34,12 @@ pub(super) fn in_lanes(
     now: Time,
     batch: &mut Batch,
 ) -> Result<(), Full> {
-    if batch.have_room(sessions.needing_capacity(), message, now) {
+    if batch.all_have_capacity(sessions.needing_capacity(), message, now) {
         return Ok(());
     }
     // The frames in the batch count against the lanes, and the sessions cannot write them before they are pushed.
     batch.push(shared, now);
-    if batch.have_room(sessions.needing_capacity(), message, now) { Ok(()) } else { Err(Full) }
+    if batch.all_have_capacity(sessions.needing_capacity(), message, now) { Ok(()) } else { Err(Full) }
 }
 
 /// Checks that the windows towards the brokers have capacity for the message, or reserves a place among the deferred

@@ -220,9 +220,9 @@ fn deliver(
         let plain = sessions.iter().filter(|target| {
             !takes_from_store(takers, &target.session, &target.subs) || target.session.takes_live(now)
         });
-        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_room()));
-        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_room())?.session()));
-        if !batch.have_room(plain.map(|target| &target.session).chain(members_of), message, now) {
+        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
+        let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_capacity())?.session()));
+        if !batch.all_have_capacity(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
         local.takers = queue_arrived(shared, message, found, now)?;

@@ -79,7 +79,7 @@ fn end_late_publishes(shared: &Shared, now: Time) {
         let windows = shared.reliable.windows(tenant, now);
         let slowest = windows.iter().max_by_key(|(_, window)| window.oldest_micros);
         if let Some((_, window)) = slowest
-            && waiting.session.hears_of_cuts()
+            && waiting.session.wants_outage_notices()
             && let Some(tenant) = shared.tenants().by_key(tenant)
         {
             let missed = Missed::given_up(window.target, false).queued(composite.queued());
@@ -286,7 +286,9 @@ impl Retransmitter<'_> {
     /// Tells the publisher that waits for `receipt` of a broker that will not get its message.
     fn tell_given_up(&self, flow: &Flow, receipt: Receipt, missed: Missed) {
         let outgoing = flow.outgoing.lock();
-        let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.hears_of_cuts()) else { return };
+        let Some(waiting) = outgoing.waiter(receipt).filter(|waiting| waiting.session.wants_outage_notices()) else {
+            return;
+        };
         let is_granted = waiting.reported_targets.is_some();
         // The holder of a grant must not learn of the owner's subscribers.
         if is_granted && !missed.is_stream {

@@ -10,7 +10,7 @@ use glocal_wire::control::Control;
 use glocal_wire::data::{DataHead, DataKind, DataTemplate};
 use glocal_wire::ext::ExtBuilder;
 
-use super::{Delivery, Encoded, Encoder, Scratch, Template, append, push_answer};
+use super::{Delivery, Encoded, Encoder, Scratch, Template, append, push_response};
 use crate::limits::DELIVERY_SUBS_MAX;
 use crate::message::Message;
 
@@ -43,7 +43,7 @@ impl Encoder for Native {
     }
 
     fn answer(&self, session: &SessionHandle, answer: &Control) {
-        push_answer(session, |out| append(out, answer));
+        push_response(session, |out| append(out, answer));
     }
 
     fn no_responders(&self, _subject: &[u8]) -> Option<BytesMut> {

@@ -8,7 +8,7 @@ use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
 use glocal_wire::nats::{MsgTemplate, Refusal, encode_msg_into, encode_msg_prefix_into, no_responders_headers_into};
 
-use super::{Delivery, Encoded, Encoder, Scratch, Template, joined, push_answer};
+use super::{Delivery, Encoded, Encoder, Scratch, Template, joined, push_response};
 use crate::limits::SHARED_PAYLOAD_BYTES_MIN;
 
 /// Number of copies of one message for a NATS session after which the turn may end.
@@ -58,7 +58,7 @@ impl Encoder for Nats {
         if let Control::Denied(denied) = answer {
             let subject = denied.subject.as_bytes();
             let refusal = Refusal::Subscription { subject, queue: b"", reason: &denied.text };
-            push_answer(session, |out| refusal.encode_into(out));
+            push_response(session, |out| refusal.encode_into(out));
         }
     }
 

@@ -10,7 +10,7 @@
 //! | has missed a stream that may store it | never |
 //! | is in no stream | when all reachable brokers with subscribers have it |
 //!
-//! Two waits end after `MQTT_PATIENCE_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
+//! Two waits end after `MQTT_TIMEOUT_MS_MAX`, because a network partition would lead to an acknowledgement, too. One
 //! is the wait for the *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The
 //! other is the wait for other brokers, if this broker has a session store.
 //!

@@ -119,7 +119,7 @@ impl State {
                 if self.hand_on_queued(&record, arrival, now, effects) {
                     continue;
                 }
-                match self.check_room(&record) {
+                match self.check_capacity(&record) {
                     Ok(()) => self.outbox.hold(&record, arrival),
                     Err(reason) => self.count_lost(arrival.class, reason, 1),
                 }
@@ -128,7 +128,7 @@ impl State {
         }
     }
 
-    fn check_room(&self, record: &Record<'_>) -> Result<(), DropReason> {
+    fn check_capacity(&self, record: &Record<'_>) -> Result<(), DropReason> {
         let (messages, bytes) = self.outbox.backlog();
         let memory = self.client.tenant().memory();
         if !self.is_kept() {

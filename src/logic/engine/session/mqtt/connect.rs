@@ -143,7 +143,7 @@ impl MqttSession {
         let shared = Arc::clone(&self.identity.shared);
         let key = SessionKey::new(&self.identity.principal, client_id);
         let client = Client::open(&self.identity, tenant, Dialect::Mqtt, Class::Live, true, now);
-        client.handle().tell_of_cuts();
+        client.handle().enable_outage_notices();
         client.handle().set_client_id(client_id);
         let claim = if is_clean { TakeoverRequest::Clean } else { TakeoverRequest::Resume };
         let Err(number) = shared.devices.enter(&key, claim, client.handle(), self.parked_index) else {

@@ -142,7 +142,7 @@ pub(super) struct Outbox {
     unanswered_bytes: usize,
     /// Number of the last entries of `unanswered` that the current connection has not got.
     unsent: usize,
-    /// Memory that the tenant grants one holder, as of the last `set_room`; `None` before that. `usize::MAX` if there
+    /// Memory that the tenant grants one holder, as of the last `set_capacity`; `None` before that. `usize::MAX` if there
     /// is no shortage.
     room_bytes: Option<usize>,
     last_id: u16,
@@ -157,7 +157,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) const fn set_room(&mut self, bytes: usize) {
+    pub(super) const fn set_capacity(&mut self, bytes: usize) {
         self.room_bytes = Some(bytes);
     }
 

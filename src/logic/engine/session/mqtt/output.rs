@@ -44,13 +44,13 @@ struct TurnOutput<'t> {
 }
 
 impl TurnOutput<'_> {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.effects.replies.len() < self.end && !self.effects.batch.work.is_spent()
     }
 }
 
 impl State {
-    pub(super) fn poll_work(&self, cx: &Context<'_>, has_room: bool) -> Poll<()> {
+    pub(super) fn poll_work(&self, cx: &Context<'_>, has_capacity: bool) -> Poll<()> {
         let handle = self.handle();
         // Flags and notes are read under the lock of the inbox, so that the wake-up after a change is never missed.
         handle.inbox().poll_until(cx, |lanes| {
@@ -61,7 +61,7 @@ impl State {
                     (self.looks_at.is_none() && !lanes.is_empty())
                         || (self.deferred.is_none() && self.reading.is_due())
                         || !self.store.unrestored.is_empty()
-                        || (has_room && self.has_output(lanes))
+                        || (has_capacity && self.has_output(lanes))
                 }
             };
             handle.take_retry() || is_due || handle.has_notes()
@@ -109,9 +109,9 @@ impl State {
         if !matches!(self.phase, Phase::Connected) {
             return Ok(());
         }
-        let room_bytes_of_tenant = self.client.tenant().memory().room();
-        self.outbox.set_room(room_bytes_of_tenant);
-        self.reading.set_room(room_bytes_of_tenant);
+        let capacity_bytes_of_tenant = self.client.tenant().memory().room();
+        self.outbox.set_capacity(capacity_bytes_of_tenant);
+        self.reading.set_capacity(capacity_bytes_of_tenant);
         let mut turn = TurnOutput {
             end: effects.replies.len() + room_bytes,
             effects,
@@ -146,7 +146,7 @@ impl State {
 
     fn send_site_states(&mut self, turn: &mut TurnOutput<'_>) {
         while self.has_site_states()
-            && turn.has_room()
+            && turn.has_capacity()
             && self.outbox.is_open(&self.terms)
             && let Some(notification) = self.site_states.as_mut().and_then(|states| states.pop())
         {
@@ -200,7 +200,7 @@ impl State {
     /// Sends what an earlier connection has left unanswered, and then the messages that have waited. The rules may have
     /// changed since.
     fn send_held(&mut self, turn: &mut TurnOutput<'_>) {
-        while turn.has_room() && self.outbox.may_resend(&self.terms) {
+        while turn.has_capacity() && self.outbox.may_resend(&self.terms) {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let may_read = |name: &[u8]| may_read(&self.identity, name);
             if let Some((class, reason)) =
@@ -210,7 +210,7 @@ impl State {
             }
         }
         self.hold_older(turn);
-        while turn.has_room()
+        while turn.has_capacity()
             && self.outbox.is_open(&self.terms)
             && let Some(held) = self.outbox.take_held()
             && let Some(record) = held.record()
@@ -246,7 +246,7 @@ impl State {
         loop {
             let takes_reliable = self.outbox.is_open(&self.terms) && !self.outbox.has_backlog();
             // A note may be an earlier message of the same publisher, from the session store.
-            let is_due = || turn.has_room() && (self.store.attached.is_none() || !self.handle().has_notes());
+            let is_due = || turn.has_capacity() && (self.store.attached.is_none() || !self.handle().has_notes());
             let choose = |lanes: &SessionLanes| next_lane(lanes, takes_reliable).filter(|_| is_due());
             let (frame, arrival) = match self.pop_frame(choose, turn.now) {
                 Ok(popped) => popped,
@@ -315,7 +315,7 @@ impl State {
     fn send_offered(&mut self, is_left: bool, turn: &mut TurnOutput<'_>) {
         let Some(mut recent) = self.recent.take() else { return };
         while !is_left
-            && turn.has_room()
+            && turn.has_capacity()
             && self.outbox.is_open(&self.terms)
             && !self.outbox.has_backlog()
             && let Some(value) = recent.pop_due(turn.now)
@@ -353,7 +353,8 @@ impl State {
         let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
         let id = tag.id.to_be_bytes();
         let mut rest = &page[..];
-        while !rest.is_empty() && turn.has_room() && self.outbox.is_open(&self.terms) && !self.outbox.has_backlog() {
+        while !rest.is_empty() && turn.has_capacity() && self.outbox.is_open(&self.terms) && !self.outbox.has_backlog()
+        {
             turn.effects.batch.work.add(WORK_SESSION_COPY);
             let Some(Retained { name, headers, payload, age_seconds }) = Retained::take(&mut rest) else {
                 rest = &[];

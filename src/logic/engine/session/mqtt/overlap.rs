@@ -14,7 +14,7 @@ use glocal_core::mqtt::message::mark_of;
 use glocal_core::time::Time;
 
 use super::outbox::Arrival;
-use crate::limits::{MQTT_PATIENCE_MS_MAX, MQTT_REPEAT_MS_MAX};
+use crate::limits::{MQTT_REPEAT_MS_MAX, MQTT_TIMEOUT_MS_MAX};
 use crate::message::record::Record;
 
 /// Maximum number of messages that a session remembers after a takeover to detect their second copy, live or from the
@@ -58,7 +58,7 @@ impl Overlap {
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        self.is_running.then(|| self.until.plus_millis(MQTT_PATIENCE_MS_MAX))
+        self.is_running.then(|| self.until.plus_millis(MQTT_TIMEOUT_MS_MAX))
     }
 
     pub(super) fn held_bytes(&self) -> usize {

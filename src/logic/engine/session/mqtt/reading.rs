@@ -155,17 +155,17 @@ impl Reading {
         self.due.push_back(job);
     }
 
-    pub(super) fn set_room(&mut self, bytes: usize) {
+    pub(super) fn set_capacity(&mut self, bytes: usize) {
         self.room_bytes = bytes.min(MQTT_PAGES_BYTES_MAX);
     }
 
     /// Returns true if [`Self::request`] has work without waiting.
     pub(super) fn is_due(&self) -> bool {
-        let has_room = || {
+        let has_capacity = || {
             let expected = (self.asked.len() + 1) * self.expected_bytes.max(MQTT_PAGE_EXPECTED_BYTES_MIN);
             (self.asked.is_empty() && self.pages.is_empty()) || self.page_bytes + expected <= self.room_bytes
         };
-        !self.due.is_empty() && self.resumes_at.is_none() && has_room()
+        !self.due.is_empty() && self.resumes_at.is_none() && has_capacity()
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {

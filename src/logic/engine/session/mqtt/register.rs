@@ -107,10 +107,10 @@ impl State {
     ///
     /// One that the rules no longer allow stays in the store, which checks each of its messages.
     pub(super) fn restore_subscriptions(&mut self, now: Time, effects: &mut Effects) {
-        self.narrowing_room = MQTT_NARROWED_PACKET_MAX;
+        self.narrowing_capacity = MQTT_NARROWED_PACKET_MAX;
         for _ in 0..MQTT_FILTERS_MAX {
-            let has_room = self.narrowing_room > 2 * MQTT_NARROWED_MAX;
-            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop_if(|_| has_room) else {
+            let has_capacity = self.narrowing_capacity > 2 * MQTT_NARROWED_MAX;
+            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop_if(|_| has_capacity) else {
                 return;
             };
             effects.batch.work.add(WORK_SUBSCRIPTION);

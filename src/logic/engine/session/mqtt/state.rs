@@ -67,7 +67,7 @@ pub(super) struct State {
     pub(super) tags: BTreeMap<u32, (Tag, Arc<[RawFilter]>)>,
     pub(super) last_sid: u32,
     /// Number of parts to which filters may still be narrowed in this turn.
-    pub(super) narrowing_room: usize,
+    pub(super) narrowing_capacity: usize,
     /// Present once the session has had a shared subscription.
     pub(super) leaving: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
@@ -210,7 +210,7 @@ impl State {
             subscriptions: BTreeMap::new(),
             tags: BTreeMap::new(),
             last_sid: 0,
-            narrowing_room: 0,
+            narrowing_capacity: 0,
             leaving: None,
             paid_filters: 0,
             deferred: None,

@@ -60,7 +60,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<(), MqttEnd> {
         let mut answer = Deferred { is_subscribe: true, id, ..Deferred::default() };
-        self.narrowing_room = MQTT_NARROWED_PACKET_MAX;
+        self.narrowing_capacity = MQTT_NARROWED_PACKET_MAX;
         for (text, mut options) in filters {
             if self.terms.is_bridge {
                 options = Options { no_local: true, retain_as_published: true, ..options };
@@ -176,7 +176,7 @@ impl State {
             other => return other,
         }
         let section = self.client.tenant().section();
-        let parts = parts_of(filter, &section, &self.identity.principal, &mut self.narrowing_room)?;
+        let parts = parts_of(filter, &section, &self.identity.principal, &mut self.narrowing_capacity)?;
         effects.batch.work.add_many(parts.len(), WORK_SUBSCRIPTION);
         for part in &parts {
             // A deny rule can cover a part.

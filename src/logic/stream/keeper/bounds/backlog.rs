@@ -229,8 +229,8 @@ impl Keeper {
         if !is_known {
             self.update_backlogs();
         }
-        let has_room = is_known || self.backlogs.writer_count() < BACKLOG_WRITERS_MAX;
-        let account = if has_room { writer } else { AccountId::NOBODY };
+        let has_capacity = is_known || self.backlogs.writer_count() < BACKLOG_WRITERS_MAX;
+        let account = if has_capacity { writer } else { AccountId::NOBODY };
         let capacity_bytes = self.capacity_bytes();
         let period = self.clock.ns / RESERVE_PERIOD_NS;
         let log = self.backlogs.logs.entry(id).or_insert_with(|| Log { period, ..Log::default() });

@@ -184,7 +184,7 @@ impl Keeper {
         // The marker takes the place of its message, but can be larger.
         let credit_bytes = DEAD_LETTER_RESERVE_BYTES + entry.bytes;
         let allowance = Allowance { replaces_message: true, is_rollup: true, ..Allowance::credit(credit_bytes) };
-        let has_room = match self.check_room(stream, marker.message(), allowance) {
+        let has_capacity = match self.check_capacity(stream, marker.message(), allowance) {
             Ok(()) => true,
             Err(StepError::Refused(_)) => false,
             Err(missing) => return Err(missing),
@@ -193,7 +193,7 @@ impl Keeper {
         // The step must not miss the block of the marker after the removal.
         self.cache.block(stream, self.state(stream)?.last)?;
         self.remove_by(stream, entry.seq, DeletedBy::Retention)?;
-        if has_room {
+        if has_capacity {
             self.append_expiring(&marker, Entry::default(), Some(Ttl::Seconds(seconds)))?;
         } else {
             self.lost.refused += 1;

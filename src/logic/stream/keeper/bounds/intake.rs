@@ -12,7 +12,7 @@ use crate::rows::Stored;
 impl Keeper {
     /// Notes a publish that has found no room.
     #[cold]
-    pub(in crate::keeper) fn note_without_room(&mut self, id: StreamId, message: &Stored) {
+    pub(in crate::keeper) fn note_without_capacity(&mut self, id: StreamId, message: &Stored) {
         if let Some(stream) = self.catalog.streams.get_mut(&id) {
             stream.last_refused = Some(Box::new((Shape::of(message), stream.state.last)));
         }
@@ -20,7 +20,7 @@ impl Keeper {
 
     /// Returns the reason for which a stream would now refuse its last publish again. If that one was stored, it tries
     /// the smallest message.
-    pub(in crate::keeper) fn refusal_for_room(&self, id: StreamId) -> Option<String> {
+    pub(in crate::keeper) fn refusal_for_capacity(&self, id: StreamId) -> Option<String> {
         let stream = self.catalog.stream(id).ok().filter(|stream| !stream.subjects().is_empty())?;
         let smallest = Shape { subject: "".into(), bytes: 1, content_bytes: 0 };
         let refused = stream.last_refused.as_deref().filter(|(_, last)| *last == stream.state.last);

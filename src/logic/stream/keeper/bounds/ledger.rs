@@ -89,8 +89,8 @@ impl AccountId {
     }
 
     /// Returns the account of an operation's sender. All clients of another tenant have one account.
-    pub(in crate::keeper) fn of_sender(rights: &dyn Permissions) -> Self {
-        Self::of(rights.author().name())
+    pub(in crate::keeper) fn of_sender(permissions: &dyn Permissions) -> Self {
+        Self::of(permissions.author().name())
     }
 }
 

@@ -83,8 +83,8 @@ impl Refusals {
 impl Keeper {
     /// Notes that a stream, the quota or the disk has no room for a message of this size.
     #[cold]
-    pub(in crate::keeper) fn note_no_room(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
-        let Some(room) = room_of(error) else { return };
+    pub(in crate::keeper) fn note_no_capacity(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
+        let Some(room) = capacity_of(error) else { return };
         // As in the ledger, no share is larger than half of a limit.
         let is_within_share =
             room == StoreResource::Disk || (room == StoreResource::Quota && bytes <= self.quota.bytes / 2);
@@ -116,7 +116,7 @@ impl Keeper {
 
     /// Notes the error of a refused operation, unless its check has done so.
     pub(in crate::keeper) fn note_error(&mut self, error: &ApiError) {
-        let Some(room) = room_of(error).filter(|_| self.refusals.noted.is_none()) else { return };
+        let Some(room) = capacity_of(error).filter(|_| self.refusals.noted.is_none()) else { return };
         let (room, is_within_share) = match room {
             StoreResource::Disk if self.is_full => (room, true),
             // The request has asked for more than the tenant may have, such as a stream above the quota.
@@ -130,10 +130,10 @@ impl Keeper {
     #[inline]
     pub(in crate::keeper) fn note_refused_client(&mut self, operation: &Operation) {
         let Some(cause) = self.refusals.noted.take() else { return };
-        let name = operation.rights.author().name();
+        let name = operation.permissions.author().name();
         if let Some(record) = self.refusals.records.get_mut(&cause)
             && !name.is_empty()
-            && !operation.rights.comes_from_store()
+            && !operation.permissions.comes_from_store()
         {
             record.clients.note(fnv1a(name.bytes()), || name.to_owned(), self.now);
         }
@@ -171,7 +171,7 @@ impl Keeper {
 
     /// Returns true if the quota has no room for a usual message. A stream that deletes its oldest messages still takes
     /// new ones then, and so does the reserve of a site's modest writers. With these, only a refusal tells.
-    pub(in crate::keeper) fn is_out_of_room(&self) -> bool {
+    pub(in crate::keeper) fn is_out_of_capacity(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
         let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);
         let has_reserve = self.refusals.records.keys().any(|cause| cause.room == StoreResource::Backlog);
@@ -185,6 +185,6 @@ impl Keeper {
     }
 }
 
-fn room_of(error: &ApiError) -> Option<StoreResource> {
+fn capacity_of(error: &ApiError) -> Option<StoreResource> {
     StoreResource::of_error(ErrorKind::of(error.code, error.err_code)?)
 }

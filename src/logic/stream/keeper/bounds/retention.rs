@@ -259,7 +259,7 @@ impl Keeper {
         let messages = done!(self.purge_step(name, &request)?);
         // Clients of buckets often purge subjects that have no messages.
         if messages > 0 || request.filter.is_empty() {
-            self.note_removal(name, RemovalKind::Purge { filter: request.filter, messages }, &*operation.rights);
+            self.note_removal(name, RemovalKind::Purge { filter: request.filter, messages }, &*operation.permissions);
         }
         Ok(Progress::Done(json!({ "success": true, "purged": messages })))
     }

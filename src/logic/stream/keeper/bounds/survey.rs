@@ -24,7 +24,7 @@ pub struct Storage {
     /// Size of the queues of MQTT sessions, which also counts for the quota.
     pub queued_bytes: u64,
     /// True if the quota has no room for a usual message.
-    pub is_out_of_room: bool,
+    pub is_out_of_capacity: bool,
     /// True if a log has lately deleted messages for the quota, before it has reached its own limit.
     pub is_rolling: bool,
     /// Number of streams.
@@ -175,11 +175,11 @@ impl Keeper {
     pub(crate) fn survey(&mut self, now: Now) -> (Storage, Vec<Queue>) {
         let clock_ns = self.clock.ns_at(now.time).max(now.unix_ns);
         let Totals { bytes, streams, consumers, .. } = self.add_to(Totals::default());
-        let (queued_bytes, is_out_of_room) = (self.queued_bytes(), self.is_out_of_room());
+        let (queued_bytes, is_out_of_capacity) = (self.queued_bytes(), self.is_out_of_capacity());
         let mut storage = Storage {
             bytes,
             queued_bytes,
-            is_out_of_room,
+            is_out_of_capacity,
             is_rolling: self.rolled.is_recent(now.time),
             streams,
             consumers,
@@ -245,8 +245,8 @@ impl Consumer {
         let is_brief = self.retried_at.is_some_and(|at| end < at.plus_millis(QUEUE_STUCK_MS));
         // Held messages, and those above `max_ack_pending`, wait for these tries.
         let has_new = self.position.pending > 0 || !self.chosen.sequences.is_empty();
-        let has_room = (self.phases.waiting.len() as u64) < self.row.config.max_ack_pending.unsigned_abs();
-        let has_work = (has_new && has_room) || !self.phases.due.is_empty();
+        let has_capacity = (self.phases.waiting.len() as u64) < self.row.config.max_ack_pending.unsigned_abs();
+        let has_work = (has_new && has_capacity) || !self.phases.due.is_empty();
         is_planned && !is_brief && !has_work
     }
 

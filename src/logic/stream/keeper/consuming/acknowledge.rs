@@ -105,7 +105,7 @@ impl Consumers<'_> {
     /// acknowledgements from clients here.
     pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let now = self.now();
-        if !operation.rights.is_own() {
+        if !operation.permissions.is_own() {
             return Ok(Progress::Done(()));
         }
         let asks_for_fence =

@@ -66,7 +66,7 @@ impl Consumers<'_> {
         let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
 
         // Letters may exceed the quota a little, so that a full tenant can still get rid of failed messages.
-        self.check_room_of_moved(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
+        self.check_capacity_of_moved(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
         self.append(&letter, Entry::default())?;
         self.note_moved(letter.stream());
         self.finish(id, seq)
@@ -115,7 +115,7 @@ impl Consumers<'_> {
             _ => return self.end_redrive().map(Progress::Done),
         };
 
-        match self.redrive_letter(stream, seq, &*operation.rights) {
+        match self.redrive_letter(stream, seq, &*operation.permissions) {
             Ok(progress) => done!(progress),
             Err(StepError::Refused(error)) => _ = self.redrive().refusal.get_or_insert(error),
             Err(missing) => return Err(missing),
@@ -124,9 +124,14 @@ impl Consumers<'_> {
         Ok(Progress::More)
     }
 
-    fn redrive_letter(&mut self, stream: StreamId, seq: u64, rights: &dyn Permissions) -> Result<Progress, StepError> {
+    fn redrive_letter(
+        &mut self,
+        stream: StreamId,
+        seq: u64,
+        permissions: &dyn Permissions,
+    ) -> Result<Progress, StepError> {
         let letter = self.message(stream, seq, READ_AHEAD)?;
-        let admission = match self.admit_redriven(stream, seq, letter, rights) {
+        let admission = match self.admit_redriven(stream, seq, letter, permissions) {
             Ok(Some(admission)) => admission,
             Ok(None) => return Ok(Progress::Done(())),
             Err(Stop::Refused(error)) => return Err(error.into()),
@@ -136,7 +141,7 @@ impl Consumers<'_> {
         // The limits of the target must see the effects of the letter before this one.
         done!(self.settle(target)?);
         // The message is smaller than its letter, so the quota does not apply.
-        self.check_room_of_moved(target, admission.message(), Allowance::credit(u64::MAX))?;
+        self.check_capacity_of_moved(target, admission.message(), Allowance::credit(u64::MAX))?;
         self.prepare_removal(stream, seq)?;
         self.append(&admission, Entry::default())?;
         self.note_moved(target);

@@ -79,7 +79,7 @@ impl Consumers<'_> {
         operation: &Operation,
     ) -> Result<(), StepError> {
         let Some(value) = raw_value(&operation.headers, NOTE_HEADER) else { return Ok(()) };
-        let Ok(id) = self.find_consumer(stream, name, &*operation.rights) else { return Ok(()) };
+        let Ok(id) = self.find_consumer(stream, name, &*operation.permissions) else { return Ok(()) };
         if self.check_reader(id, operation).is_err() {
             return Ok(());
         }
@@ -202,7 +202,7 @@ impl Consumer {
         let backlog = self.pending() + self.unacknowledged();
         let has_tried_all = self.pending() == 0;
         let is_paused = self.row.config.pause_ns() > clock_ns;
-        let patience_ms = STALLED_MS.max(self.row.config.lease_ns(1) / 1_000_000);
+        let timeout_ms = STALLED_MS.max(self.row.config.lease_ns(1) / 1_000_000);
 
         let forwarding = self.forwarding.get_or_insert_default();
         forwarding.waiting_since = (backlog > 0 && !is_paused).then(|| forwarding.waiting_since.unwrap_or(now));
@@ -211,7 +211,7 @@ impl Consumer {
         let may_be_bad_payloads = is_retrying && has_tried_all && backlog <= REFUSED_MESSAGES_MAX;
         Some(ForwardReport {
             waiting_ms,
-            is_stalled: waiting_ms >= patience_ms && !may_be_bad_payloads,
+            is_stalled: waiting_ms >= timeout_ms && !may_be_bad_payloads,
             note: forwarding.note.filter(|(_, expiry)| now < *expiry).map(|(note, _)| note),
             missed: row.recently_missed(clock_ns),
             missed_idle_ms: row.missed_idle_ms(clock_ns),

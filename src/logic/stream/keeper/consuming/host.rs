@@ -87,14 +87,14 @@ impl Consumers<'_> {
         fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value;
 
         // The gate.
-        fn find_consumer(&self, stream: &str, name: &str, rights: &dyn Permissions) -> Result<ConsumerId, ApiError>;
+        fn find_consumer(&self, stream: &str, name: &str, permissions: &dyn Permissions) -> Result<ConsumerId, ApiError>;
         fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Locked, StepError>;
         fn release_to_worker(&mut self, id: ConsumerId, message: Locked, bytes: u64, is_repeat: bool)
             -> Result<Option<Stored>, ApiError>;
         fn release_to_listener(&mut self, delivery: &Answer, pull: &Pull, bytes: u64) -> Option<Answer>;
         fn admit_letter(&mut self, id: ConsumerId, message: Locked, facts: &[(&str, &str)], stays: bool)
             -> Result<Admission, ApiError>;
-        fn admit_redriven(&mut self, from: StreamId, seq: u64, letter: Locked, rights: &dyn Permissions)
+        fn admit_redriven(&mut self, from: StreamId, seq: u64, letter: Locked, permissions: &dyn Permissions)
             -> Result<Option<Admission>, Stop>;
 
         // Reading a stream.
@@ -105,7 +105,7 @@ impl Consumers<'_> {
         fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError>;
 
         // Storing dead letters, and returning them.
-        fn check_room_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
+        fn check_capacity_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
             -> Result<(), StepError>;
         fn append(&mut self, admission: &Admission, marks: Entry) -> Result<u64, StepError>;
         fn note_moved(&mut self, stream: StreamId);

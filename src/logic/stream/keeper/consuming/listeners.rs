@@ -48,7 +48,7 @@ impl ListenerKey {
 }
 
 struct Listener {
-    rights: Arc<dyn Permissions>,
+    permissions: Arc<dyn Permissions>,
     window_bytes: Option<u64>,
     /// Time at which the listener is forgotten, unless its broker repeats the notice.
     ends_at: Time,
@@ -137,8 +137,8 @@ impl Consumers<'_> {
         }
         let ends_at = self.now().plus_millis(LISTENER_SILENT_MS_MAX);
         let window_bytes = window_bytes(operation);
-        let rights = Arc::clone(&operation.rights);
-        let new = Listener { rights, window_bytes, ends_at, is_bound: false, is_told: false };
+        let permissions = Arc::clone(&operation.permissions);
+        let new = Listener { permissions, window_bytes, ends_at, is_bound: false, is_told: false };
         let Parts { agenda, listeners, .. } = self.parts();
         let listener = listeners.all.entry(key.clone()).or_insert(new);
         listener.ends_at = ends_at;
@@ -204,7 +204,7 @@ impl Consumers<'_> {
     fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
         let now = self.now();
         let Some(listener) = self.listeners().all.get(key) else { return };
-        let pull = Pull::endless(key.address(), Arc::clone(&listener.rights), listener.window_bytes);
+        let pull = Pull::endless(key.address(), Arc::clone(&listener.permissions), listener.window_bytes);
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let bound = consumer.pulls.queue.len();
         let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
@@ -213,7 +213,7 @@ impl Consumers<'_> {
             self.count_refused_request();
             return self.note_refused(key, None);
         }
-        if self.check_rights(id, &*pull.rights).is_err() {
+        if self.check_permissions(id, &*pull.permissions).is_err() {
             return self.note_refused(key, Some(Answer::status(key.address(), StatusLine::PermissionDenied.line())));
         }
 

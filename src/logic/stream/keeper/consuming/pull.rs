@@ -57,7 +57,7 @@ pub(in crate::keeper) struct Pulls {
 pub(in crate::keeper) struct Pull {
     pub(in crate::keeper) to: Address,
     /// Rights of the requester. They are checked for each message, because rules and filters can change meanwhile.
-    pub(in crate::keeper) rights: Arc<dyn Permissions>,
+    pub(in crate::keeper) permissions: Arc<dyn Permissions>,
     /// Number of messages that are still wanted.
     pub(in crate::keeper) messages: u64,
     /// Size in bytes that is still wanted.
@@ -99,7 +99,7 @@ impl Consumers<'_> {
         operation: &Operation,
     ) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return self.take_forward_note(stream, consumer, operation) };
-        let refusal = match self.find_consumer(stream, consumer, &*operation.rights) {
+        let refusal = match self.find_consumer(stream, consumer, &*operation.permissions) {
             Ok(id) if check_api_level(operation).is_ok() => return self.pull(id, operation, &operation.payload),
             Ok(_) => Answer::status(to, StatusLine::ApiLevel.line()),
             Err(_) => Answer::no_responders(to, &operation.subject),
@@ -155,7 +155,7 @@ impl Consumers<'_> {
 
         let pull = Pull {
             to,
-            rights: Arc::clone(&operation.rights),
+            permissions: Arc::clone(&operation.permissions),
             messages: positive(request.batch).unwrap_or(1),
             bytes: positive(request.max_bytes),
             window_bytes: window_bytes(operation),
@@ -179,17 +179,21 @@ impl Consumers<'_> {
 
     /// Checks that the sender may read all messages of a consumer.
     pub(in crate::keeper) fn check_reader(&mut self, id: ConsumerId, operation: &Operation) -> Result<(), ApiError> {
-        self.check_rights(id, &*operation.rights)
+        self.check_permissions(id, &*operation.permissions)
     }
 
     /// Checks that an agent may read all messages of a consumer.
-    pub(in crate::keeper) fn check_rights(&mut self, id: ConsumerId, rights: &dyn Permissions) -> Result<(), ApiError> {
+    pub(in crate::keeper) fn check_permissions(
+        &mut self,
+        id: ConsumerId,
+        permissions: &dyn Permissions,
+    ) -> Result<(), ApiError> {
         let Parts { catalog, cache, .. } = self.parts();
         let stream = catalog.stream(id.stream)?;
         let consumer = catalog.consumer(id)?;
         let filters = if consumer.filters.is_empty() { stream.read_filters() } else { &consumer.filters };
         cache.visit(4 * filters.len());
-        check_filters_in(stream, rights, filters)
+        check_filters_in(stream, permissions, filters)
     }
 }
 
@@ -343,10 +347,14 @@ impl Pulls {
 
 impl Pull {
     /// Returns the pull of a listener.
-    pub(in crate::keeper) fn endless(to: Address, rights: Arc<dyn Permissions>, window_bytes: Option<u64>) -> Self {
+    pub(in crate::keeper) fn endless(
+        to: Address,
+        permissions: Arc<dyn Permissions>,
+        window_bytes: Option<u64>,
+    ) -> Self {
         Self {
             to,
-            rights,
+            permissions,
             messages: u64::MAX,
             bytes: None,
             window_bytes,

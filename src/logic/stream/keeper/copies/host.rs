@@ -154,8 +154,8 @@ impl Copies<'_> {
             -> Result<Progress<Pending>, StepError>;
 
         // Storing messages.
-        fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError>;
-        fn lack_of_room(&mut self, stream: StreamId, shape: &Shape, allowance: Allowance)
+        fn settle_for_capacity(&mut self, stream: StreamId) -> Result<Progress, StepError>;
+        fn capacity_error(&mut self, stream: StreamId, shape: &Shape, allowance: Allowance)
             -> Result<Option<ApiError>, StepError>;
         fn add_copied_counter(&mut self, stream: StreamId, message: &mut Stored, origin: &str, subject_at_origin: &str)
             -> Result<Progress<bool>, StepError>;
@@ -185,16 +185,16 @@ impl Copies<'_> {
 
         // Quarantines.
         fn await_quarantine_turn(&mut self, id: SourceId, message: &Stored) -> Result<QuarantineTurn, Stop>;
-        fn admit_released(&mut self, stream: StreamId, subject: Arc<str>, message: Locked, rights: &dyn Permissions)
+        fn admit_released(&mut self, stream: StreamId, subject: Arc<str>, message: Locked, permissions: &dyn Permissions)
             -> Result<Admission, Stop>;
-        fn release_to_request(&mut self, message: Locked, rights: &dyn Permissions) -> Result<Stored, ApiError>;
+        fn release_to_request(&mut self, message: Locked, permissions: &dyn Permissions) -> Result<Stored, ApiError>;
         fn put_new_stream(&mut self, row: StreamRow, filters: Vec<RawFilter>) -> Result<StreamId, ApiError>;
         fn rolls(&self, stream: &Stream) -> bool;
         fn settle(&mut self, stream: StreamId) -> Result<Progress, StepError>;
-        fn check_room_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
+        fn check_capacity_of_moved(&mut self, stream: StreamId, message: &Stored, allowance: Allowance)
             -> Result<(), StepError>;
         fn prepare_removal(&mut self, stream: StreamId, seq: u64) -> Result<Option<Entry>, StepError>;
-        fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Permissions);
+        fn note_removal(&mut self, stream: &str, kind: RemovalKind, permissions: &dyn Permissions);
         fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError>;
         fn page_bytes(&self) -> usize;
 

@@ -47,7 +47,7 @@ impl Copies<'_> {
         let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
         let shape = Shape::of_copied(admission.message(), &message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
-        if let Some(error) = self.lack_of_room(stream, &shape, allowance)? {
+        if let Some(error) = self.capacity_error(stream, &shape, allowance)? {
             return Ok(Outcome::Full(shape, error));
         }
 

@@ -15,7 +15,7 @@
 //! | `send` | fills and sends batches |
 //! | `origin_state` | tells the copy the origin's clock and lives, and what a restore has left |
 //! | `deletions` | notes and reports deletions for the mirror of a bucket |
-//! | `rights` | checks the agent for which a copy acts |
+//! | `permissions` | checks the agent for which a copy acts |
 
 use std::sync::Arc;
 
@@ -64,7 +64,7 @@ struct AuthorisedRequest<'a> {
 impl Copies<'_> {
     /// Handles the request of a copy for the stream `origin`.
     pub(in crate::keeper) fn serve_copy(&mut self, origin: &str, operation: &Operation) -> Result<Progress, StepError> {
-        if !operation.rights.is_store() {
+        if !operation.permissions.is_store() {
             return Err(ApiError::not_permitted().into());
         }
         if is_peer_request(&operation.payload) {
@@ -74,7 +74,7 @@ impl Copies<'_> {
             return self.serve_definition(origin, operation);
         }
         let request = Request::decode(&operation.payload).ok_or_else(unreadable)?;
-        let warrant = self.warrant(origin, &request, &*operation.rights)?;
+        let warrant = self.warrant(origin, &request, &*operation.permissions)?;
         if request.want == RequestPurpose::Claim {
             return self.judge_claim(&request, operation);
         }
@@ -95,7 +95,7 @@ impl Copies<'_> {
             return Err(self.missing_origin(origin).into());
         };
         let filters = ConsumerConfig::parse_filters(&request.filters)?;
-        let creator = Arc::new(Creator::of(&request, &operation.rights)?);
+        let creator = Arc::new(Creator::of(&request, &operation.permissions)?);
         let asked = AuthorisedRequest {
             request: &request,
             stream,
@@ -108,7 +108,7 @@ impl Copies<'_> {
         if let RequestPurpose::Purge { keep } = request.want {
             return self.purge_for_mirror(existing, &asked, keep, operation);
         }
-        self.creator_rights(stream, &name, &filters, &creator)?;
+        self.creator_permissions(stream, &name, &filters, &creator)?;
         if existing.is_some_and(|id| !self.catalog().is_of_copy(id)) {
             return Err(ApiError::consumer_name_in_use().into());
         }
@@ -137,7 +137,7 @@ impl Copies<'_> {
         operation: &Operation,
     ) -> Result<Progress, StepError> {
         let name = self.catalog().stream(asked.stream)?.row.config.name.clone();
-        let rights = self.purger_rights(&name, asked.creator)?;
+        let permissions = self.purger_permissions(&name, asked.creator)?;
         self.view().check_not_bucket_mirror(asked.stream)?;
         let ([subject], Some(position), Mode::Bucket) = (asked.filters, &asked.request.position, asked.request.mode)
         else {
@@ -153,7 +153,7 @@ impl Copies<'_> {
         }
 
         let payload = json!({ "filter": subject.as_str(), "keep": keep }).to_string().into();
-        let result = done!(self.purge(&name, &Operation { payload, rights, ..operation.clone() })?);
+        let result = done!(self.purge(&name, &Operation { payload, permissions, ..operation.clone() })?);
         self.send(Answer::plain(asked.to.clone(), result.to_string()));
         Ok(Progress::Done(()))
     }

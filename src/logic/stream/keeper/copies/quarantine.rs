@@ -63,7 +63,7 @@ impl Copies<'_> {
         };
         // One scan finds the used capacity, and a second one the quarantine.
         self.visit(2 * self.catalog().quarantined.len());
-        self.check_quarantine_room(&wanted, message.size())?;
+        self.check_quarantine_capacity(&wanted, message.size())?;
         let turn = match self.await_quarantine_turn(id, &message) {
             Ok(turn) => turn,
             Err(stop) => return stop.into_outcome(),
@@ -73,7 +73,7 @@ impl Copies<'_> {
         Ok(Outcome::Quarantined)
     }
 
-    fn check_quarantine_room(&self, wanted: &Quarantine, bytes: u64) -> Result<(), ApiError> {
+    fn check_quarantine_capacity(&self, wanted: &Quarantine, bytes: u64) -> Result<(), ApiError> {
         let stream = self.catalog().stream(StreamId(wanted.stream))?;
         let (mut own_bytes, mut site_bytes, mut all_bytes) = (bytes, bytes, bytes);
         for (_, held, state) in self.catalog().quarantines() {

@@ -54,17 +54,17 @@ impl Keeper {
         &mut self,
         name: &str,
         subjects: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         self.cache.visit(8 * subjects.len());
         for subject in subjects {
             check_unreserved(subject)?;
-            if !rights.may_read(subject) {
+            if !permissions.may_read(subject) {
                 let reason = format!("permission denied: a stream needs the right to read its subject '{subject}'");
                 return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
             }
         }
-        if self.site().is_none() || subjects.is_empty() || may_request(rights, "UPDATE", "*") {
+        if self.site().is_none() || subjects.is_empty() || may_request(permissions, "UPDATE", "*") {
             return Ok(Progress::Done(()));
         }
 
@@ -72,7 +72,7 @@ impl Keeper {
         let is_cut_off = self.sources.unreachable.contains(SiteName::HOME);
         match &self.job().claim {
             Claim::Decided(verdict) => Ok(Progress::Done(verdict.clone()?)),
-            Claim::Unasked if !is_cut_off => self.ask_home(name, subjects, rights),
+            Claim::Unasked if !is_cut_off => self.ask_home(name, subjects, permissions),
             &Claim::Asked { until, .. } if until > now && !is_cut_off => self.pause_until(until),
             Claim::Unasked | Claim::Asked { .. } | Claim::Unanswered => self.judge_alone(subjects),
         }
@@ -82,7 +82,7 @@ impl Keeper {
         &mut self,
         name: &str,
         subjects: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let number = self.copies().next_request_number();
         let request = Request {
@@ -90,7 +90,7 @@ impl Keeper {
             store: self.store_name().to_owned(),
             stream: name.to_owned(),
             number,
-            creator: name_of(rights).to_owned(),
+            creator: name_of(permissions).to_owned(),
             filters: subjects.iter().map(ToString::to_string).collect(),
             ..Request::default()
         };
@@ -144,7 +144,7 @@ impl Keeper {
         claim: &Request,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        let agent = operation.rights.of_agent(&claim.creator).ok_or_else(ApiError::not_permitted)?;
+        let agent = operation.permissions.of_agent(&claim.creator).ok_or_else(ApiError::not_permitted)?;
         let index = self.job().state::<ClaimCheck>().passed;
         let Some(text) = claim.filters.get(index) else {
             self.answer(operation, GRANTED.into());
@@ -168,12 +168,15 @@ impl Keeper {
 
 /// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the
 /// others.
-pub(in crate::keeper) fn check_direct_mirror(config: &StreamConfig, rights: &dyn Permissions) -> Result<(), ApiError> {
+pub(in crate::keeper) fn check_direct_mirror(
+    config: &StreamConfig,
+    permissions: &dyn Permissions,
+) -> Result<(), ApiError> {
     let Some(origin) = config.mirror.as_ref().filter(|_| config.mirror_direct) else { return Ok(()) };
     let all = origin.bucket_subjects();
     let is_whole =
         |rule: &Transform| rule.from.as_str() == ">" || all.as_ref().is_some_and(|all| rule.from.covers(all));
-    if origin.transforms()?.iter().any(is_whole) || may_request(rights, "UPDATE", &origin.name) {
+    if origin.transforms()?.iter().any(is_whole) || may_request(permissions, "UPDATE", &origin.name) {
         return Ok(());
     }
     let reason =

@@ -31,7 +31,7 @@ impl Keeper {
         let origins = transform.origins(stored).into_iter().chain(direct);
         let mut names =
             origins.flat_map(|names| stream.subjects().iter().filter_map(move |subject| common(&names, subject)));
-        Ok(names.any(|names| names.as_str() != publish.name() && !publish.rights().writes_all(&names)))
+        Ok(names.any(|names| names.as_str() != publish.name() && !publish.permissions().writes_all(&names)))
     }
 
     /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right` is the

@@ -28,7 +28,7 @@ impl Keeper {
     pub(in crate::keeper) fn adopt_letters(
         &mut self,
         id: ConsumerId,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
         is_changed: bool,
     ) -> Result<(), ApiError> {
         let row = &self.catalog.consumer(id)?.row;
@@ -36,11 +36,11 @@ impl Keeper {
         let subject = row.config.dead_letter();
         let may_write =
             |agent: &Arc<dyn Permissions>| subject.is_some_and(|subject| check_write(&**agent, subject).is_ok());
-        let agent = subject.map(|_| Box::from(name_of(rights)));
+        let agent = subject.map(|_| Box::from(name_of(permissions)));
         if row.letters_by == agent {
             return Ok(());
         }
-        if former.filter(may_write).is_some_and(|former| self.consumers().check_rights(id, &*former).is_ok()) {
+        if former.filter(may_write).is_some_and(|former| self.consumers().check_permissions(id, &*former).is_ok()) {
             return Ok(());
         }
         let consumer = self.catalog.consumer_mut(id)?;
@@ -101,7 +101,7 @@ impl Keeper {
         from: StreamId,
         seq: u64,
         Locked(letter): Locked,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Option<Admission>, Stop> {
         let row = &self.catalog.stream(from)?.row;
         // Another server has let any client write these headers.
@@ -114,12 +114,12 @@ impl Keeper {
             return Ok(None);
         };
         let named = facts.text(Header::DeadStream).and_then(|name| self.catalog.stream_id(name).ok());
-        let direct = named.filter(|named| self.takes_back(*named, subject, from, rights));
+        let direct = named.filter(|named| self.takes_back(*named, subject, from, permissions));
         let Some(stream) = direct.or_else(|| self.stream_of_publish(subject)).filter(|stream| *stream != from) else {
             return Ok(None);
         };
-        check_subject(rights, &letter.subject)?;
-        check_move(rights, subject, &letter.headers)?;
+        check_subject(permissions, &letter.subject)?;
+        check_move(permissions, subject, &letter.headers)?;
 
         let mut subject = Arc::from(subject);
         let headers = if named != Some(stream) {
@@ -132,13 +132,13 @@ impl Keeper {
             headers::of_letter(&headers::of_opened(&letter.headers), &[])
         };
         let message = Stored { subject, ns: self.clock.ns, headers, payload: letter.payload.clone() };
-        let message = self.with_writer(stream, message, rights)?;
+        let message = self.with_writer(stream, message, permissions)?;
         let payment = self.await_turn(Work::Failure, Owner::LongRequests, stream, message.size())?;
         Ok(Some(Admission::new(stream, message, payment)))
     }
 
     /// Returns true if a stream takes a letter back although no publish to `subject` would bring it there as it is.
-    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, rights: &dyn Permissions) -> bool {
+    fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, permissions: &dyn Permissions) -> bool {
         let Ok(stream) = self.catalog.stream(id) else { return false };
         let config = &stream.row.config;
         let has_sources = config.is_copy() && config.mirror.is_none();
@@ -154,7 +154,7 @@ impl Keeper {
             let target = consumer.row.config.dead_letter().and_then(literal);
             target.is_some_and(|target| self.catalog.look_up(target).stream == Some(from))
         });
-        sends_letters || may_request(rights, "UPDATE", &config.name)
+        sends_letters || may_request(permissions, "UPDATE", &config.name)
     }
 
     /// Returns the stream that would store a client's publish, if the store may move messages there.

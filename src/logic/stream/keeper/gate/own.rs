@@ -26,10 +26,10 @@ impl Keeper {
         &self,
         stream: &str,
         name: &str,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<ConsumerId, ApiError> {
         let id = self.catalog.consumer_id(stream, name)?;
-        let is_hidden = self.is_watcher(stream, name, rights) && !self.has_made(id, rights);
+        let is_hidden = self.is_watcher(stream, name, permissions) && !self.has_made(id, permissions);
         if is_hidden { Err(ErrorKind::ConsumerNotFound.into()) } else { Ok(id) }
     }
 
@@ -40,10 +40,10 @@ impl Keeper {
         stream: &str,
         config: &ConsumerConfig,
         old: Option<ConsumerId>,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
-        let is_own = !config.is_durable() && old.is_none_or(|old| self.has_made(old, rights));
-        if is_own || !self.is_watcher(stream, &config.name, rights) {
+        let is_own = !config.is_durable() && old.is_none_or(|old| self.has_made(old, permissions));
+        if is_own || !self.is_watcher(stream, &config.name, permissions) {
             return Ok(());
         }
         let reason =
@@ -56,9 +56,9 @@ impl Keeper {
         &self,
         stream: &str,
         config: &mut ConsumerConfig,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
-        if !self.is_watcher(stream, &config.name, rights) {
+        if !self.is_watcher(stream, &config.name, permissions) {
             return Ok(());
         }
         if config.pause_ns() > self.clock.ns {
@@ -79,9 +79,9 @@ impl Keeper {
         &mut self,
         stream: &str,
         name: &str,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), StepError> {
-        if !self.is_watcher(stream, name, rights) {
+        if !self.is_watcher(stream, name, permissions) {
             return Ok(());
         }
         let quota = u64::from(self.quota.consumers);
@@ -89,7 +89,7 @@ impl Keeper {
         let bucket_max = limit(self.catalog.stream(stream_id)?.row.config.max_consumers).unwrap_or(quota);
         self.cache.visit(self.catalog.consumers.len());
 
-        let creator = Some(AccountId::of_sender(rights));
+        let creator = Some(AccountId::of_sender(permissions));
         let is_bucket = |id| self.catalog.stream(id).is_ok_and(|stream| stream.row.config.is_bucket());
         let consumers = self.catalog.consumers.values();
         let watches: Vec<_> =
@@ -118,21 +118,21 @@ impl Keeper {
     }
 
     /// A client whose other rules let it move this consumer is no mere watcher.
-    fn is_watcher(&self, stream: &str, consumer: &str, rights: &dyn Permissions) -> bool {
+    fn is_watcher(&self, stream: &str, consumer: &str, permissions: &dyn Permissions) -> bool {
         let found = || self.catalog.stream_id(stream).and_then(|id| self.catalog.stream(id));
         found().is_ok_and(|stream| stream.row.config.is_bucket())
-            && rights.keeps_to_own()
-            && !writes(rights, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
+            && permissions.keeps_to_own()
+            && !writes(permissions, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
     }
 
-    fn has_made(&self, id: ConsumerId, rights: &dyn Permissions) -> bool {
-        self.catalog.consumer(id).is_ok_and(|consumer| consumer.creator == Some(AccountId::of_sender(rights)))
+    fn has_made(&self, id: ConsumerId, permissions: &dyn Permissions) -> bool {
+        self.catalog.consumer(id).is_ok_and(|consumer| consumer.creator == Some(AccountId::of_sender(permissions)))
     }
 }
 
 /// Returns a test for the streams whose names a client may list. Libraries look for the stream of a subject in this
 /// list.
-pub(in crate::keeper) fn listed_for(rights: &dyn Permissions) -> impl Fn(&str) -> bool {
-    let sees_all = !rights.keeps_to_own() || writes(rights, "$JS.API.STREAM.LIST");
-    move |stream| sees_all || may_request(rights, "INFO", stream)
+pub(in crate::keeper) fn listed_for(permissions: &dyn Permissions) -> impl Fn(&str) -> bool {
+    let sees_all = !permissions.keeps_to_own() || writes(permissions, "$JS.API.STREAM.LIST");
+    move |stream| sees_all || may_request(permissions, "INFO", stream)
 }

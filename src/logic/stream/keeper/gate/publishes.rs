@@ -51,8 +51,8 @@ impl<'o> Publish<'o> {
         self.directives
     }
 
-    pub(in crate::keeper) fn rights(&self) -> &'o dyn Permissions {
-        &*self.operation.rights
+    pub(in crate::keeper) fn permissions(&self) -> &'o dyn Permissions {
+        &*self.operation.permissions
     }
 
     pub(in crate::keeper) fn has_payload(&self) -> bool {
@@ -62,7 +62,7 @@ impl<'o> Publish<'o> {
     /// Returns true if answers may depend on the stored messages of the subject. The right to write it is no right to
     /// read it.
     pub(in crate::keeper) fn is_of_reader(&self) -> bool {
-        sees(self.rights(), self.subject())
+        sees(self.permissions(), self.subject())
     }
 
     /// Returns the message as its sender has written it.
@@ -86,7 +86,7 @@ pub(in crate::keeper) fn check_retained_publish(
     if !operation.subject.starts_with(RETAINED_PREFIX) {
         return Ok(());
     }
-    check_retained(&*operation.rights, &operation.subject, directives)
+    check_retained(&*operation.permissions, &operation.subject, directives)
 }
 
 impl Keeper {
@@ -115,29 +115,29 @@ impl Keeper {
         operation: &'o Operation,
         directives: &'o Directives<'o>,
     ) -> Result<Publish<'o>, ApiError> {
-        check_write(&*operation.rights, &operation.subject)?;
+        check_write(&*operation.permissions, &operation.subject)?;
         self.clear_publish(stream, operation, directives)
     }
 
     /// Checks the right for the effect of one header. A refusal depends only on the rules, never on what is stored.
     fn check_header(&mut self, publish: &Publish<'_>, header: Header) -> Result<(), ApiError> {
         let Publish { stream, directives, .. } = *publish;
-        let rights = publish.rights();
+        let permissions = publish.permissions();
         let value = directives.text(header);
         match header {
             // Even a condition that holds tells something about its subject.
             Header::ExpectedSubject => match value.filter(|other| **other != **publish.subject()) {
                 Some(other) => {
                     let filter = RawFilter::parse(other.as_bytes()).map_err(|_| ApiError::bad_request())?;
-                    self.check_filter(stream, &filter, rights)
+                    self.check_filter(stream, &filter, permissions)
                 }
                 None => Ok(()),
             },
             // The right to write some subjects is no right to delete the other subjects.
-            Header::Rollup if value == Some("all") => check_purge(rights, &self.catalog.stream(stream)?.row.config.name),
+            Header::Rollup if value == Some("all") => check_purge(permissions, &self.catalog.stream(stream)?.row.config.name),
             Header::Rollup | Header::Schedule if value.is_some() && self.deletes_history(publish, header)? => {
                 let name = &self.catalog.stream(stream)?.row.config.name;
-                check_purge(rights, name).map_err(|_| {
+                check_purge(permissions, name).map_err(|_| {
                     let reason = format!(
                         "permission denied: '{}' deletes the earlier messages of its subject, so outside \
                          '{name}{SCHEDULES_SUFFIX}.>' it needs the right to purge the stream",
@@ -148,7 +148,7 @@ impl Keeper {
             }
             // The message's own subject can have the messages of other names, too.
             Header::Rollup if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
-                let may_purge = may_request(rights, "PURGE", &self.catalog.stream(stream)?.row.config.name);
+                let may_purge = may_request(permissions, "PURGE", &self.catalog.stream(stream)?.row.config.name);
                 if may_purge { Ok(()) } else { self.check_joined(publish, header.name(), "purge the stream") }
             }
             Header::ExpectedSubjectSequence if value.is_some() && self.catalog.stream(stream)?.renaming().is_some() => {
@@ -158,13 +158,13 @@ impl Keeper {
             }
             // A schedule would outlive the grant of its sender. A value that is no subject is refused later, by name.
             Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| literal(subject).is_some()) {
-                Some(subject) => check_own(rights).and_then(|()| check_write(rights, subject)),
+                Some(subject) => check_own(permissions).and_then(|()| check_write(permissions, subject)),
                 None => Ok(()),
             },
             // Another agent's redrive would publish a forged dead letter there.
             Header::DeadSubject => {
                 let mut subjects = directives.texts(header).filter(|subject| literal(subject).is_some());
-                subjects.try_for_each(|subject| check_write(rights, subject))
+                subjects.try_for_each(|subject| check_write(permissions, subject))
             }
             // These concern only the message's own subject. An id counts within the sender's rights, see `duplicates`.
             Header::MessageId
@@ -214,11 +214,11 @@ impl Keeper {
         }
         let subjects = acknowledged_subjects(directives)?;
         for subject in &subjects {
-            check_own(&*operation.rights)?;
+            check_own(&*operation.permissions)?;
             if literal(subject).is_none() || !subject.starts_with(ACK_PREFIX) {
                 return Err(ApiError::no_acknowledgement());
             }
-            check_write(&*operation.rights, subject)?;
+            check_write(&*operation.permissions, subject)?;
             if let Some(delivery) = self.catalog.delivery(subject, &self.sites) {
                 self.consumers().check_reader(delivery.consumer, operation)?;
             }
@@ -234,23 +234,26 @@ impl Keeper {
     ) -> Result<Admission, ApiError> {
         debug_assert_eq!(message.subject, *publish.subject());
         let Publish { stream, directives, .. } = *publish;
-        let rights = publish.rights();
+        let permissions = publish.permissions();
         // The subjects of acknowledgements mean nothing to later readers.
         if directives.has_line(Header::Acks) {
             message.headers = headers::dropping(&message.headers, &[ACKS_HEADER]);
         }
         // A redrive puts a letter into this stream even if no publish could. An agent that may update the stream could
         // arrange that.
-        let may_enter = |name: &str| may_request(rights, "UPDATE", name);
+        let may_enter = |name: &str| may_request(permissions, "UPDATE", name);
         if directives.has_line(Header::DeadStream) && !directives.texts(Header::DeadStream).all(may_enter) {
             message.headers = headers::dropping(&message.headers, &[Header::DeadStream.name()]);
         }
         message.headers = headers::of_client(&message.headers);
         if self.catalog.stream(stream)?.row.config.stores_sender() {
-            message.headers = with_sender(&message.headers, rights)?;
+            message.headers = with_sender(&message.headers, permissions)?;
         }
-        let message = self.with_writer(stream, message, rights)?;
-        Ok(Admission { writer: AccountId::of_sender(rights), ..Admission::new(stream, message, Payment::ByOperation) })
+        let message = self.with_writer(stream, message, permissions)?;
+        Ok(Admission {
+            writer: AccountId::of_sender(permissions),
+            ..Admission::new(stream, message, Payment::ByOperation)
+        })
     }
 
     /// Admits a message that a store has republished. It was checked and paid for when it left, see
@@ -326,13 +329,13 @@ impl Keeper {
     }
 }
 
-fn check_purge(rights: &dyn Permissions, stream: &str) -> Result<(), ApiError> {
-    check_own(rights)?;
-    check_write(rights, &format!("$JS.API.STREAM.PURGE.{stream}"))
+fn check_purge(permissions: &dyn Permissions, stream: &str) -> Result<(), ApiError> {
+    check_own(permissions)?;
+    check_write(permissions, &format!("$JS.API.STREAM.PURGE.{stream}"))
 }
 
-fn check_own(rights: &dyn Permissions) -> Result<(), ApiError> {
-    if rights.is_own() { Ok(()) } else { Err(ApiError::not_permitted()) }
+fn check_own(permissions: &dyn Permissions) -> Result<(), ApiError> {
+    if permissions.is_own() { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
 /// Returns the subjects in all values of `Glocal-Acks`. Spaces or commas separate them.

@@ -38,10 +38,10 @@ impl Keeper {
         stream: StreamId,
         subject: Arc<str>,
         Locked(message): Locked,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Admission, Stop> {
-        check_subject(rights, &message.subject)
-            .and_then(|()| check_move(rights, &subject, &message.headers))
+        check_subject(permissions, &message.subject)
+            .and_then(|()| check_move(permissions, &subject, &message.headers))
             .map_err(|_| ApiError::new(ErrorKind::NotPermitted, "this client may not read and write the subject"))?;
         let headers = headers::dropping(&headers::of_sourced(&message.headers), &[Header::Ttl.name()]);
         let message = Stored { subject, ns: self.clock.ns, headers, payload: message.payload };

@@ -76,9 +76,9 @@ impl Keeper {
     pub(in crate::keeper) fn release_to_request(
         &mut self,
         Locked(message): Locked,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Stored, ApiError> {
-        check_subject(rights, &message.subject)?;
+        check_subject(permissions, &message.subject)?;
         self.job().has_read = true;
         Ok(message)
     }
@@ -93,7 +93,7 @@ impl Keeper {
         is_repeat: bool,
     ) -> Result<Option<Stored>, ApiError> {
         let pull = self.catalog.consumer(id)?.pulls.queue.front().ok_or_else(ApiError::bad_request)?;
-        check_subject(&*pull.rights, &message.subject)?;
+        check_subject(&*pull.permissions, &message.subject)?;
         if pull.bytes.is_some_and(|left| bytes > left) {
             return Ok(None);
         }
@@ -113,7 +113,7 @@ impl Keeper {
         bytes: u64,
     ) -> Option<Answer> {
         let Target::Requester { shown: Some(subject), .. } = &delivery.target else { return None };
-        check_subject(&*pull.rights, subject).ok()?;
+        check_subject(&*pull.permissions, subject).ok()?;
         self.cache.cost += bytes / READ_BYTES_PER_COST;
         self.flow.send(pull, bytes, self.now);
         let target = Target::Requester { to: pull.to.clone(), shown: Some(Arc::clone(subject)) };

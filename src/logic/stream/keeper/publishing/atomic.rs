@@ -233,8 +233,8 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<BatchKey, ApiError> {
         // Open batches of another tenant's client would use up this tenant's memory, and its limit of open batches.
-        match operation.rights.author() {
-            Author::Agent(name) if operation.rights.is_own() => {
+        match operation.permissions.author() {
+            Author::Agent(name) if operation.permissions.is_own() => {
                 Ok(BatchKey(stream, self.catalog.hash([name, " ", id].concat())))
             }
             _ => Err(ApiError::not_permitted()),
@@ -268,7 +268,7 @@ impl Keeper {
             seq.and_then(|text| str::from_utf8(text).ok()?.parse().ok()).ok_or(ErrorKind::BatchSequenceMissing)?;
         let key = self.batch_key(stream, id, operation)?;
 
-        let mut batch = self.resume_batch(key, id, seq, AccountId::of_sender(&*operation.rights))?;
+        let mut batch = self.resume_batch(key, id, seq, AccountId::of_sender(&*operation.permissions))?;
         match self.extend_batch(&mut batch, seq, directives, operation) {
             Ok(Some(_)) => return Ok(Some(batch)),
             Ok(None) => {}
@@ -412,7 +412,7 @@ impl Keeper {
         let mut receipt = Receipt::default();
         for prepared in &mut commit.prepared {
             prepared.admission.set_time(self.clock.ns);
-            receipt = self.append_prepared(prepared, &*operation.rights)?;
+            receipt = self.append_prepared(prepared, &*operation.permissions)?;
         }
         self.cache.cost += commit.batch.messages.iter().map(Operation::cost).sum::<u64>();
         let end = BatchEnd { id: &commit.batch.id, count: commit.prepared.len() as u64 };
@@ -456,7 +456,7 @@ impl Keeper {
         let id = self.id_of(&publish)?;
         let id_hash = directives.raw(Header::MessageId).map(|id| self.catalog.hash(id));
         if let Some((id, hash)) = id.zip(id_hash) {
-            if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.rights)?.is_some() {
+            if commit.ids.contains(&hash) || self.repeated(stream, id, &*message.permissions)?.is_some() {
                 return Err(ApiError::from(ErrorKind::DuplicateInBatch).into());
             }
             self.check_publisher_memory(commit.batch.publisher, 0)?;
@@ -474,7 +474,7 @@ impl Keeper {
             bytes: commit.prepared_bytes,
             of_subject: written.map_or(0, |written| written.messages),
         };
-        self.check_room_of(&prepared, &commit.results, ahead, &*message.rights)?;
+        self.check_capacity_of(&prepared, &commit.results, ahead, &*message.permissions)?;
         commit.add(prepared, id_hash);
         Ok(Progress::Done(()))
     }

@@ -47,7 +47,7 @@ impl Keeper {
     }
 
     fn scoped(&self, id: &[u8], publish: &Publish<'_>) -> Result<Scoped, ApiError> {
-        let rights = publish.rights();
+        let permissions = publish.permissions();
         let all = self.catalog.hash(id);
         // Each scope has a key of its own, so no text of an id leads into another scope.
         let within = |kind: &str, name: &str| {
@@ -55,14 +55,14 @@ impl Keeper {
             let (high, low) = SipHasher13::new_with_keys(key.high, key.low).hash(id).as_u64();
             Hash { high, low }
         };
-        let agent = match rights.author() {
+        let agent = match permissions.author() {
             Author::Guest(tenant) => return Ok(Scoped::Guest { all, tenant: within("tenant", tenant) }),
             Author::Agent(agent) => agent,
         };
         let subject = within("subject", publish.subject());
         let stream = self.catalog.stream(publish.stream())?;
         let name = stream.renaming().map(|_| within("name", publish.name()));
-        if stream.subjects().iter().all(|filter| rights.writes_all(filter)) {
+        if stream.subjects().iter().all(|filter| permissions.writes_all(filter)) {
             return Ok(Scoped::Wide { all, subject, name });
         }
         let claimed = if self.joins_others(publish)? { name.unwrap_or(subject) } else { subject };
@@ -74,15 +74,15 @@ impl Keeper {
         &self,
         stream: StreamId,
         id: Scoped,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Option<u64>, StepError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-        let latest = self.latest_use(stream, id, rights)?;
+        let latest = self.latest_use(stream, id, permissions)?;
         Ok(latest.filter(|used| self.clock.ns - self.clock.past(used.ns) < window_ns).map(|used| used.seq))
     }
 
     /// Returns the latest use of an id that counts for a sender. It can be older than the duplicate window.
-    fn latest_use(&self, stream: StreamId, id: Scoped, rights: &dyn Permissions) -> Result<Option<Id>, StepError> {
+    fn latest_use(&self, stream: StreamId, id: Scoped, permissions: &dyn Permissions) -> Result<Option<Id>, StepError> {
         let find = |hash| self.ids.find(stream, hash).copied();
         let uses = match id {
             Scoped::Wide { all, subject, name } => [find(all), find(subject), name.and_then(find), None],
@@ -93,7 +93,7 @@ impl Keeper {
                     // Without a tag, the deleted message may have had this subject, and a finished job must not be
                     // stored again.
                     Some(used) if used.subject_tag.is_some() && self.entry(stream, used.seq)?.is_none() => None,
-                    Some(used) if self.is_hidden(stream, used.seq, rights)? => None,
+                    Some(used) if self.is_hidden(stream, used.seq, permissions)? => None,
                     used => used,
                 };
                 [wide, find(subject), name.and_then(find), find(agent)]
@@ -103,9 +103,10 @@ impl Keeper {
     }
 
     /// Returns true if a message is stored under a subject that an agent may neither read nor write.
-    fn is_hidden(&self, stream: StreamId, seq: u64, rights: &dyn Permissions) -> Result<bool, StepError> {
+    fn is_hidden(&self, stream: StreamId, seq: u64, permissions: &dyn Permissions) -> Result<bool, StepError> {
         let Some(entry) = self.entry(stream, seq)? else { return Ok(false) };
-        let is_open = |subject: RawFilter| rights.writes_all(&subject) || rights.readable(&subject) == Extent::All;
+        let is_open =
+            |subject: RawFilter| permissions.writes_all(&subject) || permissions.readable(&subject) == Extent::All;
         Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
     }
 
@@ -147,14 +148,14 @@ impl Keeper {
     pub(in crate::keeper) fn check_last_id(&mut self, publish: &Publish<'_>) -> Result<(), StepError> {
         let Some(expected) = publish.directives().raw(Header::ExpectedId) else { return Ok(()) };
         let stream = publish.stream();
-        let rights = publish.rights();
+        let permissions = publish.permissions();
         let last = self.state(stream)?.last;
         let id = self.scoped(expected, publish)?;
-        if self.latest_use(stream, id, rights)?.is_some_and(|used| used.seq == last) {
+        if self.latest_use(stream, id, permissions)?.is_some_and(|used| used.seq == last) {
             return Ok(());
         }
         // The id may be of another scope, or may have left the duplicate window, while its message is still stored.
-        if self.entry(stream, last)?.is_some() && !self.is_hidden(stream, last, rights)? {
+        if self.entry(stream, last)?.is_some() && !self.is_hidden(stream, last, permissions)? {
             let message = self.message(stream, last, 1)?;
             if Directives::parse(message.headers()).raw(Header::MessageId) == Some(expected) {
                 return Ok(());

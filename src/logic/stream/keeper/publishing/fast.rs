@@ -107,7 +107,7 @@ impl Keeper {
         let reply = self.read_reply(stream, operation)?;
         let key = self.batch_key(stream, reply.id, operation)?;
         // A step can be repeated, so this copy replaces the open batch only at the end.
-        let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.rights))?;
+        let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.permissions))?;
         let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
         let directives = Directives::parse(&message.headers);
 

@@ -71,8 +71,8 @@ pub(in crate::keeper) fn without_sender(block: Bytes) -> Bytes {
 }
 
 /// Returns the headers of a publish with its verified sender.
-pub(in crate::keeper) fn with_sender(block: &[u8], rights: &dyn Permissions) -> Result<Bytes, ApiError> {
-    let name = rights.sender().ok_or_else(ApiError::not_permitted)?;
+pub(in crate::keeper) fn with_sender(block: &[u8], permissions: &dyn Permissions) -> Result<Bytes, ApiError> {
+    let name = permissions.sender().ok_or_else(ApiError::not_permitted)?;
     sender::with(block, &name).map(Bytes::from).ok_or_else(ApiError::message_too_large)
 }
 

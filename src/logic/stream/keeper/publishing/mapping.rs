@@ -17,7 +17,7 @@ pub(in crate::keeper) fn mapping_agent(
     config: &StreamConfig,
     filters: &[RawFilter],
     old: Option<&StreamRow>,
-    rights: &dyn Permissions,
+    permissions: &dyn Permissions,
 ) -> Result<Option<Box<str>>, ApiError> {
     let mappings = config.mappings()?;
     if mappings.iter().next().is_none() {
@@ -25,11 +25,11 @@ pub(in crate::keeper) fn mapping_agent(
     }
     let is_unchanged = |old: &&StreamRow| old.config.mappings().is_ok_and(|old| old == mappings);
     let former = old.filter(is_unchanged).and_then(|old| old.mapped_by.clone());
-    let former_rights = former.as_deref().and_then(|name| rights.of_agent(name));
-    if former_rights.is_some_and(|rights| check_agent(&mappings, filters, &*rights).is_ok()) {
+    let former_permissions = former.as_deref().and_then(|name| permissions.of_agent(name));
+    if former_permissions.is_some_and(|permissions| check_agent(&mappings, filters, &*permissions).is_ok()) {
         return Ok(former);
     }
-    match (check_agent(&mappings, filters, rights), rights.author()) {
+    match (check_agent(&mappings, filters, permissions), permissions.author()) {
         (Ok(()), Author::Agent(name)) => Ok(Some(name.into())),
         (Err(error), _) if former.is_none() => Err(error),
         _ => Ok(former),
@@ -37,17 +37,18 @@ pub(in crate::keeper) fn mapping_agent(
 }
 
 /// Checks that an agent could move the messages itself.
-fn check_agent(mappings: &Mappings, filters: &[RawFilter], rights: &dyn Permissions) -> Result<(), ApiError> {
+fn check_agent(mappings: &Mappings, filters: &[RawFilter], permissions: &dyn Permissions) -> Result<(), ApiError> {
     let refusal = |lack: String| {
         let reason = format!("permission denied: 'subject_transform' or 'republish' needs the right to {lack}");
         Err(ApiError::new(ErrorKind::NotPermitted, reason))
     };
     for transform in mappings.iter() {
-        if let Some(filter) = filters.iter().find(|filter| filter.overlaps(&transform.from) && !rights.may_read(filter))
+        if let Some(filter) =
+            filters.iter().find(|filter| filter.overlaps(&transform.from) && !permissions.may_read(filter))
         {
             return refusal(format!("read '{filter}'"));
         }
-        if !rights.writes_all(&transform.to) {
+        if !permissions.writes_all(&transform.to) {
             return refusal(format!("write '{}'", transform.to));
         }
     }

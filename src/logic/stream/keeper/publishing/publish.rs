@@ -124,25 +124,25 @@ impl Keeper {
         let publish = self.clear_publish(stream, operation, directives)?;
         let acknowledgements = self.clear_acknowledgements(operation, directives)?;
         done!(self.expire_before_publish(stream, directives)?);
-        done!(self.settle_for_room(stream)?);
+        done!(self.settle_for_capacity(stream)?);
         let results = self.read_results(acknowledgements)?;
 
         // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made
         // false.
         let id = self.id_of(&publish)?;
         if let Some(id) = id {
-            if let Some(seq) = self.repeated(stream, id, &*operation.rights)? {
+            if let Some(seq) = self.repeated(stream, id, &*operation.permissions)? {
                 // Another job may have published the same result. This job is finished, too, or it would be redelivered
                 // for ever.
                 self.finish_jobs(&results)?;
                 return Ok(Progress::Done(Receipt { seq, is_duplicate: true, total: None }));
             }
-            self.check_publisher_memory(AccountId::of_sender(&*operation.rights), 0)?;
+            self.check_publisher_memory(AccountId::of_sender(&*operation.permissions), 0)?;
         }
         self.check_results(&results)?;
         let prepared = done!(self.prepare(&publish, id, None)?);
-        self.check_room_of(&prepared, &results, Ahead::default(), &*operation.rights)
-            .inspect_err(|_| self.note_without_room(stream, prepared.admission.message()))?;
+        self.check_capacity_of(&prepared, &results, Ahead::default(), &*operation.permissions)
+            .inspect_err(|_| self.note_without_capacity(stream, prepared.admission.message()))?;
 
         // The step must miss no row after its first removal.
         if prepared.cancelled.is_some() || !results.is_empty() {
@@ -156,7 +156,7 @@ impl Keeper {
             self.remove(stream, seq)?;
         }
         let is_plain = prepared.is_plain() && results.is_empty() && self.agenda.is_settled(stream);
-        let receipt = self.append_prepared(&prepared, &*operation.rights)?;
+        let receipt = self.append_prepared(&prepared, &*operation.permissions)?;
         if is_plain {
             self.skip_needless_maintenance(stream)?;
         }
@@ -165,7 +165,7 @@ impl Keeper {
 
     /// Settles a stream whose check for room needs the exact row of a subject: one with `discard: new` and a limit per
     /// subject, or that of the retained messages.
-    pub(in crate::keeper) fn settle_for_room(&mut self, stream: StreamId) -> Result<Progress, StepError> {
+    pub(in crate::keeper) fn settle_for_capacity(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
         if config.max_msgs_per_subject > 0 && (config.discard == Discard::New || config.name == RETAINED_STREAM) {
             return self.settle(stream);
@@ -202,24 +202,24 @@ impl Keeper {
         Ok(Progress::Done(Prepared { admission, counter, blind_shape, rollup, id, ttl, due_ns, cancelled }))
     }
 
-    pub(in crate::keeper) fn check_room_of(
+    pub(in crate::keeper) fn check_capacity_of(
         &mut self,
         prepared: &Prepared,
         results: &Results,
         ahead: Ahead,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), StepError> {
         let stream = prepared.admission.stream();
         let message = prepared.admission.message();
         self.check_writer(stream, message)?;
-        let room = self.room_of_jobs(results, stream, message, ahead)?;
+        let room = self.capacity_of_jobs(results, stream, message, ahead)?;
         let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
         let credit_bytes = self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
         let credit_bytes = credit_bytes.saturating_add(room.credit_bytes);
         match self.check_shape(stream, &shape, Allowance { credit_bytes, is_rollup: prepared.rollup.is_some(), ..room })
         {
             Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
-                Err(self.quota_refusal(rights, stream).into())
+                Err(self.quota_refusal(permissions, stream).into())
             }
             result => result,
         }
@@ -228,14 +228,14 @@ impl Keeper {
     pub(in crate::keeper) fn append_prepared(
         &mut self,
         prepared: &Prepared,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Receipt, StepError> {
         let Prepared { admission, rollup, due_ns, .. } = prepared;
         let stream = admission.stream();
         let marks = Entry { is_rollup: *rollup == Some(Rollup::Subject), due_ns: *due_ns, ..Entry::default() };
         let seq = self.append_expiring(admission, marks, prepared.ttl)?;
         if *due_ns != 0 {
-            self.sign_schedule(stream.key(Kind::Schedule, *due_ns, seq), name_of(rights));
+            self.sign_schedule(stream.key(Kind::Schedule, *due_ns, seq), name_of(permissions));
         }
         // The replaced messages are deleted by the steps of `settle`. The state only notes that work.
         match rollup {
@@ -246,15 +246,15 @@ impl Keeper {
             Some(Rollup::All) => {
                 self.state_mut(stream)?.rollup = seq;
                 let name = self.catalog.stream(stream)?.row.config.name.clone();
-                self.note_removal(&name, crate::keeper::RemovalKind::Rollup, rights);
+                self.note_removal(&name, crate::keeper::RemovalKind::Rollup, permissions);
             }
             None => {}
         }
         if let Some(id) = prepared.id {
-            self.remember_id(stream, id, seq, admission.message().ns, AccountId::of_sender(rights));
+            self.remember_id(stream, id, seq, admission.message().ns, AccountId::of_sender(permissions));
         }
         if self.has_writers(stream, &admission.message().subject) {
-            self.ledger.introduce(rights.author().name());
+            self.ledger.introduce(permissions.author().name());
         }
         self.catalog.tenant.published += 1;
         let total = prepared.counter.as_ref().filter(|_| prepared.blind_shape.is_none()).map(|counter| counter.total());
@@ -321,7 +321,7 @@ impl Keeper {
     /// Checks the publisher's expectations about the last sequences of a subject and of the stream.
     fn check_sequences(&mut self, publish: &Publish<'_>) -> Result<Progress, StepError> {
         let stream = publish.stream();
-        let rights = publish.rights();
+        let permissions = publish.permissions();
         let directives = publish.directives();
         let number =
             |header| directives.text(header).map(str::parse::<u64>).transpose().map_err(|_| ApiError::bad_request());
@@ -330,14 +330,14 @@ impl Keeper {
             let subject = other.unwrap_or(publish.subject());
             let last = done!(self.last_of(stream, subject, true)?).unwrap_or(0);
             if last != expected {
-                return Err(self.wrong_sequence(stream, subject, last, rights)?.into());
+                return Err(self.wrong_sequence(stream, subject, last, permissions)?.into());
             }
         } else if other.is_some() {
             return Err(ApiError::bad_request().into());
         }
         let last = self.state(stream)?.last;
         if number(Header::ExpectedSequence)?.is_some_and(|expected| expected != last) {
-            return Err(self.wrong_sequence(stream, ">", last, rights)?.into());
+            return Err(self.wrong_sequence(stream, ">", last, permissions)?.into());
         }
         Ok(Progress::Done(()))
     }
@@ -349,9 +349,9 @@ impl Keeper {
         stream: StreamId,
         filter: &str,
         last: u64,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<ApiError, ApiError> {
-        let is_reader = self.reads_all(stream, &parse_filter(filter)?, rights)?;
+        let is_reader = self.reads_all(stream, &parse_filter(filter)?, permissions)?;
         Ok(if is_reader { ApiError::wrong_last_sequence(last) } else { ApiError::wrong_hidden_sequence() })
     }
 }

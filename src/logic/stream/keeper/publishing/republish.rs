@@ -71,7 +71,7 @@ impl Outbox {
 impl Operation {
     /// Returns true for a message that a stream has republished.
     pub(in crate::keeper) fn is_republished(&self, directives: &Directives<'_>) -> bool {
-        directives.raw(Header::Path).is_some() && self.rights.comes_from_store()
+        directives.raw(Header::Path).is_some() && self.permissions.comes_from_store()
     }
 }
 
@@ -179,7 +179,7 @@ impl Keeper {
         if Path::of(&operation.headers).passage(&self.copies_view().full_name(stream)?) != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
-        done!(self.settle_for_room(stream)?);
+        done!(self.settle_for_capacity(stream)?);
         let config = &self.catalog.stream(stream)?.row.config;
         if config.allow_msg_counter {
             return Err(ApiError::from(ErrorKind::IncrementWithPayload).into());
@@ -187,8 +187,8 @@ impl Keeper {
         let Operation { subject, mut headers, payload, .. } = operation.clone();
         let ttl = Ttl::of_copy(directives, config).map(|ttl| ttl.fit(config, &mut headers));
         let message = Stored { subject, ns: self.clock.ns, headers, payload };
-        let admission = self.admit_republished(stream, message, &*operation.rights)?;
-        self.check_room(stream, admission.message(), Allowance::default())?;
+        let admission = self.admit_republished(stream, message, &*operation.permissions)?;
+        self.check_capacity(stream, admission.message(), Allowance::default())?;
         self.append_expiring(&admission, Entry::default(), ttl)?;
         // No publisher has paid for its deliveries.
         self.note_moved(stream);

@@ -155,7 +155,7 @@ impl Keeper {
 
     /// Returns the room that the jobs leave to their result. Without it, workers could never empty a queue that fills
     /// its quota.
-    pub(in crate::keeper) fn room_of_jobs(
+    pub(in crate::keeper) fn capacity_of_jobs(
         &self,
         results: &Results,
         stream: StreamId,

@@ -116,7 +116,7 @@ fn exceeds(value: u64, max: i64) -> bool {
 
 impl Keeper {
     /// Checks all limits that refuse a new message.
-    pub(in crate::keeper) fn check_room(
+    pub(in crate::keeper) fn check_capacity(
         &mut self,
         stream: StreamId,
         message: &Stored,
@@ -127,7 +127,7 @@ impl Keeper {
     }
 
     /// Checks all limits for a message that becomes a dead letter, or returns from one. See [`Shape::of_copied`].
-    pub(in crate::keeper) fn check_room_of_moved(
+    pub(in crate::keeper) fn check_capacity_of_moved(
         &mut self,
         stream: StreamId,
         message: &Stored,
@@ -146,7 +146,7 @@ impl Keeper {
     ) -> Result<(), StepError> {
         let result = self.check_limits(stream_id, message, allowance);
         if let Err(StepError::Refused(error)) = &result {
-            self.note_no_room(stream_id, allowance.ahead.bytes + message.bytes, error);
+            self.note_no_capacity(stream_id, allowance.ahead.bytes + message.bytes, error);
         }
         result
     }
@@ -188,7 +188,7 @@ impl Keeper {
     }
 
     /// Returns the limit that refuses a copied message, if there is one.
-    pub(in crate::keeper) fn lack_of_room(
+    pub(in crate::keeper) fn capacity_error(
         &mut self,
         stream: StreamId,
         shape: &Shape,
@@ -269,7 +269,7 @@ impl Keeper {
 
     /// Returns the refusal of a publish above the quota. It names the largest stream to an agent that may ask about it.
     /// That is often a forgotten one of dead letters.
-    pub(in crate::keeper) fn quota_refusal(&mut self, rights: &dyn Permissions, refused: StreamId) -> ApiError {
+    pub(in crate::keeper) fn quota_refusal(&mut self, permissions: &dyn Permissions, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;
         let largest = catalog
@@ -278,7 +278,8 @@ impl Keeper {
             .filter(|(_, stream)| stream.row.is_visible())
             .max_by_key(|(_, stream)| stream.state.bytes);
         self.cache.visit(catalog.streams.len());
-        let is_shown = |stream: &Stream| stream.state.bytes > 0 && may_request(rights, "INFO", &stream.row.config.name);
+        let is_shown =
+            |stream: &Stream| stream.state.bytes > 0 && may_request(permissions, "INFO", &stream.row.config.name);
         let Some((&stream_id, largest)) = largest.filter(|(_, stream)| is_shown(stream)) else {
             return error;
         };

@@ -78,7 +78,7 @@ impl Keeper {
         let message = publish.message(self.clock.ns);
         let headers = headers_of_copy(&message.headers, &message.subject, directives, next_ns);
         let copy = Stored { subject: target.as_str().into(), headers, ..message };
-        self.check_room(stream, &copy, Allowance::credit(u64::MAX))?;
+        self.check_capacity(stream, &copy, Allowance::credit(u64::MAX))?;
 
         Ok(self.due_ns(&pattern, self.clock.ns, self.clock.ns).ok_or_else(ApiError::schedule_pattern)?)
     }
@@ -192,7 +192,7 @@ impl Keeper {
                 None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
                 Some(_) => Allowance::credit(self.check_reserve(stream, copy.writer(), copy.message().size())?),
             };
-            self.check_room(stream, copy.message(), allowance).map(|()| copy)
+            self.check_capacity(stream, copy.message(), allowance).map(|()| copy)
         };
         let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
             (Ok(copy), None) => {

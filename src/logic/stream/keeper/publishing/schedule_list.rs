@@ -44,7 +44,7 @@ impl Keeper {
         let request: Request = read_json(&operation.payload)?;
         let stream = self.scope(name)?.stream;
         let filters = optional_filter(&request.filter)?;
-        self.check_search(stream, &filters, &*operation.rights)?;
+        self.check_search(stream, &filters, &*operation.permissions)?;
         if !self.catalog.stream(stream)?.row.config.allow_msg_schedules || self.state(stream)?.schedule_ns == 0 {
             return Ok(Progress::Done(json!({ "schedules": [] })));
         }
@@ -67,7 +67,7 @@ impl Keeper {
         let mut next_seq = search.found;
 
         if let Some(&seq) = search.sequences.get(index) {
-            let item = self.describe_schedule(stream, seq, &*operation.rights)?;
+            let item = self.describe_schedule(stream, seq, &*operation.permissions)?;
             let room_bytes = self.page_bytes() as u64;
             let page = self.job().state::<SchedulePage>();
             page.bytes += item.as_ref().map_or(0, |item| item.to_string().len() as u64);
@@ -87,7 +87,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         seq: u64,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Option<Value>, StepError> {
         let Some(entry) = self.entry(stream, seq)?.cloned() else { return Ok(None) };
         if !self.is_schedule(stream, &entry)? {
@@ -95,7 +95,7 @@ impl Keeper {
         }
         let author = self.author_of(stream.key(Kind::Schedule, entry.due_ns, seq))?;
         let message = self.message(stream, seq, 1)?;
-        let message = self.release_to_request(message, rights)?;
+        let message = self.release_to_request(message, permissions)?;
         let directives = Directives::parse(&message.headers);
         Ok(Some(json!({
             "seq": seq,

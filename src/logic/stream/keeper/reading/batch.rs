@@ -78,14 +78,14 @@ impl Keeper {
         job.may_step_aside = true;
         let mut batch = match job.take_state::<BatchGet>() {
             Some(batch) => batch,
-            None => done!(self.begin_batch(stream, which, &*operation.rights)?),
+            None => done!(self.begin_batch(stream, which, &*operation.permissions)?),
         };
 
-        let rights = &*operation.rights;
+        let permissions = &*operation.permissions;
         let result = if which.multi_last.is_empty() {
-            self.collect_next(&mut batch, rights)
+            self.collect_next(&mut batch, permissions)
         } else {
-            self.collect_latest(&mut batch, which, rights)
+            self.collect_latest(&mut batch, which, permissions)
         };
         match result {
             Ok(Progress::Done(Outcome::Messages { pending })) => self.send_batch(name, which, to, batch, pending)?,
@@ -105,7 +105,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         which: &GetRequest,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress<BatchGet>, StepError> {
         let is_ambiguous = !which.last_by_subj.is_empty()
             || (!which.next_by_subj.is_empty() && !which.multi_last.is_empty())
@@ -121,7 +121,7 @@ impl Keeper {
         if filters.len() > CONFIG_FILTERS_MAX && !are_literal(&filters) {
             return Err(ApiError::bad_request().into());
         }
-        self.check_search(stream, &filters, rights)?;
+        self.check_search(stream, &filters, permissions)?;
         filters.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
 
         let end = self.state(stream)?.last + 1;
@@ -149,7 +149,11 @@ impl Keeper {
     }
 
     /// Reads the matching messages in sequence. Then counts the later ones.
-    fn collect_next(&mut self, batch: &mut BatchGet, rights: &dyn Permissions) -> Result<Progress<Outcome>, StepError> {
+    fn collect_next(
+        &mut self,
+        batch: &mut BatchGet,
+        permissions: &dyn Permissions,
+    ) -> Result<Progress<Outcome>, StepError> {
         let stream = batch.stream;
         let last = self.state(stream)?.last.min(batch.up_to.unwrap_or(u64::MAX));
         let filters = Arc::clone(&batch.filters);
@@ -160,7 +164,7 @@ impl Keeper {
         {
             let ahead = READ_AHEAD.min((batch.messages_max - batch.messages.len()) as u64);
             let message = self.message(stream, entry.seq, ahead)?;
-            batch.add(entry.seq, self.release_to_request(message, rights)?);
+            batch.add(entry.seq, self.release_to_request(message, permissions)?);
             batch.next = entry.seq + 1;
             if self.cache.cost - cost_before >= COMMIT_QUANTUM_BYTES {
                 return Ok(Progress::More);
@@ -179,7 +183,7 @@ impl Keeper {
         &mut self,
         batch: &mut BatchGet,
         which: &GetRequest,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress<Outcome>, StepError> {
         let Some(sequences) = done!(self.find_latest(batch)?) else {
             return Ok(Progress::Done(Outcome::Status(TOO_MANY_RESULTS)));
@@ -192,7 +196,7 @@ impl Keeper {
         let mut known = std::mem::take(&mut batch.messages);
         known.retain(|seq, _| sequences.binary_search(seq).is_ok());
         batch.bytes = 0;
-        let result = self.read_latest(batch, &sequences, &mut known, rights);
+        let result = self.read_latest(batch, &sequences, &mut known, permissions);
         if !matches!(result, Ok(Progress::Done(()))) {
             batch.messages.append(&mut known);
         }
@@ -233,7 +237,7 @@ impl Keeper {
         batch: &mut BatchGet,
         sequences: &[u64],
         known: &mut BTreeMap<u64, Stored>,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let stream = batch.stream;
         self.cache.visit(2 * sequences.len());
@@ -259,7 +263,7 @@ impl Keeper {
                 }
                 Ok(message) => message,
             };
-            batch.add(seq, self.release_to_request(message, rights)?);
+            batch.add(seq, self.release_to_request(message, permissions)?);
             read += 1;
         }
         Ok(Progress::Done(()))

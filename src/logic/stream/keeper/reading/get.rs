@@ -168,7 +168,7 @@ impl Keeper {
         // A malformed filter finds nothing, or is refused below.
         let named = [&which.last_by_subj, &which.next_by_subj];
         let filters: Vec<_> = named.into_iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
-        self.check_search(stream, &filters, &*operation.rights)?;
+        self.check_search(stream, &filters, &*operation.permissions)?;
 
         let start_ns = time_ns(which.start_time.as_deref())?;
         let seq = match (which.seq, start_ns, which.last_by_subj.as_str(), which.next_by_subj.as_str()) {
@@ -196,7 +196,7 @@ impl Keeper {
         }
 
         let message = self.message(stream, seq, 1)?;
-        let mut message = self.release_to_request(message, &*operation.rights)?;
+        let mut message = self.release_to_request(message, &*operation.permissions)?;
         if which.no_hdr {
             message.headers.clear();
         }

@@ -59,8 +59,8 @@ impl Keeper {
         let amount = Amount { messages: answers.len().saturating_sub(2) as u64, bytes };
 
         let until = self.budget.paid_at(Work::Get, Some(to), amount, self.now);
-        let has_room = self.held_gets.bytes < HELD_GETS_BYTES_MAX.min(self.memory_bytes_max / 4);
-        if until > self.now.plus_millis(RELIABLE_WAIT_MS_MAX) || (until > self.now && !has_room) {
+        let has_capacity = self.held_gets.bytes < HELD_GETS_BYTES_MAX.min(self.memory_bytes_max / 4);
+        if until > self.now.plus_millis(RELIABLE_WAIT_MS_MAX) || (until > self.now && !has_capacity) {
             return Err(ApiError::above_rate());
         }
         self.charge(Work::Get, to, amount);

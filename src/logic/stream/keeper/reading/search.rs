@@ -156,12 +156,12 @@ pub(in crate::keeper) fn optional_filter(text: &str) -> Result<Vec<RawFilter>, A
 }
 
 /// Checks that an agent may read all messages that the filters match.
-pub(in crate::keeper) fn check_filters(rights: &dyn Permissions, filters: &[RawFilter]) -> Result<(), ApiError> {
-    if filters.iter().all(|filter| rights.may_read(filter)) { Ok(()) } else { Err(ApiError::not_permitted()) }
+pub(in crate::keeper) fn check_filters(permissions: &dyn Permissions, filters: &[RawFilter]) -> Result<(), ApiError> {
+    if filters.iter().all(|filter| permissions.may_read(filter)) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
 /// Checks that an agent may read the messages of a subject.
-pub(in crate::keeper) fn check_subject(rights: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
+pub(in crate::keeper) fn check_subject(permissions: &dyn Permissions, subject: &str) -> Result<(), ApiError> {
     let filter = RawFilter::parse(subject.as_bytes()).map_err(|_| ApiError::not_permitted())?;
-    check_filters(rights, &[filter])
+    check_filters(permissions, &[filter])
 }

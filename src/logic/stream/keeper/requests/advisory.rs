@@ -39,12 +39,12 @@ impl Advisories {
     /// Queues an advisory. Returns false if its stream already has `waiting_max` waiting ones.
     fn push(&mut self, advisory: Admission, waiting_max: usize) -> bool {
         let waiting = self.waiting.entry(advisory.stream()).or_default();
-        let has_room = waiting.len() < waiting_max;
-        if has_room {
+        let has_capacity = waiting.len() < waiting_max;
+        if has_capacity {
             self.bytes += advisory.message().size();
             waiting.push_back(advisory);
         }
-        has_room
+        has_capacity
     }
 
     fn pop(&mut self, stream: StreamId) -> Option<Admission> {
@@ -212,7 +212,7 @@ impl Keeper {
         advisory.set_time(self.clock.ns);
         if !self.catalog.stream(stream)?.row.is_deleted {
             // A full tenant must still learn which jobs have failed.
-            let room = self.check_room(stream, advisory.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
+            let room = self.check_capacity(stream, advisory.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
             match room.and_then(|()| self.append(&advisory, Entry::default())) {
                 Ok(_) => self.note_moved(stream),
                 Err(StepError::Refused(_)) => self.lost.refused += 1,

@@ -42,7 +42,7 @@ impl Keeper {
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
             return self.copies().serve_copy(origin, operation);
         }
-        if !operation.rights.is_own() {
+        if !operation.permissions.is_own() {
             return Err(ApiError::not_permitted().into());
         }
         // Pulls and direct reads are answered with messages and statuses, not with JSON.
@@ -116,7 +116,7 @@ impl Keeper {
             ["STREAM", "UPDATE", name] => self.update_stream(name, operation),
             ["STREAM", "INFO", name] => self.describe_stream(name, &query()?, operation),
             ["STREAM", kind @ ("NAMES" | "LIST")] => {
-                self.list_streams(kind == "NAMES", &query()?, &*operation.rights).map(Progress::Done)
+                self.list_streams(kind == "NAMES", &query()?, &*operation.permissions).map(Progress::Done)
             }
             ["STREAM", "DELETE", name] => self.delete_stream(name, operation),
             ["STREAM", "PURGE", name] => self.purge(name, operation),
@@ -140,7 +140,7 @@ impl Keeper {
                 self.list_consumers(stream, kind == "NAMES", query()?.offset)
             }
             ["CONSUMER", action, stream, name] => {
-                self.consumer_request(action, self.find_consumer(stream, name, &*operation.rights)?, operation)
+                self.consumer_request(action, self.find_consumer(stream, name, &*operation.permissions)?, operation)
             }
             _ => Err(ApiError::bad_request().into()),
         }

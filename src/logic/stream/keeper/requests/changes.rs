@@ -238,9 +238,9 @@ impl Change {
     }
 
     /// Checks that the sender may send the single request.
-    fn check_right(&self) -> Result<(), ApiError> {
+    fn check_permission(&self) -> Result<(), ApiError> {
         let subject = &self.operation.subject;
-        if literal(subject).is_some_and(|name| self.operation.rights.may_write(name)) {
+        if literal(subject).is_some_and(|name| self.operation.permissions.may_write(name)) {
             return Ok(());
         }
         Err(ApiError::new(
@@ -332,9 +332,14 @@ impl Keeper {
         let stream = set.draft.streams.remove(&name).ok_or_else(ApiError::stream_not_found)?;
         self.cache.cost += operation.payload.len() as u64;
         if kind == ChangeKind::Creation {
-            self.insert_stream(stream.row, stream.filters.into(), &*operation.rights)?;
+            self.insert_stream(stream.row, stream.filters.into(), &*operation.permissions)?;
         } else {
-            self.replace_stream(self.catalog.stream_id(&name)?, stream.row, stream.filters.into(), &*operation.rights)?;
+            self.replace_stream(
+                self.catalog.stream_id(&name)?,
+                stream.row,
+                stream.filters.into(),
+                &*operation.permissions,
+            )?;
         }
         set.made.push(index);
         Ok(())

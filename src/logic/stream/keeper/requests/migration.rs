@@ -78,7 +78,7 @@ impl Keeper {
         name: &str,
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
-        if !operation.rights.is_administrator() {
+        if !operation.permissions.is_administrator() {
             let reason = "only an administrator of the tenant may migrate or import streams";
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
@@ -140,7 +140,7 @@ impl Keeper {
         let (config, filters) = read_migrated(name, &request.config)?;
         let mapped_by = done!(self.check_migrator(&config, &filters, operation)?);
         let Some(stream) = known else {
-            done!(self.check_new_stream(&Draft::default(), &config, &filters, &*operation.rights)?);
+            done!(self.check_new_stream(&Draft::default(), &config, &filters, &*operation.permissions)?);
             let migration =
                 Migration { origin: request.origin.clone(), opened_at: None, served_ns: 0, import: request.import };
             let row =
@@ -165,9 +165,9 @@ impl Keeper {
         filters: &[RawFilter],
         operation: &Operation,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
-        done!(self.check_claim(&config.name, config.subjects_in(filters), &*operation.rights)?);
-        check_filters(&*operation.rights, filters)?;
-        Ok(Progress::Done(mapping_agent(config, filters, None, &*operation.rights)?))
+        done!(self.check_claim(&config.name, config.subjects_in(filters), &*operation.permissions)?);
+        check_filters(&*operation.permissions, filters)?;
+        Ok(Progress::Done(mapping_agent(config, filters, None, &*operation.permissions)?))
     }
 
     /// Follows an update on the other server.
@@ -224,7 +224,7 @@ impl Keeper {
         }
         let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
         request.position.map(|position| self.continue_from(id, position)).transpose()?;
-        self.adopt_letters(id, &*operation.rights, true)?;
+        self.adopt_letters(id, &*operation.permissions, true)?;
         Ok(Progress::Done(self.consumer_info(id)?))
     }
 

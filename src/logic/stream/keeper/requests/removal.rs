@@ -36,8 +36,8 @@ pub enum RemovalKind {
 }
 
 impl Keeper {
-    pub(in crate::keeper) fn note_removal(&mut self, stream: &str, kind: RemovalKind, rights: &dyn Permissions) {
-        let by = rights.sender().unwrap_or_else(|| "a client without a name".to_owned());
+    pub(in crate::keeper) fn note_removal(&mut self, stream: &str, kind: RemovalKind, permissions: &dyn Permissions) {
+        let by = permissions.sender().unwrap_or_else(|| "a client without a name".to_owned());
         let removal = Box::new(Removal { stream: stream.to_owned(), by, kind });
         self.output.answers.push(Answer::new(Target::Log(removal), Bytes::new()));
     }

@@ -56,9 +56,13 @@ impl Keeper {
         let stream_id = match self.created_before(&config)? {
             Some(stream_id) => stream_id,
             None => {
-                let rights = &*operation.rights;
-                let mapped_by = done!(self.check_stream_creation(&Draft::default(), &config, &filters, rights)?);
-                self.insert_stream(StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) }, filters, rights)?
+                let permissions = &*operation.permissions;
+                let mapped_by = done!(self.check_stream_creation(&Draft::default(), &config, &filters, permissions)?);
+                self.insert_stream(
+                    StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) },
+                    filters,
+                    permissions,
+                )?
             }
         };
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
@@ -81,14 +85,14 @@ impl Keeper {
         draft: &Draft,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
-        done!(self.check_claim(&config.name, config.subjects_in(filters), rights)?);
+        done!(self.check_claim(&config.name, config.subjects_in(filters), permissions)?);
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed").into());
         }
-        done!(self.check_new_stream(draft, config, filters, rights)?);
-        Ok(Progress::Done(mapping_agent(config, filters, None, rights)?))
+        done!(self.check_new_stream(draft, config, filters, permissions)?);
+        Ok(Progress::Done(mapping_agent(config, filters, None, permissions)?))
     }
 
     /// Adds a stream that has passed its checks.
@@ -96,11 +100,11 @@ impl Keeper {
         &mut self,
         row: StreamRow,
         filters: Vec<RawFilter>,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<StreamId, ApiError> {
         let stream_id = self.put_new_stream(row, filters)?;
-        self.copies().plan_sources(stream_id, Some(rights))?;
-        self.copies().define(stream_id, None, rights)?;
+        self.copies().plan_sources(stream_id, Some(permissions))?;
+        self.copies().define(stream_id, None, permissions)?;
         self.advise_stream(stream_id, Action::Created)?;
         Ok(stream_id)
     }
@@ -110,7 +114,7 @@ impl Keeper {
         draft: &Draft,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         if self.catalog.stream_count() + draft.added_streams >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams().into());
@@ -120,8 +124,8 @@ impl Keeper {
         self.check_max_bytes(config, None)?;
         done!(self.check_subjects(draft, None, config, filters)?);
         self.check_config(config, 0)?;
-        self.copies().check_origins(draft, config, None, rights)?;
-        check_direct_mirror(config, rights)?;
+        self.copies().check_origins(draft, config, None, permissions)?;
+        check_direct_mirror(config, permissions)?;
         Ok(Progress::Done(()))
     }
 
@@ -199,24 +203,25 @@ impl Keeper {
         let is_applied = self.job().may_step_aside;
         if is_applied || self.catalog.stream(stream_id)?.row.config == config {
             if !is_applied {
-                self.copies().plan_sources(stream_id, Some(&*operation.rights))?;
-                self.copies().adopt_refused(stream_id, &*operation.rights)?;
-                self.adopt_mappings(stream_id, &*operation.rights)?;
+                self.copies().plan_sources(stream_id, Some(&*operation.permissions))?;
+                self.copies().adopt_refused(stream_id, &*operation.permissions)?;
+                self.adopt_mappings(stream_id, &*operation.permissions)?;
                 self.check_mark(&config, Some(stream_id))?;
-                self.copies().define(stream_id, Some(&config), &*operation.rights)?;
+                self.copies().define(stream_id, Some(&config), &*operation.permissions)?;
             }
             self.job().may_step_aside = true;
             done!(self.settle(stream_id)?);
             return Ok(Progress::Done(self.configured(stream_id, operation)?));
         }
 
-        let rights = &*operation.rights;
-        let mapped_by = done!(self.check_stream_update(&Draft::default(), stream_id, &config, &filters, rights)?);
+        let permissions = &*operation.permissions;
+        let mapped_by =
+            done!(self.check_stream_update(&Draft::default(), stream_id, &config, &filters, permissions)?);
         self.replace_stream(
             stream_id,
             StreamRow { mapped_by, ..StreamRow::new(config, self.clock.ns) },
             filters,
-            rights,
+            permissions,
         )?;
         // The next steps find the new configuration, apply its limits, and answer.
         Ok(Progress::More)
@@ -229,14 +234,14 @@ impl Keeper {
         stream_id: StreamId,
         config: &StreamConfig,
         filters: &[RawFilter],
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress<Option<Box<str>>>, StepError> {
         let old = self.catalog.stream(stream_id)?;
         let was = &old.row.config;
         was.check_update(config)?;
         self.check_mark(config, Some(stream_id))?;
         if !was.mirror_direct {
-            check_direct_mirror(config, rights)?;
+            check_direct_mirror(config, permissions)?;
         }
         self.check_replicas(config, was.replicas())?;
         self.check_max_bytes(config, limit(was.max_bytes))?;
@@ -251,15 +256,15 @@ impl Keeper {
         self.check_config(config, config_bytes(was))?;
         if *old.filters != *filters || was.subjects != config.subjects {
             // The subjects decide which agents may manage the stream's consumers.
-            check_filters(rights, &old.filters)?;
-            check_filters(rights, filters)?;
+            check_filters(permissions, &old.filters)?;
+            check_filters(permissions, filters)?;
             let is_new = |subject: &&RawFilter| !old.subjects().iter().any(|known| known.covers(subject));
             let added: Vec<_> = config.subjects_in(filters).iter().filter(is_new).cloned().collect();
-            done!(self.check_claim(&config.name, &added, rights)?);
+            done!(self.check_claim(&config.name, &added, permissions)?);
             done!(self.check_subjects(draft, Some(stream_id), config, filters)?);
         }
-        self.copies().check_origins(draft, config, Some(stream_id), rights)?;
-        Ok(Progress::Done(mapping_agent(config, filters, Some(&self.catalog.stream(stream_id)?.row), rights)?))
+        self.copies().check_origins(draft, config, Some(stream_id), permissions)?;
+        Ok(Progress::Done(mapping_agent(config, filters, Some(&self.catalog.stream(stream_id)?.row), permissions)?))
     }
 
     /// Gives a stream the configuration and the agent of mappings in `new`, which have passed their checks.
@@ -268,7 +273,7 @@ impl Keeper {
         stream_id: StreamId,
         new: StreamRow,
         filters: Vec<RawFilter>,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let mut stream = self.catalog.remove_stream(stream_id)?;
         let was = std::mem::replace(&mut stream.row.config, new.config);
@@ -279,8 +284,8 @@ impl Keeper {
         let must_check = was.retention != config.retention || was.max_msgs_per_subject != config.max_msgs_per_subject;
         let first = stream.state.first;
         self.put_stream(stream_id, stream);
-        self.copies().plan_sources(stream_id, Some(rights))?;
-        self.copies().define(stream_id, Some(&was), rights)?;
+        self.copies().plan_sources(stream_id, Some(permissions))?;
+        self.copies().define(stream_id, Some(&was), permissions)?;
         if must_check {
             self.check_from(stream_id, first)?;
         }
@@ -288,9 +293,9 @@ impl Keeper {
     }
 
     /// Lets an update without changes take over the mappings of an agent that has lost its rights.
-    fn adopt_mappings(&mut self, id: StreamId, rights: &dyn Permissions) -> Result<(), ApiError> {
+    fn adopt_mappings(&mut self, id: StreamId, permissions: &dyn Permissions) -> Result<(), ApiError> {
         let stream = self.catalog.stream_mut(id)?;
-        let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), rights)?;
+        let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), permissions)?;
         if mapped_by != stream.row.mapped_by {
             stream.row.mapped_by = mapped_by;
             self.cache.touch(id.key(Kind::Stream, 0, 0));
@@ -360,7 +365,7 @@ impl Keeper {
         let messages = self.catalog.stream(stream_id)?.state.messages;
         self.discard_stream(stream_id)?;
         self.advise_stream(stream_id, Action::Deleted)?;
-        self.note_removal(name, RemovalKind::Deletion { messages }, &*operation.rights);
+        self.note_removal(name, RemovalKind::Deletion { messages }, &*operation.permissions);
         Ok(Progress::Done(json!({ "success": true })))
     }
 
@@ -390,7 +395,7 @@ impl Keeper {
         let stream_id = self.catalog.stream_id(name)?;
         let filters = optional_filter(&query.subjects_filter)?;
         if !filters.is_empty() {
-            self.check_search(stream_id, &filters, &*operation.rights)?;
+            self.check_search(stream_id, &filters, &*operation.permissions)?;
         }
         let state = self.state(stream_id)?;
         let room = self.page_bytes();
@@ -413,7 +418,7 @@ impl Keeper {
             let largest_bytes = all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1);
             let length = (room / largest_bytes).max(1);
             for (subject, messages) in all.iter().skip(query.offset).take(length) {
-                check_subject(&*operation.rights, subject)?;
+                check_subject(&*operation.permissions, subject)?;
                 subjects.insert(subject.to_string(), (*messages).into());
             }
             let total = all.len();
@@ -429,7 +434,7 @@ impl Keeper {
             "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
             "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
             "glocal_quarantine": self.copies_view().quarantine_info(stream_id),
-            "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_room(stream_id)),
+            "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_capacity(stream_id)),
             "glocal_foreign_seq": query.glocal_foreign_seq.then_some(self.catalog.stream(stream_id)?.row.foreign_seq()),
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
@@ -473,7 +478,7 @@ impl Keeper {
         &mut self,
         names_only: bool,
         query: &Query,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Value, StepError> {
         let wanted = optional_filter(&query.subject)?;
         let fits = |stream: &Stream| {
@@ -483,7 +488,7 @@ impl Keeper {
         // Clients look for an object store by its subjects, and a mirror has none.
         let is_stored = present().any(|(_, stream)| fits(stream));
         let is_mirrored = |stream: &Stream| !is_stored && wanted.iter().all(|wanted| stream.mirrors_bucket(wanted));
-        let is_listed = listed_for(rights);
+        let is_listed = listed_for(permissions);
         let streams = present().filter(|(_, stream)| fits(stream) || is_mirrored(stream));
         let streams = streams.filter(|(_, stream)| is_listed(&stream.row.config.name));
         let mut streams: Vec<_> = streams.map(|(stream_id, stream)| (&stream.row.config.name, *stream_id)).collect();

@@ -199,12 +199,13 @@ impl Sessions {
         };
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             // A full window needs no read.
-            let has_room = self.queues.get(number).is_some_and(|queue| queue.in_flight_bytes < MQTT_WINDOW_BYTES_MAX);
+            let has_capacity =
+                self.queues.get(number).is_some_and(|queue| queue.in_flight_bytes < MQTT_WINDOW_BYTES_MAX);
             let has_entries = self.queues.get(number).is_some_and(|queue| queue.cursor < queue.next);
-            if has_room && has_entries && !self.admit_delivery(keeper, number, account) {
+            if has_capacity && has_entries && !self.admit_delivery(keeper, number, account) {
                 return Ok(Progress::Done(()));
             }
-            let found = if has_room { self.queues.peek(keeper, number)? } else { None };
+            let found = if has_capacity { self.queues.peek(keeper, number)? } else { None };
             let Some(found) = found.filter(|found| self.may_send(keeper, number, found.slot.seq)) else {
                 self.wake_waiting(number);
                 return Ok(Progress::Done(()));

@@ -187,7 +187,7 @@ impl Sessions {
             self.scans.remove(&number);
             self.maintenance.ended.insert(number);
         }
-        self.review_rights(keeper);
+        self.review_permissions(keeper);
     }
 
     /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.

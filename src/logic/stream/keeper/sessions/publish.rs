@@ -79,8 +79,8 @@ impl Sessions {
         if publish.follows_since.is_some() && publish.follows_since <= client.gap_at {
             return false;
         }
-        let needs_room = client.packet_ids.len() >= FREE_PACKET_IDS && client.unreleased(open.id).is_none();
-        if !needs_room || self.admit(keeper, client.account, PACKET_ID_BYTES) {
+        let needs_capacity = client.packet_ids.len() >= FREE_PACKET_IDS && client.unreleased(open.id).is_none();
+        if !needs_capacity || self.admit(keeper, client.account, PACKET_ID_BYTES) {
             return true;
         }
         self.clients.entry(number).and_modify(|client| client.gap_at = Some(publish.sent_at));
@@ -201,7 +201,7 @@ pub(super) fn retain_for_broker(
     let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
     let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
     let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
-    let agent = operation.rights.author().name();
+    let agent = operation.permissions.author().name();
     let written =
         provenance.map_or(message, |from| Message { writer: Some(from.writer), is_will: from.is_will, ..message });
     if let Some(sessions) = &mut sessions {

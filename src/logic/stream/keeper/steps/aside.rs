@@ -125,8 +125,8 @@ impl Keeper {
             self.aside.paused.push(LongRequest { operation: operation.clone(), job });
             return true;
         }
-        let has_room = self.aside.requests.len() < LONG_REQUESTS_MAX;
-        let Some(job) = self.job.take_if(|job| job.may_step_aside && job.cost > COMMIT_QUANTUM_BYTES && has_room)
+        let has_capacity = self.aside.requests.len() < LONG_REQUESTS_MAX;
+        let Some(job) = self.job.take_if(|job| job.may_step_aside && job.cost > COMMIT_QUANTUM_BYTES && has_capacity)
         else {
             return false;
         };

@@ -29,7 +29,7 @@ fn begin_with(home: &mut Home, subject: &str, headers: &'static str, payload: &s
         headers: headers.into(),
         payload,
         reply,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     };
     loop {

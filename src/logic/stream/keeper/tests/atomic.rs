@@ -62,7 +62,7 @@ fn no_commit_has_a_part_of_a_batch_or_its_jobs_alone() {
         headers: "NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: 151\r\nNats-Batch-Commit: 1\r\n\r\n".into(),
         payload: Bytes::new(),
         reply: None,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     };
     let mut states = Vec::new();
@@ -141,9 +141,9 @@ fn a_gap_a_pause_or_a_restart_ends_a_batch() {
 fn another_agent_neither_joins_nor_ends_a_batch() {
     let mut home = home(json!({}));
     part(&mut home, "b", 1, "s.a", "");
-    home.rights = Arc::new(Narrow { name: "eve", filter: ">", others: ">" });
+    home.permissions = Arc::new(Narrow { name: "eve", filter: ">", others: ">" });
     assert_eq!(code(&part(&mut home, "b", 2, "s.forged", "Nats-Batch-Commit: 1")), 10176);
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(part(&mut home, "b", 2, "s.b", "Nats-Batch-Commit: 1")["count"], 2);
 }
 

@@ -39,11 +39,11 @@ impl Stores {
 
     fn write_to(&mut self, name: &'static str, subject: &str, count: usize) -> usize {
         let agent = Arc::new(Narrow { name, filter: ">", others: ">" });
-        let former = std::mem::replace(&mut self.homes[PLANT].rights, agent);
+        let former = std::mem::replace(&mut self.homes[PLANT].permissions, agent);
         let payload = "x".repeat(PAYLOAD_BYTES);
         let stored =
             (0..count).take_while(|_| self.send(PLANT, subject, "", &payload)["seq"].as_u64() > Some(0)).count();
-        self.homes[PLANT].rights = former;
+        self.homes[PLANT].permissions = former;
         stored
     }
 
@@ -227,11 +227,12 @@ impl Permissions for Informed {
 #[test]
 fn a_site_refuses_a_message_whose_subject_has_left_for_the_home() {
     let mut stores = plant();
-    stores.homes[PLANT].keeper.set_rights(Arc::new(Informed));
+    stores.homes[PLANT].keeper.set_permissions(Arc::new(Informed));
     let mut answer_to = |subject: &str| {
         let reply = Some(Address { inbox: format!("{ANSWER_PREFIX}1").into(), origin: BrokerIndex(1), token: 2 });
         let (headers, payload) = (Bytes::new(), Bytes::new());
-        let publish = Operation { subject: subject.into(), headers, payload, reply, rights: Arc::new(All), mqtt: None };
+        let publish =
+            Operation { subject: subject.into(), headers, payload, reply, permissions: Arc::new(All), mqtt: None };
         String::from_utf8(stores.homes[PLANT].run(Some(&publish)).remove(0).payload.into()).unwrap()
     };
     assert!(answer_to("moved.x").contains("send it again"));

@@ -111,7 +111,7 @@ fn one_forbidden_subject_refuses_the_whole_request() {
     home.create("B", json!({ "subjects": ["q.*"] }));
     home.publish("q.open", "");
     home.publish("q.secret", "secret");
-    home.rights = Arc::new(Restricted { is_own: true });
+    home.permissions = Arc::new(Restricted { is_own: true });
     for request in [json!({ "seq": 1, "batch": 2 }), json!({ "multi_last": ["q.*"] })] {
         let answers = get(&mut home, &request);
         assert!(answers.len() == 1 && answers[0].headers.starts_with(b"NATS/1.0 403 Permission Denied"));

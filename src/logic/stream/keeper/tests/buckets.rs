@@ -161,7 +161,7 @@ fn put_all(home: &mut Home, keys: impl Iterator<Item = usize>) -> (usize, u64) {
         headers: Bytes::new(),
         payload: Bytes::new(),
         reply: None,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     };
     let operations: Vec<_> = keys.map(put).collect();

@@ -35,7 +35,7 @@ fn operation(home: &Home, purpose: &str, lines: &[Line]) -> Operation {
         headers: format!("NATS/1.0\r\nGlocal-Changes: {purpose}\r\n\r\n").into(),
         payload: body(lines).into(),
         reply: Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 }),
-        rights: Arc::clone(&home.rights),
+        permissions: Arc::clone(&home.permissions),
         mqtt: None,
     }
 }
@@ -111,10 +111,10 @@ fn each_change_needs_the_rights_of_its_single_request() {
     for (denied, index) in
         [("$JS.API.STREAM.CREATE.B", 0), ("$JS.API.STREAM.UPDATE.", 1), ("x.", 1), ("$JS.API.CONSUMER.", 2)]
     {
-        home.rights = Arc::new(Agent { name: "alice", denied });
+        home.permissions = Arc::new(Agent { name: "alice", denied });
         assert_eq!(apply(&mut home, &lines), [(index, 10003)], "{denied}");
     }
-    home.rights = Arc::new(Agent { name: "alice", denied: "$JS.API.STREAM.DELETE." });
+    home.permissions = Arc::new(Agent { name: "alice", denied: "$JS.API.STREAM.DELETE." });
     assert_eq!(apply(&mut home, &lines), []);
 }
 

@@ -64,7 +64,7 @@ fn a_site_copies_from_the_home_only_for_its_own_clients() {
     {
         let mut stores = collecting(is_confined);
         stores.publish(MILL, "r.mill.x", "d");
-        stores.homes[PLANT].rights = Arc::new(Agent { name: creator, denied: " " });
+        stores.homes[PLANT].permissions = Arc::new(Agent { name: creator, denied: " " });
         stores.create(PLANT, "LOOT", json!({ "sources": [origin("R", "home")] }));
         stores.pass(1000);
         assert_eq!(stores.words(PLANT, "LOOT"), words, "{creator}");

@@ -46,7 +46,7 @@ impl Permissions for Store {
 #[derive(Clone)]
 pub(super) struct Copier {
     pub(super) request: Request,
-    pub(super) rights: Arc<dyn Permissions>,
+    pub(super) permissions: Arc<dyn Permissions>,
     /// Sequence and payload of each message, in the order of arrival.
     pub(super) messages: Vec<(u64, String)>,
     pub(super) lag: u64,
@@ -65,8 +65,8 @@ impl Copier {
             filters: filters.iter().map(|filter| (*filter).to_owned()).collect(),
             ..Request::default()
         };
-        let rights = Arc::new(Store::default());
-        Self { request, rights, messages: Vec::new(), lag: 0, missed: 0, restarts: Vec::new(), refusal: None }
+        let permissions = Arc::new(Store::default());
+        Self { request, permissions, messages: Vec::new(), lag: 0, missed: 0, restarts: Vec::new(), refusal: None }
     }
 
     /// Sends the request with the same number, and returns the answers.
@@ -76,7 +76,7 @@ impl Copier {
             headers: Bytes::new(),
             payload: self.request.encode().into(),
             reply: Some(Address { inbox: "$JS.FC.COPY.1".into(), origin: BrokerIndex(3), token: 4 }),
-            rights: Arc::clone(&self.rights),
+            permissions: Arc::clone(&self.permissions),
             mqtt: None,
         }))
     }

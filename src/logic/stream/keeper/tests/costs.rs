@@ -13,12 +13,18 @@ fn log_messages() -> u64 {
 
 /// Publishes without replies, with one commit for 512 messages.
 pub(super) fn fill(home: &mut Home, subjects: impl Iterator<Item = String>) {
-    let rights: Arc<dyn Permissions> = Arc::new(All);
+    let permissions: Arc<dyn Permissions> = Arc::new(All);
     for (number, subject) in subjects.enumerate() {
-        let rights = Arc::clone(&rights);
+        let permissions = Arc::clone(&permissions);
         let empty = Bytes::new;
-        let operation =
-            Operation { subject: subject.into(), headers: empty(), payload: empty(), reply: None, rights, mqtt: None };
+        let operation = Operation {
+            subject: subject.into(),
+            headers: empty(),
+            payload: empty(),
+            reply: None,
+            permissions,
+            mqtt: None,
+        };
         loop {
             match home.keeper.step(Some(&operation), home.now()) {
                 Step::Missing(range) => home.read(range),

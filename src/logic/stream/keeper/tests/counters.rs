@@ -42,7 +42,7 @@ fn only_increments_change_a_counter() {
 #[test]
 fn a_publisher_that_may_not_read_learns_no_sum() {
     let mut home = home();
-    home.rights = Arc::new(Narrow { name: "eve", filter: "other", others: ">" });
+    home.permissions = Arc::new(Narrow { name: "eve", filter: "other", others: ">" });
     assert_eq!(home.publish_with("c.a", "Nats-Incr: 1", ""), json!({ "stream": "C", "seq": 1 }));
 }
 

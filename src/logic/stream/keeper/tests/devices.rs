@@ -183,7 +183,7 @@ impl Devices {
         for home in &mut stores.homes {
             home.mqtt = Some(terms);
             home.keeper.set_mqtt(home.mqtt);
-            home.keeper.set_rights(Arc::clone(&checks) as Arc<dyn Permissions>);
+            home.keeper.set_permissions(Arc::clone(&checks) as Arc<dyn Permissions>);
             home.run(None);
         }
         let mut devices = Self { stores, all: Vec::new(), checks, dropped: Vec::new(), ended: None, answer: None };
@@ -319,7 +319,7 @@ impl Devices {
             headers: Bytes::new(),
             payload: Bytes::new(),
             reply: matches!(request, Request::Publish(_)).then_some(reply),
-            rights: Arc::new(All),
+            permissions: Arc::new(All),
             mqtt: Some(Arc::new(request)),
         };
         let answers = self.stores.homes[store].run(Some(&operation));

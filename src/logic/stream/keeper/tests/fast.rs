@@ -17,7 +17,7 @@ fn send(home: &mut Home, tail: &str, payload: &'static str) -> Vec<Value> {
         headers: Bytes::new(),
         payload: payload.into(),
         reply,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     };
     home.run(Some(&operation)).iter().map(|answer| serde_json::from_slice(&answer.payload).unwrap()).collect()

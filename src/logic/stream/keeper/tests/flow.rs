@@ -25,7 +25,7 @@ fn send_as(home: &mut Home, token: u64, subject: &str, headers: &'static str, pa
         headers: headers.into(),
         payload: payload.into(),
         reply,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     };
     home.run(Some(&operation))

@@ -26,7 +26,7 @@ fn note(home: &mut Home, value: &str) {
         headers: format!("NATS/1.0\r\n{NOTE_HEADER}: {value}\r\n\r\n").into(),
         payload: Bytes::new(),
         reply: None,
-        rights: Arc::clone(&home.rights),
+        permissions: Arc::clone(&home.permissions),
         mqtt: None,
     };
     assert!(home.run(Some(&operation)).is_empty());

@@ -43,16 +43,16 @@ impl Rules {
     }
 
     fn home(self: &Arc<Self>) -> Home {
-        let mut home = Home { rights: self.of("anna"), is_cold: true, ..Home::new() };
-        home.keeper.set_rights(self.of("store"));
+        let mut home = Home { permissions: self.of("anna"), is_cold: true, ..Home::new() };
+        home.keeper.set_permissions(self.of("store"));
         home
     }
 
     /// Lets `eve` send some operations.
     fn as_eve<T>(self: &Arc<Self>, home: &mut Home, act: impl FnOnce(&mut Home) -> T) -> T {
-        home.rights = self.of("eve");
+        home.permissions = self.of("eve");
         let result = act(home);
-        home.rights = self.of("anna");
+        home.permissions = self.of("anna");
         result
     }
 }
@@ -171,7 +171,7 @@ fn a_site_takes_the_subjects_of_the_home_only_with_the_right_to_update_their_str
     let mut stores = Stores::new(false);
     stores.create(HOME, "orders", json!({ "subjects": ["orders.>"] }));
     stores.sender = Some(rules.of("store"));
-    stores.homes[PLANT].rights = rules.of("eve");
+    stores.homes[PLANT].permissions = rules.of("eve");
     assert_eq!(claim(&mut stores, "CREATE", "orders.new")["code"], 403);
     assert_eq!(claim(&mut stores, "CREATE", "mine.>"), Value::Null);
     assert_eq!(claim(&mut stores, "UPDATE", "orders.new")["code"], 403);
@@ -189,8 +189,8 @@ fn without_an_answer_of_the_home_a_site_refuses_the_subjects_that_it_remembers()
     for is_known in [false, true] {
         let mut stores = Stores::new(false);
         stores.cut = Some(PLANT);
-        stores.homes[PLANT].rights = rules.of("eve");
-        stores.homes[PLANT].keeper.set_rights(rules.of("store"));
+        stores.homes[PLANT].permissions = rules.of("eve");
+        stores.homes[PLANT].keeper.set_permissions(rules.of("store"));
         stores.homes[PLANT].keeper.set_reachable(None, !is_known);
         assert_eq!(claim(&mut stores, "CREATE", "orders.new")["code"], 403);
         assert_eq!(claim(&mut stores, "CREATE", "mine.>"), Value::Null);
@@ -252,13 +252,13 @@ fn a_migrated_message_keeps_its_headers_and_is_no_letter() {
     let headers = Bytes::from("NATS/1.0\r\nGlocal-Dead-Subject: S\r\nGlocal-Dead-Stream: S\r\n\r\n");
     let message = crate::protocol::Message { seq: 1, ns: START_NS, subject: "M".into(), headers, payload: "x".into() };
     let payload = crate::protocol::MigrationBatch { messages: vec![message], ..Default::default() }.encode();
-    let rights = Arc::clone(&home.rights);
+    let permissions = Arc::clone(&home.permissions);
     home.run(Some(&Operation {
         subject: "$JS.API.MIGRATE.STORE.M".into(),
         headers: Bytes::new(),
         payload,
         reply: None,
-        rights,
+        permissions,
         mqtt: None,
     }));
     home.ask("MIGRATE.OPEN.M", &json!({ "last_seq": 1 }));
@@ -370,13 +370,13 @@ fn no_answer_to_an_increment_depends_on_a_sum_that_its_sender_may_not_read() {
 fn no_answer_tells_whether_a_denied_name_is_retained() {
     let send = |home: &mut Home, subject: &str, payload: Vec<u8>| {
         let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 });
-        let rights = Arc::clone(&home.rights);
+        let permissions = Arc::clone(&home.permissions);
         let operation = Operation {
             subject: subject.into(),
             headers: Bytes::new(),
             payload: payload.into(),
             reply,
-            rights,
+            permissions,
             mqtt: None,
         };
         home.run(Some(&operation)).remove(0).payload
@@ -464,8 +464,8 @@ fn a_copy_stores_only_what_its_creator_may_write_now() {
     let mut stores = Stores::new(false);
     stores.sender = Some(Rules::new("", "$JS.>").of("store"));
     stores.create(PLANT, "S", json!({ "subjects": ["mine.>"] }));
-    stores.homes[HOME].keeper.set_rights(rules.of("store"));
-    stores.homes[HOME].rights = rules.of("eve");
+    stores.homes[HOME].keeper.set_permissions(rules.of("store"));
+    stores.homes[HOME].permissions = rules.of("eve");
     let mut source = origin("S", "plant");
     source["filter_subject"] = "mine.>".into();
     stores.create(HOME, "mine", json!({ "sources": [source] }));

@@ -17,7 +17,7 @@ fn written(config: Value) -> Home {
     home.create("R", config);
     home.publish("r.press", "one");
     home.publish("r.press", "two");
-    home.rights = Arc::new(stores::Agent { name: "press", denied: "$JS.API.STREAM.PURGE" });
+    home.permissions = Arc::new(stores::Agent { name: "press", denied: "$JS.API.STREAM.PURGE" });
     home
 }
 
@@ -33,7 +33,7 @@ fn a_writer_replaces_no_history() {
             assert!(error["description"].as_str().unwrap().contains("right to purge"), "{error}");
             assert_eq!(home.count("R"), 2);
 
-            home.rights = Arc::new(All);
+            home.permissions = Arc::new(All);
             assert_eq!(home.publish_with("r.press", header, "gone")["seq"], 3);
             assert_eq!(home.count("R"), 1);
         }

@@ -35,7 +35,7 @@ fn no_agent_reads_or_writes_through_a_stream_against_its_rules() {
     (0..2).for_each(|_| _ = home.publish("q.secret", "secret"));
     home.publish_with("dead", "Glocal-Dead-Subject: q.secret", "");
     let delivery = home.pull("Q", "w", 1).remove(0);
-    home.rights = Arc::new(Restricted { is_own: true });
+    home.permissions = Arc::new(Restricted { is_own: true });
     config["subjects"] = json!(["q.open"]);
     for (request, body) in [
         ("STREAM.MSG.GET.Q", json!({ "seq": 1 })),
@@ -59,11 +59,11 @@ fn no_agent_reads_or_writes_through_a_stream_against_its_rules() {
     assert!(home.send("$JS.API.DIRECT.GET.Q.q.secret", "", "").iter().all(|answer| answer.payload.is_empty()));
     assert!(home.pull("Q", "w", 1).is_empty() && !home.ack(&delivery, ""));
     // The stream loses the subject, and keeps its messages.
-    let restricted = std::mem::replace(&mut home.rights, Arc::new(All));
+    let restricted = std::mem::replace(&mut home.permissions, Arc::new(All));
     home.ask("STREAM.UPDATE.Q", &config);
-    home.rights = restricted;
+    home.permissions = restricted;
     assert!(home.pull("Q", "w", 1).is_empty());
-    home.rights = Arc::new(Restricted { is_own: false });
+    home.permissions = Arc::new(Restricted { is_own: false });
     assert_eq!(home.ask("USAGE", &json!({}))["error"]["code"], 403);
     assert!(!home.ack(&delivery, ""));
     assert_eq!(home.publish("q.open", "under a grant"), 3);
@@ -74,8 +74,8 @@ fn a_refusal_for_the_quota_names_the_dead_letters_only_to_the_tenant() {
     let mut home = queue(json!({ "metadata": { "glocal.dead_letter": "dead" } }));
     home.publish("dead", "letter");
     home.keeper.quota.bytes = 50;
-    let mut description = |rights: Arc<dyn Permissions>| {
-        home.rights = rights;
+    let mut description = |permissions: Arc<dyn Permissions>| {
+        home.permissions = permissions;
         home.publish_with("q", "", "job")["error"]["description"].clone()
     };
     let plain = "resource limits exceeded for account";
@@ -131,9 +131,9 @@ fn flood(home: &mut Home, count: usize, subject: impl Fn(usize) -> String, paylo
     for number in 0..count {
         let reply = Some(Address { inbox: Arc::from("_INBOX.flood"), origin: BrokerIndex(1), token: 2 });
         let subject = subject(number).into();
-        let rights = Arc::new(All);
+        let permissions = Arc::new(All);
         let operation =
-            Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, rights, mqtt: None };
+            Operation { subject, headers: Bytes::new(), payload: payload.into(), reply, permissions, mqtt: None };
         loop {
             match home.keeper.step(Some(&operation), home.now()) {
                 Step::Missing(range) => home.read(range),

@@ -71,7 +71,7 @@ fn a_roll_up_needs_the_right_to_write_all_names_of_its_subject() {
         for header in ["Nats-Rollup: sub", in_batch] {
             let mut home = mapped(subjects, src, dest);
             home.publish(other, "of another client");
-            home.rights = writer("eve", writes);
+            home.permissions = writer("eve", writes);
             let answer = home.publish_with(own, header, "");
             assert_eq!(answer["error"]["code"].as_u64(), (!is_allowed).then_some(403), "{case:?}: {answer}");
             let state = home.keeper.state(StreamId(1)).unwrap();
@@ -86,21 +86,21 @@ fn a_condition_on_a_joined_subject_tells_nothing_to_a_writer_of_one_name() {
     home.publish("in.other", "");
     let expects = |seq: u64| format!("Nats-Expected-Last-Subject-Sequence: {seq}");
     let named = |seq: u64| format!("{}\r\nNats-Expected-Last-Subject-Sequence-Subject: joined", expects(seq));
-    home.rights = writer("eve", &["in.mine"]);
+    home.permissions = writer("eve", &["in.mine"]);
     for header in [expects(0), expects(1), named(0), named(1)] {
         assert_eq!(home.publish_with("in.mine", &header, "")["error"]["code"], 403, "{header}");
     }
-    home.rights = writer("anna", &["in.*"]);
+    home.permissions = writer("anna", &["in.*"]);
     assert_eq!(home.publish_with("in.mine", &expects(1), "")["seq"], 2);
-    home.rights = Arc::new(Ruled { name: "bob", writes: &["in.mine"], reads: &["joined"] });
+    home.permissions = Arc::new(Ruled { name: "bob", writes: &["in.mine"], reads: &["joined"] });
     assert_eq!(home.publish_with("in.mine", &named(2), "")["seq"], 3);
 }
 
 #[test]
 fn an_id_on_a_joined_subject_suppresses_only_what_its_sender_could_write() {
     let mut home = mapped(&["in.*", "more"], "in.*", "joined");
-    let mut is_duplicate = |rights: Arc<dyn Permissions>, name: &str, id: &str| {
-        home.rights = rights;
+    let mut is_duplicate = |permissions: Arc<dyn Permissions>, name: &str, id: &str| {
+        home.permissions = permissions;
         home.publish_with(name, &format!("Nats-Msg-Id: {id}"), "")["duplicate"] == true
     };
     assert!(!is_duplicate(writer("eve", &["in.eve"]), "in.eve", "1"));
@@ -108,8 +108,10 @@ fn an_id_on_a_joined_subject_suppresses_only_what_its_sender_could_write() {
     assert!(!is_duplicate(Arc::new(All), "in.any", "1"));
 
     assert!(!is_duplicate(writer("eve", &["in.eve"]), "in.eve", "2"));
-    for rights in [writer("eve", &["in.eve"]), writer("twin", &["in.eve"]), writer("anna", &["in.*"]), Arc::new(All)] {
-        assert!(is_duplicate(rights, "in.eve", "2"));
+    for permissions in
+        [writer("eve", &["in.eve"]), writer("twin", &["in.eve"]), writer("anna", &["in.*"]), Arc::new(All)]
+    {
+        assert!(is_duplicate(permissions, "in.eve", "2"));
     }
 
     assert!(!is_duplicate(writer("anna", &["in.*"]), "in.a", "3"));

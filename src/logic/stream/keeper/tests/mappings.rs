@@ -35,7 +35,14 @@ fn republished(home: &mut Home) -> Vec<(Arc<str>, Answer)> {
 fn circulate(home: &mut Home) {
     for _ in 0..20 {
         for (subject, Answer { headers, payload, .. }) in republished(home) {
-            home.run(Some(&Operation { subject, headers, payload, reply: None, rights: Arc::new(Store), mqtt: None }));
+            home.run(Some(&Operation {
+                subject,
+                headers,
+                payload,
+                reply: None,
+                permissions: Arc::new(Store),
+                mqtt: None,
+            }));
         }
     }
     assert!(republished(home).is_empty(), "a message goes round for ever");
@@ -107,7 +114,7 @@ fn a_transform_renames_matching_subjects_for_limits_and_readers() {
 #[test]
 fn a_mapping_needs_the_rights_of_its_agent_for_as_long_as_it_exists() {
     let mut home = Home::new();
-    home.rights = Arc::new(Narrow { name: "eve", filter: "eve.>", others: ">" });
+    home.permissions = Arc::new(Narrow { name: "eve", filter: "eve.>", others: ">" });
     for setting in ["republish", "subject_transform"] {
         for (src, dest) in [("secret", "eve.leak"), ("eve.x", "forged")] {
             let config = json!({ "name": "S", "subjects": [src], setting: { "src": src, "dest": dest } });
@@ -117,8 +124,8 @@ fn a_mapping_needs_the_rights_of_its_agent_for_as_long_as_it_exists() {
     let config =
         json!({ "name": "S", "subjects": ["eve.a"], "subject_transform": { "src": "eve.a", "dest": "eve.b" } });
     home.create("S", config.clone());
-    home.rights = Arc::new(Narrow { name: "anna", filter: ">", others: "eve.b" });
-    home.keeper.set_rights(Arc::clone(&home.rights));
+    home.permissions = Arc::new(Narrow { name: "anna", filter: ">", others: "eve.b" });
+    home.keeper.set_permissions(Arc::clone(&home.permissions));
     assert_eq!(home.publish_with("eve.a", "", "x")["error"]["code"], 403);
     home.ask("STREAM.UPDATE.S", &config);
     home.restart();

@@ -28,7 +28,7 @@ impl Permissions for Administrator {
 }
 
 fn begun() -> Home {
-    let mut home = Home { rights: Arc::new(Administrator), is_cold: true, ..Home::new() };
+    let mut home = Home { permissions: Arc::new(Administrator), is_cold: true, ..Home::new() };
     let config = json!({ "name": "S", "subjects": ["s.*"], "max_msgs_per_subject": 1 });
     let answer = home.ask("MIGRATE.BEGIN.S", &json!({ "origin": "x", "config": config }));
     assert_eq!(answer["error"], Value::Null);
@@ -53,13 +53,13 @@ fn store(home: &mut Home, batch: &MigrationBatch) -> Value {
 fn store_in(home: &mut Home, stream: &str, batch: &MigrationBatch) -> Value {
     let reply = Some(Address { inbox: "_INBOX.test".into(), origin: BrokerIndex(1), token: 2 });
     let subject = format!("$JS.API.MIGRATE.STORE.{stream}").into();
-    let rights = Arc::clone(&home.rights);
+    let permissions = Arc::clone(&home.permissions);
     let answers = home.run(Some(&Operation {
         subject,
         headers: Bytes::new(),
         payload: batch.encode(),
         reply,
-        rights,
+        permissions,
         mqtt: None,
     }));
     serde_json::from_slice(&answers[0].payload).unwrap()
@@ -95,7 +95,7 @@ fn sequences_times_and_the_places_of_consumers_stay() {
 
 #[test]
 fn a_schedule_does_not_repeat_what_the_other_server_has_published() {
-    let mut home = Home { rights: Arc::new(Administrator), ..Home::new() };
+    let mut home = Home { permissions: Arc::new(Administrator), ..Home::new() };
     let config = json!({ "name": "S", "subjects": ["s.*"], "allow_msg_schedules": true });
     home.ask("MIGRATE.BEGIN.S", &json!({ "origin": "x", "config": config }));
     let mut schedule = batch(0, &[1]);
@@ -127,10 +127,10 @@ fn clients_find_nothing_of_a_closed_stream() {
 #[test]
 fn only_an_administrator_chooses_sequences_and_only_while_the_stream_is_closed() {
     let mut home = begun();
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(store(&mut home, &batch(0, &[7]))["error"]["code"], 403);
     assert_eq!(home.ask("MIGRATE.OPEN.S", &json!({}))["error"]["code"], 403);
-    home.rights = Arc::new(Administrator);
+    home.permissions = Arc::new(Administrator);
     home.ask("MIGRATE.OPEN.S", &json!({}));
     assert_eq!(store(&mut home, &batch(0, &[7]))["error"]["err_code"], 10058);
     assert_eq!(home.count("S"), 0);
@@ -148,7 +148,7 @@ fn the_check_finds_what_the_beginning_refuses() {
 }
 
 fn importing(name: &str) -> Home {
-    let mut home = Home { rights: Arc::new(Administrator), is_cold: true, ..Home::new() };
+    let mut home = Home { permissions: Arc::new(Administrator), is_cold: true, ..Home::new() };
     let request =
         json!({ "origin": "x", "config": { "name": name, "subjects": ["s.*"] }, "import": { "foreign_seq": 0 } });
     assert_eq!(home.ask(&format!("MIGRATE.BEGIN.{name}"), &request)["error"], Value::Null);

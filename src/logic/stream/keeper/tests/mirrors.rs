@@ -191,13 +191,13 @@ fn the_mirror_of_a_bucket_passes_the_purge_of_a_subject_on_and_deletes_nothing_i
         assert!(purge(&mut stores, body).ends_with("delete them in its origin 'KV_c@home'"));
     }
     assert!(ask(&mut stores, PLANT, "STREAM.MSG.DELETE.KV_m", json!({ "seq": 1 })).contains("is a mirror"));
-    stores.homes[PLANT].rights = Arc::new(Agent { name: "bob", denied: " " });
+    stores.homes[PLANT].permissions = Arc::new(Agent { name: "bob", denied: " " });
     stores.peer.denies_purges.store(true, Ordering::Relaxed);
     assert!(purge(&mut stores, key.clone()).contains("needs the right to write '$JS.API.STREAM.PURGE.KV_c'"));
     stores.peer.denies_purges.store(false, Ordering::Relaxed);
-    stores.homes[PLANT].rights = Arc::new(Agent { name: "carol", denied: " " });
+    stores.homes[PLANT].permissions = Arc::new(Agent { name: "carol", denied: " " });
     assert!(purge(&mut stores, key.clone()).contains("permission denied"), "the creator's rights must not count");
-    stores.homes[PLANT].rights = Arc::new(Agent { name: "bob", denied: " " });
+    stores.homes[PLANT].permissions = Arc::new(Agent { name: "bob", denied: " " });
 
     // The first purge is under way when the cut shows.
     stores.cut = Some(PLANT);

@@ -407,17 +407,17 @@ fn an_idle_copy_gets_signs_of_life_and_writes_nothing() {
 fn only_a_store_may_copy_and_only_while_the_creator_may() {
     let mut home = site(json!({}));
     let is_refused = |copier: &Copier| copier.refusal.as_ref().is_some_and(|error| error.is(ErrorKind::NotPermitted));
-    let mut client = Copier { rights: Arc::new(All), ..Copier::new(Mode::Source, &[]) };
-    let mut stranger = Copier::new(Mode::Source, &[]);
-    stranger.request.creator = "hq/gone".into();
-    for copier in [&mut client, &mut stranger] {
+    let mut client = Copier { permissions: Arc::new(All), ..Copier::new(Mode::Source, &[]) };
+    let mut unverified_client = Copier::new(Mode::Source, &[]);
+    unverified_client.request.creator = "hq/gone".into();
+    for copier in [&mut client, &mut unverified_client] {
         copier.catch_up(&mut home);
         assert!(is_refused(copier) && consumers(&mut home).is_empty());
     }
 
     for denied in ["s.>", "s.a", "$JS.ACK.S.", "$JS.plant.API.CONSUMER.CREATE.S."] {
         let store = Store { denied, ..Store::default() };
-        let mut copier = Copier { rights: Arc::new(store.clone()), ..Copier::new(Mode::Source, &[]) };
+        let mut copier = Copier { permissions: Arc::new(store.clone()), ..Copier::new(Mode::Source, &[]) };
         copier.catch_up(&mut home);
         let before = copier.messages.len();
         store.is_denying.store(true, Ordering::Relaxed);

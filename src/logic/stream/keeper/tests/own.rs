@@ -51,10 +51,10 @@ fn a_watcher_finds_only_the_consumers_that_it_has_made() {
     home.create("S", json!({ "subjects": ["s"] }));
     home.publish("$KV.b.key", "1");
     assert_eq!(create(&mut home, "KV_b", &json!({ "durable_name": "durable" })), Value::Null);
-    home.rights = watcher("r/anna");
+    home.permissions = watcher("r/anna");
     assert_eq!(create(&mut home, "KV_b", &json!({ "name": "annas" })), Value::Null);
 
-    home.rights = watcher("r/bert");
+    home.permissions = watcher("r/bert");
     for name in ["durable", "annas"] {
         assert!(home.pull("KV_b", name, 1).is_empty(), "{name}");
         for action in ["INFO", "DELETE"] {
@@ -65,10 +65,10 @@ fn a_watcher_finds_only_the_consumers_that_it_has_made() {
     assert_eq!(create(&mut home, "KV_b", &json!({ "durable_name": "berts" }))["code"], 403);
     assert_eq!(home.ask("STREAM.NAMES", &json!({}))["streams"], json!(["KV_b"]));
 
-    home.rights = watcher("r/anna");
+    home.permissions = watcher("r/anna");
     assert_eq!(payloads(&home.pull("KV_b", "annas", 1)), ["1"]);
     assert_eq!(home.ask("CONSUMER.DELETE.KV_b.annas", &json!({}))["success"], true);
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(payloads(&home.pull("KV_b", "durable", 1)), ["1"]);
     assert_eq!(home.ask("STREAM.NAMES", &json!({}))["streams"], json!(["KV_b", "S"]));
 }
@@ -84,7 +84,7 @@ fn a_refusal_explains_a_filter_that_misses_a_subject_by_its_wildcard() {
         "{error}"
     );
 
-    home.rights = Arc::new(Marked { name: "r/anna", read: &["s.>"] });
+    home.permissions = Arc::new(Marked { name: "r/anna", read: &["s.>"] });
     let error = create(&mut home, "S", &json!({}));
     assert!(error["code"] == 403 && error["description"].as_str().unwrap().contains("not 's' itself"), "{error}");
 }
@@ -92,7 +92,7 @@ fn a_refusal_explains_a_filter_that_misses_a_subject_by_its_wildcard() {
 fn home_with_watcher() -> Home {
     let mut home = Home::new();
     home.create("KV_b", json!({ "subjects": ["$KV.b.>"] }));
-    home.rights = watcher("r/anna");
+    home.permissions = watcher("r/anna");
     home
 }
 
@@ -131,10 +131,10 @@ fn a_watcher_replaces_its_unused_consumers_and_cannot_use_up_the_quota() {
     assert_eq!(create(&mut home, "KV_b", &json!({}))["err_code"], 10026, "both are in use");
 
     let admitted = ["r/a", "r/b", "r/c", "r/d", "r/e", "r/f"].map(|name| {
-        home.rights = watcher(name);
+        home.permissions = watcher(name);
         create(&mut home, "KV_b", &json!({})).is_null()
     });
     assert_eq!(admitted, [true, true, true, true, true, false]);
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(create(&mut home, "KV_b", &json!({ "durable_name": "reader" })), Value::Null);
 }

@@ -42,7 +42,7 @@ impl Devices {
             headers: Bytes::new(),
             payload: Bytes::new(),
             reply: None,
-            rights: Arc::new(All),
+            permissions: Arc::new(All),
             mqtt: Some(Arc::new(request)),
         };
         let home = &mut self.stores.homes[self.all[number].store];

@@ -20,7 +20,7 @@ fn pull(home: &mut Home, worker: &str, more: Value) -> Vec<Answer> {
         headers: Bytes::new(),
         payload: body.into(),
         reply,
-        rights: Arc::new(All),
+        permissions: Arc::new(All),
         mqtt: None,
     }))
 }

@@ -33,7 +33,7 @@ impl Listener {
             headers: format!("NATS/1.0\r\nGlocal-Window: {}\r\n\r\n", self.window_bytes).into(),
             payload: payload.to_owned().into(),
             reply: Some(self.address()),
-            rights: Arc::clone(&home.rights),
+            permissions: Arc::clone(&home.permissions),
             mqtt: None,
         };
         home.run(Some(&operation))
@@ -192,9 +192,9 @@ fn flow_control_stops_the_consumer_until_the_client_answers() {
     assert!(matches!(&home.pass(1000)[..], [heartbeat] if heartbeat.headers.ends_with(stalled.as_bytes())));
 
     assert!(home.send("$JS.FC.S.c.other", "", "").is_empty());
-    home.rights = Arc::new(Restricted { is_own: true });
+    home.permissions = Arc::new(Restricted { is_own: true });
     assert!(home.send(&request.reply, "", "").is_empty(), "only a reader can answer");
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(bytes(&home.send(&request.reply, "", "")), UNANSWERED_BYTES_MIN / 2 * 3, "the amount doubles");
     assert!(home.send(&request.reply, "", "").is_empty());
 }
@@ -250,7 +250,7 @@ fn a_listener_ends_without_a_status_and_an_ephemeral_consumer_after_it() {
 #[test]
 fn a_listener_without_permission_is_told_once_and_gets_nothing() {
     let mut home = pushed(json!({}));
-    home.rights = Arc::new(Restricted { is_own: true });
+    home.permissions = Arc::new(Restricted { is_own: true });
     assert_eq!(FIRST.got(&FIRST.listen(&mut home)), ["NATS/1.0 403 Permission Denied"]);
     assert!(FIRST.listen(&mut home).is_empty());
     assert_eq!(info(&mut home)["push_bound"], Value::Null);
@@ -262,11 +262,11 @@ fn a_wider_filter_gives_no_listener_what_it_may_not_read() {
     for order in [[FIRST, SECOND], [SECOND, FIRST]] {
         let mut home = pushed(json!({ "filter_subject": "q.open", "deliver_policy": "new" }));
         for listener in order {
-            home.rights =
+            home.permissions =
                 if listener.token == FIRST.token { Arc::new(Restricted { is_own: true }) } else { Arc::new(All) };
             listener.listen(&mut home);
         }
-        home.rights = Arc::new(All);
+        home.permissions = Arc::new(All);
         configure(&mut home, "c", json!({ "filter_subject": "q.*", "deliver_policy": "new" }));
         let answers = home.send("q.secret", "", "secret");
         assert_eq!(FIRST.got(&answers), ["NATS/1.0 403 Permission Denied: this client may not read message 3"]);
@@ -278,7 +278,7 @@ fn a_wider_filter_gives_no_listener_what_it_may_not_read() {
 fn the_creator_must_be_allowed_to_write_the_deliver_subject() {
     let mut home = Home::new();
     home.create("S", json!({ "subjects": ["s"] }));
-    home.rights = Arc::new(Restricted { is_own: true });
+    home.permissions = Arc::new(Restricted { is_own: true });
     assert_eq!(configure(&mut home, "c", json!({ "deliver_subject": "q.secret" }))["error"]["code"], 403);
 }
 

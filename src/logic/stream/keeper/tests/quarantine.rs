@@ -201,7 +201,7 @@ fn a_quarantine_is_hidden_counts_for_the_quota_and_ends_with_its_stream() {
     assert_eq!(ask(&mut stores, "LIST", &json!({}))["messages"][0]["data"], "c2VjcmV0");
 
     confine(&mut stores, true, &["r.old.>"]);
-    stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied: "r.old" });
+    stores.homes[HOME].permissions = Arc::new(Agent { name: "bob", denied: "r.old" });
     let listed = ask(&mut stores, "LIST", &json!({}))["messages"].to_string();
     assert!(listed.contains("not shown") && !listed.contains("r.old") && !listed.contains("data"), "{listed}");
     assert_eq!(release(&mut stores), json!([0, { "this client may not read and write the subject": 1 }]));
@@ -246,7 +246,7 @@ fn a_blocked_reader_learns_the_sequence() {
     home.publish("x", "b");
     home.ask("STREAM.UPDATE.S", &json!({ "name": "S", "subjects": ["s"] }));
     home.ask("CONSUMER.CREATE.S.c", &json!({ "stream_name": "S", "config": { "durable_name": "c" } }));
-    home.rights = Arc::new(Agent { name: "bob", denied: "x" });
+    home.permissions = Arc::new(Agent { name: "bob", denied: "x" });
     let answers = home.send("$JS.API.CONSUMER.MSG.NEXT.S.c", "", "2");
     let status = b"NATS/1.0 403 Permission Denied: this client may not read message 2\r\n";
     assert!(answers.iter().any(|answer| answer.headers.starts_with(status)), "{answers:?}");

@@ -62,8 +62,8 @@ fn home() -> Home {
 }
 
 /// Publishes with an id. Returns the confirmed sequence, and true for a duplicate.
-fn publish_id(home: &mut Home, rights: &Arc<dyn Permissions>, subject: &str, id: &str) -> (u64, bool) {
-    home.rights = Arc::clone(rights);
+fn publish_id(home: &mut Home, permissions: &Arc<dyn Permissions>, subject: &str, id: &str) -> (u64, bool) {
+    home.permissions = Arc::clone(permissions);
     let answer = home.publish_with(subject, &format!("Nats-Msg-Id: {id}"), "");
     (answer["seq"].as_u64().unwrap(), answer["duplicate"] == true)
 }
@@ -124,11 +124,11 @@ fn ids_of_earlier_releases_count_for_every_sender() {
 fn a_rollup_of_all_needs_the_right_to_purge() {
     let mut home = home();
     home.publish("s.other", "");
-    home.rights = agent("sensor", &["s.sensor", "$JS.API.STREAM.PURGE.OTHER"]);
+    home.permissions = agent("sensor", &["s.sensor", "$JS.API.STREAM.PURGE.OTHER"]);
     assert_eq!(home.publish_with("s.sensor", "Nats-Rollup: all", "")["error"]["code"], 403);
     assert_eq!(home.publish_with("s.sensor", "Nats-Rollup: sub", "")["seq"], 2);
     assert_eq!(home.count("S"), 2);
-    home.rights = agent("sensor", &["s.sensor", "$JS.API.STREAM.PURGE.S"]);
+    home.permissions = agent("sensor", &["s.sensor", "$JS.API.STREAM.PURGE.S"]);
     assert_eq!(home.publish_with("s.sensor", "Nats-Rollup: all", "")["seq"], 3);
     assert_eq!(home.count("S"), 1);
 }
@@ -142,7 +142,7 @@ fn conditions_tell_sequences_only_to_readers() {
         format!("Nats-Expected-Last-Subject-Sequence: 9\r\nNats-Expected-Last-Subject-Sequence-Subject: {subject}")
     };
     for sender in [guest("beta"), agent("one", &["s.in.>"])] {
-        home.rights = sender;
+        home.permissions = sender;
         let mut error = |header: &str| home.publish_with("s.in.y", header, "")["error"]["description"].clone();
         assert_eq!(error(&about("s.in.*")), "wrong last sequence: 1");
         assert_eq!(error("Nats-Expected-Last-Sequence: 9"), "wrong last sequence");
@@ -157,7 +157,7 @@ fn a_filter_may_be_wider_than_its_stream() {
     let mut home = home();
     home.publish("s.in.x", "");
     let mut code = |filters: &[&str], which: Value| {
-        home.rights = agent("one", filters);
+        home.permissions = agent("one", filters);
         home.ask("STREAM.MSG.GET.S", &which)["error"]["code"].as_u64()
     };
     assert_eq!(code(&["s.in.>"], json!({ "last_by_subj": "*.in.x" })), None);
@@ -192,7 +192,7 @@ fn the_list_of_schedules_has_each_one_once_and_no_expiring_message() {
     });
     assert_eq!(*listed[0], expected);
 
-    home.rights = agent("one", &["s.later.1"]);
+    home.permissions = agent("one", &["s.later.1"]);
     assert_eq!(home.ask("STREAM.SCHEDULES.S", &json!({}))["error"]["code"], 403);
     assert_eq!(home.ask("STREAM.SCHEDULES.S", &json!({ "filter": "s.later.1" }))["schedules"][0]["seq"], 3);
 }

@@ -12,7 +12,7 @@ fn refusals(home: &mut Home) -> Vec<(StoreResource, bool, bool, String)> {
 }
 
 fn is_refused(home: &mut Home, name: &'static str, subject: &str, bytes: usize) -> bool {
-    home.rights = Arc::new(Narrow { name, filter: ">", others: ">" });
+    home.permissions = Arc::new(Narrow { name, filter: ">", others: ">" });
     home.publish_with(subject, "", &"x".repeat(bytes))["error"].is_object()
 }
 
@@ -44,13 +44,13 @@ fn a_quota_that_another_stream_has_filled_is_a_failure_until_there_is_room() {
 
 #[test]
 fn a_full_quota_shows_after_a_restart_unless_a_stream_rolls_in_it() {
-    for (max_bytes, is_out_of_room) in [(-1, true), (100_000, false)] {
+    for (max_bytes, is_out_of_capacity) in [(-1, true), (100_000, false)] {
         let mut home = small_home();
         home.create("files", json!({ "subjects": ["files"], "max_bytes": max_bytes }));
         (0..250).for_each(|_| _ = is_refused(&mut home, "plant/filler", "files", 500));
         home.restart();
         assert!(home.count("files") > 0);
-        assert_eq!(home.keeper.survey(home.now()).0.is_out_of_room, is_out_of_room);
+        assert_eq!(home.keeper.survey(home.now()).0.is_out_of_capacity, is_out_of_capacity);
     }
 }
 
@@ -60,7 +60,7 @@ fn a_limit_of_the_owner_or_a_huge_message_is_the_clients_own_affair() {
     home.create("jobs", json!({ "subjects": ["jobs"], "discard": "new", "max_msgs": 1 }));
     assert!(!is_refused(&mut home, "plant/packer", "jobs", 1) && is_refused(&mut home, "plant/packer", "jobs", 1));
     assert!(is_refused(&mut home, "plant/camera", "readings", 200_000));
-    home.rights = Arc::new(Narrow { name: "hq/alice", filter: ">", others: ">" });
+    home.permissions = Arc::new(Narrow { name: "hq/alice", filter: ">", others: ">" });
     let above_quota = json!({ "name": "large", "subjects": ["large"], "max_bytes": 1 << 30 });
     assert!(home.ask("STREAM.CREATE.large", &above_quota)["error"].is_object());
     let found: Vec<_> =

@@ -113,10 +113,10 @@ impl Permissions for Lacks {
 fn a_publish_acknowledges_only_with_the_rights_of_a_worker() {
     let (mut home, jobs) = with_jobs(1);
     for right in ["own", "read", "write"] {
-        home.rights = Arc::new(Lacks(right));
+        home.permissions = Arc::new(Lacks(right));
         assert_eq!(home.publish_with("out", &acks(&[&jobs[0]]), "")["error"]["code"], 403, "{right}");
     }
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(counts(&mut home), [1, 0]);
 }
 

@@ -32,13 +32,13 @@ impl Home {
 
     fn ask_from(&mut self, origin: BrokerIndex, subject: &str, payload: Vec<u8>) -> Bytes {
         let reply = Some(Address { inbox: Arc::from("$MQTT.answer.c1"), origin, token: 2 });
-        let rights = Arc::clone(&self.rights);
+        let permissions = Arc::clone(&self.permissions);
         let operation = Operation {
             subject: subject.into(),
             headers: Bytes::new(),
             payload: payload.into(),
             reply,
-            rights,
+            permissions,
             mqtt: None,
         };
         let mut answers = self.run(Some(&operation));
@@ -60,7 +60,7 @@ impl Home {
 
     /// Lets an agent retain 40 values of 1,000 bytes. Returns the number that the store has taken.
     fn fill(&mut self, agent: &'static str, stem: &str) -> usize {
-        self.rights = Arc::new(Narrow { name: agent, filter: ">", others: ">" });
+        self.permissions = Arc::new(Narrow { name: agent, filter: ">", others: ">" });
         (0..40).filter(|index| self.retain(&format!("{stem}.{index:02}"), "", &"x".repeat(1000)) == 0).count()
     }
 
@@ -113,7 +113,7 @@ fn many_retained_messages_come_in_pages_within_the_largest_payload() {
 fn a_denied_name_is_neither_read_nor_forged_through_the_stream() {
     let mut home = Home::new();
     assert_eq!([home.retain("secret.key", "", "k"), home.retain("open", "", "o")], [0, 0]);
-    home.rights = Arc::new(NoSecrets);
+    home.permissions = Arc::new(NoSecrets);
     assert_eq!([home.retained(">").0, home.retained("secret.key").0], [vec!["open=o"], vec![]]);
     assert_eq!([home.retain("secret.key", "", "forged"), home.retain("secret.key", "", "")], [403, 403]);
     assert_eq!(home.retain("open", "Glocal-Mqtt-Response: secret.door", "?"), 403);
@@ -127,7 +127,7 @@ fn a_denied_name_is_neither_read_nor_forged_through_the_stream() {
     for action in ["CREATE", "UPDATE"] {
         assert_eq!(home.ask(&format!("STREAM.{action}.MQTT_retained"), &config)["error"]["err_code"], 10052);
     }
-    home.rights = Arc::new(All);
+    home.permissions = Arc::new(All);
     assert_eq!(home.retained(">").0, ["secret.key=k", "open=o"]);
 }
 

@@ -42,7 +42,7 @@ fn a_log_deletes_as_much_as_it_adds_and_says_so() {
         let mut home = home_with_log(is_cold);
         (0..50).for_each(|_| assert!(home.takes("log", 1000)));
         while home.takes("jobs", 1000) {}
-        assert!(!home.storage().is_rolling && !home.storage().is_out_of_room);
+        assert!(!home.storage().is_rolling && !home.storage().is_out_of_capacity);
 
         let before = home.size_of("LOG");
         (0..30).for_each(|_| assert!(home.takes("log", 1000)));

@@ -39,7 +39,7 @@ fn recording(mut config: Value) -> Value {
 }
 
 fn home() -> Home {
-    Home { rights: Arc::new(Alice), is_cold: true, ..Home::new() }
+    Home { permissions: Arc::new(Alice), is_cold: true, ..Home::new() }
 }
 
 /// Returns the sender that a direct get shows, or an empty text.
@@ -122,7 +122,7 @@ fn sources_and_mirrors_keep_the_sender() {
     stores.create(PLANT, "S", recording(json!({ "subjects": ["s"] })));
     stores.create(HOME, "S", json!({ "sources": [origin("S", "plant")], "allow_direct": true }));
     stores.create(MILL, "S", json!({ "mirror": origin("S", "home"), "allow_direct": true }));
-    stores.homes[PLANT].rights = Arc::new(Alice);
+    stores.homes[PLANT].permissions = Arc::new(Alice);
     stores.send(PLANT, "s", FORGED, "x");
     stores.pass(6000);
     assert_eq!([HOME, MILL].map(|at| shown(&mut stores.homes[at], "S", 1)), ["acme/hq/alice"; 2]);

@@ -63,7 +63,7 @@ fn a_store_that_cannot_work_owes_no_message_with_qos_0() {
             headers: Bytes::new(),
             payload: Bytes::new(),
             reply: None,
-            rights: Arc::new(All),
+            permissions: Arc::new(All),
             mqtt: Some(Arc::new(request)),
         });
     }

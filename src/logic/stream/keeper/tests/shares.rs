@@ -201,7 +201,7 @@ fn a_writer_has_one_limit_in_all_protocols_also_after_a_start() {
     let mut stored = 0;
     for index in 0..8 {
         let home = &mut devices.stores.homes[HOME];
-        home.rights = agent("greedy");
+        home.permissions = agent("greedy");
         stored +=
             u64::from(home.publish_with(&format!("$MQTT.retained.n.{index}"), &forged, &payload)["error"].is_null());
         devices.kill(HOME);
@@ -222,7 +222,7 @@ fn a_value_that_ends_is_credited_to_its_writer() {
     devices.retain(greedy, "b", "");
     assert_eq!(held(&devices), [1, 1]);
     let home = &mut devices.stores.homes[HOME];
-    home.rights = agent("greedy");
+    home.permissions = agent("greedy");
     home.publish_with("$MQTT.retained.c", "Nats-TTL: 1", &payload);
     assert_eq!(held(&devices), [0, 2]);
     devices.pass(2000);
@@ -371,7 +371,7 @@ fn message_ids_and_batches_of_one_name_leave_room_for_another() {
     let mut home = Home::new();
     home.create("S", json!({ "subjects": ["s"], "allow_atomic": true }));
     home.keeper.memory_bytes_max = MEMORY_BYTES;
-    home.rights = agent("greedy");
+    home.permissions = agent("greedy");
     let begins = |home: &mut Home, id: u32| {
         let headers = format!("NATS/1.0\r\nNats-Batch-Id: {id}\r\nNats-Batch-Sequence: 1\r\n\r\n");
         home.send("s", headers, "x").iter().all(|answer| answer.payload.is_empty())
@@ -381,10 +381,10 @@ fn message_ids_and_batches_of_one_name_leave_room_for_another() {
     assert_eq!((0..60).filter(|id| begins(&mut home, *id)).count(), 50);
     assert!(!(0..5000).all(|id| is_stored(&mut home, id.to_string())));
 
-    home.rights = agent("press");
+    home.permissions = agent("press");
     assert!((0..20).all(|id| is_stored(&mut home, format!("press-{id}"))));
     assert!(begins(&mut home, 1));
-    home.rights = agent("greedy");
+    home.permissions = agent("greedy");
     assert!(!is_stored(&mut home, "again".into()));
 }
 

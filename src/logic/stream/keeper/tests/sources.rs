@@ -220,7 +220,7 @@ fn filters_starts_and_transforms_select_and_rename() {
     assert_eq!(config["sources"][1]["external"], json!({ "api": "$JS.home.API", "deliver": "" }));
     stores.create(HOME, "C", config);
     // Readers need the rights for the copied subjects, although the stream has none of its own.
-    stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied: "x." });
+    stores.homes[HOME].permissions = Arc::new(Agent { name: "bob", denied: "x." });
     let all = stores.ask(HOME, "CONSUMER.CREATE.C.all", &json!({ "config": {} }));
     let part = stores.ask(HOME, "CONSUMER.CREATE.C.part", &json!({ "config": { "filter_subject": "r.a.y" } }));
     assert_eq!([&all["error"]["code"], &part["num_pending"]], [403, 1]);
@@ -401,7 +401,7 @@ fn a_copy_needs_the_rights_of_its_creator_and_an_update_replaces_one_that_lost_t
     for (denied, lack) in
         [(">", "read '>', or a filter"), ("$JS.API.CONSUMER.CREATE.R", "CREATE"), ("$JS.ACK.R", "ACK")]
     {
-        stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied });
+        stores.homes[HOME].permissions = Arc::new(Agent { name: "bob", denied });
         let error = stores.configure(HOME, "CREATE", "C", config.clone());
         assert!(error["code"] == 403 && error["description"].as_str().unwrap().contains(lack), "{error}");
     }
@@ -412,7 +412,7 @@ fn a_copy_needs_the_rights_of_its_creator_and_an_update_replaces_one_that_lost_t
     stores.update(HOME, "R", config.clone());
     stores.pass(6000);
     assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "state")), (String::new(), json!("refused")));
-    stores.homes[HOME].rights = Arc::new(Agent { name: "bob", denied: " " });
+    stores.homes[HOME].permissions = Arc::new(Agent { name: "bob", denied: " " });
     stores.update(HOME, "R", config);
     assert_eq!((stores.words(HOME, "R"), stores.shown(HOME, "R", "state")), ("1".into(), json!("current")));
 }

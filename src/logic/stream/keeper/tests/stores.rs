@@ -159,8 +159,11 @@ pub(super) fn origin(name: &str, store: &str) -> Value {
 
 impl Stores {
     pub(super) fn new(is_cold: bool) -> Self {
-        let homes =
-            [(); 3].map(|()| Home { is_cold, rights: Arc::new(Agent { name: "alice", denied: " " }), ..Home::new() });
+        let homes = [(); 3].map(|()| Home {
+            is_cold,
+            permissions: Arc::new(Agent { name: "alice", denied: " " }),
+            ..Home::new()
+        });
         let peer = Arc::default();
         let mut stores = Self {
             homes,
@@ -252,7 +255,7 @@ impl Stores {
                     headers: Bytes::new(),
                     payload: answer.payload,
                     reply: Some(Address { inbox, origin: BrokerIndex(5), token: from as u64 }),
-                    rights: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Permissions>),
+                    permissions: self.sender.clone().unwrap_or_else(|| Arc::clone(&self.peer) as Arc<dyn Permissions>),
                     mqtt: None,
                 }))
             }

@@ -96,7 +96,7 @@ impl Devices {
             headers: Bytes::new(),
             payload: request.into(),
             reply: Some(Address { inbox: "$MQTT.answer.r0".into(), origin: BrokerIndex(1), token: 2 }),
-            rights: Arc::new(Narrow { name: "press", filter: ">", others: ">" }),
+            permissions: Arc::new(Narrow { name: "press", filter: ">", others: ">" }),
             mqtt: None,
         };
         let answers = self.stores.homes[HOME].run(Some(&operation));

@@ -16,7 +16,7 @@ use super::{Pair, sum};
 use crate::isolation_matrix::entry::{Entry, Protocol};
 use crate::support::node::Process;
 use crate::support::peer::{server_name, tls_of};
-use crate::support::{PATIENCE, eventually};
+use crate::support::{TIMEOUT, eventually};
 
 /// Pause between two rounds of publishes.
 const ROUND: Duration = Duration::from_millis(500);
@@ -129,7 +129,7 @@ async fn stored(client: &Client) -> BTreeSet<String> {
     let mut subjects = BTreeSet::new();
     loop {
         let request = json!({ "subjects_filter": ">", "offset": subjects.len() });
-        let info = client.streams(PATIENCE).api("STREAM.INFO.alarms", request).await.unwrap();
+        let info = client.streams(TIMEOUT).api("STREAM.INFO.alarms", request).await.unwrap();
         let page = info["state"]["subjects"].as_object().cloned().unwrap_or_default();
         let before = subjects.len();
         subjects.extend(page.into_iter().map(|(subject, _)| subject));

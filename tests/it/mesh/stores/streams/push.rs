@@ -37,7 +37,7 @@ async fn a_subscriber_that_never_publishes_listens_if_it_may_read_and_also_after
     fabric.point(REGION_B, global.at().bridge);
     let far = Local::start(&fabric, REGION_A).await;
     let mut home = Process::start(&fabric, REGION_B);
-    let anna = fabric.client(&home.at, "anna").await.streams(PATIENCE);
+    let anna = fabric.client(&home.at, "anna").await.streams(TIMEOUT);
     let alice = fabric.client(far.at(), "alice").await;
     let mut early = alice.subscribe("_INBOX.early", None).await.unwrap();
     create(&anna, "jobs.>").await;
@@ -55,7 +55,7 @@ async fn a_subscriber_that_never_publishes_listens_if_it_may_read_and_also_after
 
     home.kill();
     let home = Process::start(&fabric, REGION_B);
-    let anna = fabric.client(&home.at, "anna").await.streams(PATIENCE);
+    let anna = fabric.client(&home.at, "anna").await.streams(TIMEOUT);
     put(&anna, "jobs.secret", "second").await.unwrap();
     for listener in [&mut early, &mut late] {
         assert_eq!(message(listener).await.payload(), b"second");
@@ -65,7 +65,7 @@ async fn a_subscriber_that_never_publishes_listens_if_it_may_read_and_also_after
     eventually("the listener leaves", async || (!is_bound(&anna, "late").await).then_some(())).await;
 
     // An agent with allow rules needs none for its inbox, as with a request.
-    let andy = spy.streams(PATIENCE);
+    let andy = spy.streams(TIMEOUT);
     push(&andy, "own", json!({ "filter_subject": "jobs.open" })).await;
     let config = json!({ "config": { "filter_subject": "jobs.open", "deliver_subject": "orders" } });
     assert!(matches!(andy.api("CONSUMER.CREATE.jobs", config).await, Err(StreamError::Refused { .. })));

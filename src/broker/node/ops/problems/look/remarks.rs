@@ -174,7 +174,7 @@ fn shortages(store: &Store) -> impl Iterator<Item = Remark> {
     full.chain(refused).map(|(owner, shortage)| {
         let tenant = &owner.tenant;
         let text = format!("{}; {}", shortage.title(tenant), shortage.remedy(tenant));
-        Remark { clients: shortage.clients(), ..Remark::new(Reason::SessionRoom, Some(tenant), text) }
+        Remark { clients: shortage.clients(), ..Remark::new(Reason::SessionCapacity, Some(tenant), text) }
     })
 }
 

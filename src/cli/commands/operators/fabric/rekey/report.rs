@@ -20,7 +20,7 @@ use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{self, counted};
 
 /// Longest wait for the brokers that are about to renew.
-const BROKERS_PATIENCE: Duration = Duration::from_secs(5);
+const BROKERS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Report {
@@ -51,7 +51,7 @@ impl Report {
 
     /// Works as [`Self::of`], and gives connected brokers the time to follow.
     pub(super) fn after_change(control: &Control, rekey: Rekey, contexts: Contexts) -> anyhow::Result<Self> {
-        let deadline = Instant::now() + BROKERS_PATIENCE;
+        let deadline = Instant::now() + BROKERS_TIMEOUT;
         loop {
             let report = Self::of(control, rekey.clone())?;
             let awaits_broker = report.stragglers.iter().any(|one| !one.is_agent && one.lack <= MissingStep::Root);

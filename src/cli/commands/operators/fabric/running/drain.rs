@@ -16,7 +16,7 @@ use glocal_fabric::apply::{Pause, now};
 use glocal_fabric::plan::{NodePlan, TenantPlan};
 
 use crate::commands::operators::fabric::caution::status_of_home;
-use crate::shared::control::controller::{Control, PATIENCE, advised};
+use crate::shared::control::controller::{Control, TIMEOUT, advised};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{complain, counted, note};
 
@@ -24,7 +24,7 @@ use crate::shared::terminal::output::{complain, counted, note};
 /// messages back.
 const QUIET: Duration = Duration::from_secs(5);
 /// Longest wait for a backlog, before the pause unless `--wait` is given, and again within it.
-const BACKLOG_PATIENCE: Duration = Duration::from_secs(30);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of a pause, in seconds. It outlasts all waits within it.
 const PAUSE_SECONDS: i64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -98,7 +98,7 @@ impl<'d> Drain<'d> {
             return Ok(());
         }
         // The clients need not wait for a backlog that is already there.
-        poll(self.control.wait().unwrap_or(BACKLOG_PATIENCE), || self.backlogs().passing.is_empty());
+        poll(self.control.wait().unwrap_or(BACKLOG_TIMEOUT), || self.backlogs().passing.is_empty());
         note("waiting for the last messages of the sites; their brokers admit no client of the tenant meanwhile");
         let version = match self.sign(Some(self.pause())) {
             Ok(changed) => changed.applied.bundle_version,
@@ -131,7 +131,7 @@ impl<'d> Drain<'d> {
         // A broker that is removed with its site does not report any more, and the user is told to stop it.
         let staying = self.sites.iter().filter(|one| changed.plan.node(&one.broker.id).is_some());
         let lacking = || self.lacking(staying.clone(), changed.applied.bundle_version, "the removal");
-        if poll(PATIENCE, || lacking().is_empty()) {
+        if poll(TIMEOUT, || lacking().is_empty()) {
             return Ok(());
         }
         let hint = "the site is removed, but its broker stores messages again until it gets the change; \
@@ -170,7 +170,7 @@ impl<'d> Drain<'d> {
     /// Waits for the sites' brokers. Returns a line for each one that lacks the version.
     fn await_brokers(&self, version: u64, what: &str) -> Vec<String> {
         let lacking = || self.lacking(self.sites.iter(), version, what);
-        poll(PATIENCE, || !self.control.installation.is_running() || lacking().is_empty());
+        poll(TIMEOUT, || !self.control.installation.is_running() || lacking().is_empty());
         lacking()
     }
 
@@ -193,7 +193,7 @@ impl<'d> Drain<'d> {
                 quiet_since = Instant::now();
             }
             let is_hopeless = !lasting.is_empty() && !self.is_forced;
-            let is_overdue = !passing.is_empty() && began.elapsed() > BACKLOG_PATIENCE;
+            let is_overdue = !passing.is_empty() && began.elapsed() > BACKLOG_TIMEOUT;
             if is_hopeless || is_overdue || quiet_since.elapsed() > QUIET {
                 return [lasting, passing, Vec::from_iter(self.end_of_pause())].concat();
             }

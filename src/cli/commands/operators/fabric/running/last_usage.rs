@@ -11,7 +11,7 @@ use crate::shared::control::controller::{Control, Rollout};
 use crate::shared::terminal::output::complain;
 
 /// Longest wait for the brokers. They need about eight seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The brokers of a region that run or have sent usage before, with the controller's copies of their records.
@@ -43,7 +43,7 @@ impl LastUsage {
         let is_awaited = |(broker, shelf): &(NodeId, RecordDirectory)| {
             !silent.contains(&broker.to_string()) && !self.is_whole(shelf)
         };
-        while self.version.is_some() && self.brokers.iter().any(is_awaited) && began.elapsed() < PATIENCE {
+        while self.version.is_some() && self.brokers.iter().any(is_awaited) && began.elapsed() < TIMEOUT {
             std::thread::sleep(POLL_INTERVAL);
         }
     }

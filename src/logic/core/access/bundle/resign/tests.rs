@@ -47,8 +47,8 @@ fn a_head_is_renewed_at_half_its_validity_and_only_version_and_dates_change() {
 
 #[test]
 fn only_the_one_that_is_named_signs_and_only_with_a_key_of_the_epoch() {
-    let stranger = node("region-b/broker-b");
-    assert_eq!(resign(&stranger, &held(), &STATE, UnixTime(HALF)), Resign::Hold(ResignHold::NotNamed));
+    let unverified_client = node("region-b/broker-b");
+    assert_eq!(resign(&unverified_client, &held(), &STATE, UnixTime(HALF)), Resign::Hold(ResignHold::NotNamed));
     assert_eq!(held_up(&Head { resigner: None, ..held() }, STATE, HALF), ResignHold::NotNamed);
     for key_epoch in [1, 3] {
         assert_eq!(held_up(&held(), SignerState { key_epoch, ..STATE }, HALF), ResignHold::OtherEpoch);

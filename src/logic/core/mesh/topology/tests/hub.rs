@@ -48,7 +48,7 @@ fn no_site_hears_of_the_bridges_that_ended_with_the_hub() {
     (0..SITES).for_each(|edge| mesh.set(edge, true));
     // The hub is so busy that it proposes again before it reads the answers.
     while (0..SITES).fold(false, |any, edge| mesh.step(edge, 0) | any) {}
-    for second in 1..=u64::from(crate::limits::LINK_PATIENCE_TICKS) {
+    for second in 1..=u64::from(crate::limits::LINK_TIMEOUT_TICKS) {
         mesh.node(0).tick(Time::from_millis(second * 1_000), second * 1_000);
     }
     while (0..SITES).fold(false, |any, edge| mesh.step(edge, 1) | any) {}

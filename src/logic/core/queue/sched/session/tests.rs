@@ -270,7 +270,7 @@ fn answers_follow_earlier_messages_and_displaced_messages_are_reported() {
     let mut lanes = SessionLanes::new(ClassConfig::new(8 * KIB));
     fill_up(&mut lanes, Class::Live, 8);
     let answer = |number: u32| Bytes::copy_from_slice(&number.to_le_bytes());
-    lanes.push_answer(Class::Live, answer(100), NOW).unwrap();
+    lanes.push_response(Class::Live, answer(100), NOW).unwrap();
     let mut parts = Vec::new();
     let mut drops = Drops::new();
     lanes.fill(usize::MAX, NOW, &mut parts, &mut drops);
@@ -278,9 +278,9 @@ fn answers_follow_earlier_messages_and_displaced_messages_are_reported() {
     assert_eq!((numbers, drops.frames()), (vec![1, 2, 3, 4, 5, 6, 7, 100], 1));
     // A lane accepts answers only up to its limit. The next one goes ahead.
     for _ in 0..8 * KIB / (KIB + QUEUED_FRAME_OVERHEAD_BYTES) {
-        lanes.push_answer(Class::Live, Bytes::from(vec![1; KIB]), NOW).unwrap();
+        lanes.push_response(Class::Live, Bytes::from(vec![1; KIB]), NOW).unwrap();
     }
-    lanes.push_answer(Class::Live, Bytes::from(vec![9; 1024]), NOW).unwrap();
+    lanes.push_response(Class::Live, Bytes::from(vec![9; 1024]), NOW).unwrap();
     assert_eq!(read_all(&mut lanes).first(), Some(&0x0909_0909));
 }
 
@@ -306,7 +306,7 @@ fn short_answers_share_frames_and_keep_their_place_among_messages() {
         if number % 1_000 == 500 {
             let _ = lanes.push(Class::Live, QueuedFrame::new(Bytes::copy_from_slice(&number.to_le_bytes())), NOW);
         } else {
-            lanes.push_answer(Class::Live, Bytes::copy_from_slice(&number.to_le_bytes()), NOW).unwrap();
+            lanes.push_response(Class::Live, Bytes::copy_from_slice(&number.to_le_bytes()), NOW).unwrap();
         }
         expected.extend(number.to_le_bytes());
     }
@@ -323,7 +323,7 @@ fn a_client_that_does_not_read_its_answers_is_not_read_where_memory_is_short() {
     let (_, account) = account(64);
     let mut lanes = session(&account);
     for number in 0..100 {
-        lanes.push_answer(Class::ALL[number % 4], Bytes::from(vec![0; KIB]), NOW).unwrap();
+        lanes.push_response(Class::ALL[number % 4], Bytes::from(vec![0; KIB]), NOW).unwrap();
     }
     let late = NOW.plus_millis(SLOW_CONSUMER_MS_MAX);
     assert!(lanes.owes_answers(NOW) && lanes.owes_answers(late) && !lanes.is_stuck(NOW) && lanes.is_stuck(late));

@@ -46,10 +46,10 @@ fn the_other_classes_refuse_the_newest() {
         for name in 0..3 {
             assert_eq!(lanes.push(class, named(name, 100), ZERO), Pushed::Queued);
         }
-        assert!(!lanes.queue.has_room(&lanes.config, class, 1));
+        assert!(!lanes.queue.has_capacity(&lanes.config, class, 1));
         assert_eq!(lanes.push(class, named(3, 1), ZERO), Pushed::DroppedNewest);
         assert_eq!(drain(&mut lanes, ZERO).0, [vec![0; 100], vec![1; 100], vec![2; 100]].concat());
-        assert!(lanes.queue.has_room(&lanes.config, class, 100));
+        assert!(lanes.queue.has_capacity(&lanes.config, class, 100));
     }
 }
 

@@ -6,7 +6,7 @@ use glocal_wire::mqtt::Qos;
 
 use super::super::end::Refusal;
 use super::Sent;
-use crate::limits::MQTT_PATIENCE_MS_MAX;
+use crate::limits::MQTT_TIMEOUT_MS_MAX;
 use crate::message::queued::Copies;
 use crate::shared::repeats::ServedReceivers;
 
@@ -37,7 +37,7 @@ pub(super) struct Pending {
     /// True until the message is published or refused. Notes about it may come earlier.
     pub(super) is_open: bool,
     pub(super) awaits_brokers: bool,
-    /// True if the wait for other brokers ends after `MQTT_PATIENCE_MS_MAX`.
+    /// True if the wait for other brokers ends after `MQTT_TIMEOUT_MS_MAX`.
     pub(super) is_impatient: bool,
     pub(super) store: Store,
     pub(super) awaits_queues: bool,
@@ -131,7 +131,7 @@ impl Pending {
     /// Returns the time at which its short waits end, if it has some.
     pub(super) fn patient_until(&self) -> Option<Time> {
         let waits = self.store == Store::Guessed || (self.awaits_brokers && self.is_impatient);
-        waits.then(|| self.since.plus_millis(MQTT_PATIENCE_MS_MAX))
+        waits.then(|| self.since.plus_millis(MQTT_TIMEOUT_MS_MAX))
     }
 
     pub(super) fn awaits_store(&self) -> bool {

@@ -40,7 +40,7 @@ impl Copies<'_> {
     ) {
         // The home brings a marked stream back by itself.
         let is_lost = request.position.is_some() && request.number & Request::OF_MARKED == 0;
-        if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.rights.is_home() {
+        if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.permissions.is_home() {
             return;
         }
         let now = self.now();

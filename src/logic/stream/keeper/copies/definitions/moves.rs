@@ -111,9 +111,9 @@ impl Copies<'_> {
     /// Returns the request for a definition, unless the site has its settings, or does not take it.
     fn change_for(&mut self, name: &str, definition: &Definition, operation: &Operation) -> Option<Change> {
         let wanted = self.read_definition(name, definition).ok()?.ok().filter(|wanted| !wanted.is_same)?;
-        let rights = self.author_rights(name, &definition.author, operation).ok()?;
+        let permissions = self.author_permissions(name, &definition.author, operation).ok()?;
         let kind = if wanted.exists { ChangeKind::Update } else { ChangeKind::Creation };
-        Some(Change { stream: name.to_owned(), kind, operation: wanted.request(rights, operation) })
+        Some(Change { stream: name.to_owned(), kind, operation: wanted.request(permissions, operation) })
     }
 
     /// At a site: refuses a publish whose subject has left for a stream of the home while the message was on its way

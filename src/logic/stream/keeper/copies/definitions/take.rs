@@ -23,8 +23,8 @@ pub(super) struct DefinedConfig {
 
 impl DefinedConfig {
     /// Returns the request that the definition's author would send.
-    pub(super) fn request(self, rights: Arc<dyn Permissions>, definition: &Operation) -> Operation {
-        Operation { payload: self.body.into(), headers: [].as_slice().into(), rights, ..definition.clone() }
+    pub(super) fn request(self, permissions: Arc<dyn Permissions>, definition: &Operation) -> Operation {
+        Operation { payload: self.body.into(), headers: [].as_slice().into(), permissions, ..definition.clone() }
     }
 }
 
@@ -35,11 +35,11 @@ impl Copies<'_> {
         name: &str,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        if self.site().is_none() || !operation.rights.is_home() {
+        if self.site().is_none() || !operation.permissions.is_home() {
             return Err(ApiError::not_permitted().into());
         }
         // An import replaces all streams, and would delete the messages of a new one.
-        if operation.rights.store_awaits_import() {
+        if operation.permissions.store_awaits_import() {
             let reason = "it has lost its store, and waits for 'glocal stream confirm' or 'import' there";
             return Err(ApiError::new(ErrorKind::Unavailable, reason).into());
         }
@@ -65,16 +65,16 @@ impl Copies<'_> {
             Ok(wanted) => wanted,
             Err(verdict) => return Ok(Progress::Done(verdict)),
         };
-        let rights = match self.author_rights(name, &definition.author, operation) {
-            Ok(rights) => Some(rights),
+        let permissions = match self.author_permissions(name, &definition.author, operation) {
+            Ok(permissions) => Some(permissions),
             // A stream that works needs no rights.
             Err(_) if wanted.is_same => None,
             Err(error) => return Err(error.into()),
         };
-        if let Some(rights) = rights {
+        if let Some(permissions) = permissions {
             self.grant_claim();
             let exists = wanted.exists;
-            let request = wanted.request(rights, operation);
+            let request = wanted.request(permissions, operation);
             done!(if exists { self.update_stream(name, &request)? } else { self.create_stream(name, &request)? });
         }
         self.note_taken(name, definition.changed_ns)?;
@@ -112,7 +112,7 @@ impl Copies<'_> {
     }
 
     /// Returns the present rights of an author that may create or update the stream at this site.
-    pub(super) fn author_rights(
+    pub(super) fn author_permissions(
         &self,
         name: &str,
         author: &str,
@@ -120,10 +120,12 @@ impl Copies<'_> {
     ) -> Result<Arc<dyn Permissions>, ApiError> {
         let creation = self.sites().own_form(format!("$JS.API.STREAM.CREATE.{name}"));
         let update = self.sites().own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
-        let may_define = |rights: &Arc<dyn Permissions>| {
-            [&update, &creation].iter().any(|request| literal(request).is_some_and(|request| rights.may_write(request)))
+        let may_define = |permissions: &Arc<dyn Permissions>| {
+            [&update, &creation]
+                .iter()
+                .any(|request| literal(request).is_some_and(|request| permissions.may_write(request)))
         };
-        operation.rights.of_agent(author).filter(may_define).ok_or_else(|| {
+        operation.permissions.of_agent(author).filter(may_define).ok_or_else(|| {
             let author: String = author.chars().take(256).collect();
             let reason =
                 format!("permission denied: '{author}' has last changed the stream, and may not write '{update}'");

@@ -22,13 +22,13 @@ impl Copies<'_> {
     }
 
     /// Begins to delete if a step has made the site short of room.
-    pub(in crate::keeper) fn watch_room(&mut self) {
-        if self.definitions().may_trim && self.is_short_of_room() {
+    pub(in crate::keeper) fn watch_capacity(&mut self) {
+        if self.definitions().may_trim && self.is_short_of_capacity() {
             self.wake(Owner::Definitions, self.now());
         }
     }
 
-    fn is_short_of_room(&self) -> bool {
+    fn is_short_of_capacity(&self) -> bool {
         self.is_full() || self.used_bytes() > self.capacity_bytes() / 2
     }
 
@@ -45,7 +45,7 @@ impl Copies<'_> {
     /// Deletes the oldest message that the home has.
     pub(super) fn trim_copied(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         self.visit(4 * self.catalog().marked.len());
-        let is_short = self.is_short_of_room();
+        let is_short = self.is_short_of_capacity();
         let crowded = self.catalog().marked.iter().filter(|id| is_short || self.is_half_full(**id));
         let candidates = crowded.filter_map(|id| {
             let stream = self.catalog().stream(*id).ok().filter(|stream| stream.limited_messages() > 0)?;

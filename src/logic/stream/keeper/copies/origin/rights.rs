@@ -51,7 +51,7 @@ impl Creator {
 impl Copies<'_> {
     /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store
     /// them.
-    pub(super) fn creator_rights(
+    pub(super) fn creator_permissions(
         &mut self,
         stream: StreamId,
         name: &str,
@@ -68,26 +68,28 @@ impl Copies<'_> {
         let written = if creator.renamed.is_empty() { read } else { &creator.renamed };
         cache.visit(4 * (2 + read.len() + written.len()));
 
-        let rights = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
-        check_filters_in(stream, &*rights, read).map_err(|_| creator.forbidden("read all subjects that it copies"))?;
+        let permissions = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
+        check_filters_in(stream, &*permissions, read)
+            .map_err(|_| creator.forbidden("read all subjects that it copies"))?;
         // In the form of a site, the name also meets the rules that keep an agent from this site.
         let creation = sites.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
         for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
-            if !literal(&subject).is_some_and(|subject| rights.may_write(subject)) {
+            if !literal(&subject).is_some_and(|subject| permissions.may_write(subject)) {
                 return Err(creator.forbidden(&format!("{action} of the stream '{origin}'")));
             }
         }
-        match written.iter().find(|filter| !rights.writes_all(filter)) {
+        match written.iter().find(|filter| !permissions.writes_all(filter)) {
             Some(filter) => Err(creator.forbidden(&format!("write '{filter}'"))),
-            None => Ok(rights),
+            None => Ok(permissions),
         }
     }
 
     /// Returns the present rights of a mirror's client, if it could purge the stream `origin` itself.
-    pub(super) fn purger_rights(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Permissions>, ApiError> {
+    pub(super) fn purger_permissions(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Permissions>, ApiError> {
         let purge = self.sites().own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
-        let may_purge = |rights: &Arc<dyn Permissions>| literal(&purge).is_some_and(|purge| rights.may_write(purge));
+        let may_purge =
+            |permissions: &Arc<dyn Permissions>| literal(&purge).is_some_and(|purge| permissions.may_write(purge));
         client.sender.of_agent(&client.name).filter(may_purge).ok_or_else(|| {
             let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");
             ApiError::new(ErrorKind::NotPermitted, reason)

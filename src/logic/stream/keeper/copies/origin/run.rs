@@ -86,7 +86,7 @@ pub(super) struct Cursor {
 #[derive(Default)]
 pub(super) struct Draft {
     /// Rights of the creator, as they were when the draft began.
-    pub(super) rights: Option<Arc<dyn Permissions>>,
+    pub(super) permissions: Option<Arc<dyn Permissions>>,
     pub(super) messages: Vec<Message>,
     pub(super) bytes: usize,
     pub(super) deleted: Vec<RangeInclusive<u64>>,
@@ -160,7 +160,7 @@ impl Run {
             lingers_until: now,
             ends_at: now.plus_millis(COPY_RUN_MS),
             reporting: Reporting::default(),
-            makes_room: request.window_bytes == Request::NO_ROOM,
+            makes_room: request.window_bytes == Request::NO_CAPACITY,
         }
     }
 
@@ -255,7 +255,7 @@ impl Window {
 
     /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than
     /// any window.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.used_bytes < self.size_bytes.min(self.asked_bytes)
     }
 
@@ -328,7 +328,7 @@ mod tests {
         let mut now = Time::default();
         let mut link_free_at = now;
         while now < Time::from_millis(60_000) {
-            while window.has_room() {
+            while window.has_capacity() {
                 link_free_at = link_free_at.max(now).plus_micros(8 * COPY_BATCH_BYTES as u64 / mbit_per_s);
                 let confirmed_at = link_free_at.plus_millis(rtt_ms);
                 window.send(confirmed_at.0, COPY_BATCH_BYTES, now);

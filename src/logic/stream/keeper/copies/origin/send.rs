@@ -67,14 +67,14 @@ impl Copies<'_> {
         done!(self.search_gaps(id)?);
         done!(self.count_kept(id)?);
 
-        let has_room = self.served_run(id)?.window.has_room();
+        let has_capacity = self.served_run(id)?.window.has_capacity();
         let mut next = None;
-        if has_room {
+        if has_capacity {
             next = done!(self.fill(id)?);
         }
         let run = self.served_run(id)?;
         let draft = &run.draft;
-        let sends_at = match (has_room, draft.is_full, draft.messages.is_empty()) {
+        let sends_at = match (has_capacity, draft.is_full, draft.messages.is_empty()) {
             (true, true, _) => Some(now),
             (true, false, false) => earliest(Some(run.lingers_until), run.answers_at),
             _ => run.answers_at,
@@ -82,7 +82,7 @@ impl Copies<'_> {
         if sends_at.is_none_or(|time| time > now) {
             return Ok(Progress::Done([next, sends_at, Some(ends_at)].into_iter().flatten().min()));
         }
-        if has_room {
+        if has_capacity {
             self.send_draft(id)?;
         } else {
             self.send_sign_of_life(id)?;
@@ -146,8 +146,8 @@ impl Copies<'_> {
             Err(missing) => return Err(missing),
         };
 
-        let rights = self.draft_rights(id)?;
-        let message = Self::release_to_copy(message, &*rights);
+        let permissions = self.draft_permissions(id)?;
+        let message = Self::release_to_copy(message, &*permissions);
         let message = message.map(|message| self.fitted_to_copy(id, message)).transpose()?;
         let message =
             message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
@@ -211,22 +211,22 @@ impl Copies<'_> {
     }
 
     /// Returns the rights of the creator. The first call for each batch checks them by the current rules.
-    fn draft_rights(&mut self, id: ConsumerId) -> Result<Arc<dyn Permissions>, ApiError> {
+    fn draft_permissions(&mut self, id: ConsumerId) -> Result<Arc<dyn Permissions>, ApiError> {
         let run = self.served_run(id)?;
-        if let Some(rights) = &run.draft.rights {
-            return Ok(Arc::clone(rights));
+        if let Some(permissions) = &run.draft.permissions {
+            return Ok(Arc::clone(permissions));
         }
         let creator = Arc::clone(&run.creator);
         let consumer = self.catalog().consumer(id)?;
         let name = consumer.row.config.name.clone();
         let filters = Arc::clone(&consumer.filters);
-        let rights = self.creator_rights(id.stream, &name, &filters, &creator)?;
-        self.served_run(id)?.draft.rights = Some(Arc::clone(&rights));
-        Ok(rights)
+        let permissions = self.creator_permissions(id.stream, &name, &filters, &creator)?;
+        self.served_run(id)?.draft.permissions = Some(Arc::clone(&permissions));
+        Ok(permissions)
     }
 
     fn send_draft(&mut self, id: ConsumerId) -> Result<(), StepError> {
-        self.draft_rights(id)?;
+        self.draft_permissions(id)?;
         let position = self.next_position(id)?;
         let is_bucket = self.catalog().consumer(id)?.is_of_bucket_mirror();
         let cursor = self.cursor_mut(id)?;

@@ -22,19 +22,19 @@ impl Copies<'_> {
         &mut self,
         from: StreamId,
         seq: u64,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         let message = self.message(from, seq, READ_AHEAD)?;
         let (stream, subject) = self.view().destination(from, &message)?;
         // The limits of the stream must see the effects of the message before this one.
         done!(self.settle(stream)?);
-        let admission = match self.admit_released(stream, subject, message, rights) {
+        let admission = match self.admit_released(stream, subject, message, permissions) {
             Ok(admission) => admission,
             Err(Stop::Refused(error)) => return Err(error.into()),
             Err(Stop::Waits(until)) => return self.pause_until(until),
         };
         // The message counts for the quota already.
-        self.check_room_of_moved(stream, admission.message(), Allowance::credit(u64::MAX))?;
+        self.check_capacity_of_moved(stream, admission.message(), Allowance::credit(u64::MAX))?;
         self.prepare_removal(from, seq)?;
         self.append_expiring(&admission, Entry::default(), None)?;
         self.remove(from, seq)?;

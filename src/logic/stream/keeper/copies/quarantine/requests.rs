@@ -83,10 +83,10 @@ impl Copies<'_> {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         let request: Request = read_json(&operation.payload)?;
-        let rights = &*operation.rights;
+        let permissions = &*operation.permissions;
         let stream = self.catalog().stream_id(name)?;
         let filters = optional_filter(&request.filter)?;
-        check_filters(rights, &filters)?;
+        check_filters(permissions, &filters)?;
         if self.job().find_state::<Box<Sweep>>().is_none() {
             self.begin_sweep(stream, &request)?;
         }
@@ -94,10 +94,10 @@ impl Copies<'_> {
         let next = done!(self.next_quarantined(stream, request.site.as_deref())?);
         let has_more = next.is_some();
         let Some((quarantine, entry)) = next.filter(|_| !self.is_page_full()) else {
-            return Ok(Progress::Done(self.end_sweep(action, name, request.filter, has_more, rights)));
+            return Ok(Progress::Done(self.end_sweep(action, name, request.filter, has_more, permissions)));
         };
         if matches(&filters, &entry.subject) {
-            done!(self.handle_quarantined(action, quarantine, entry.seq, rights)?);
+            done!(self.handle_quarantined(action, quarantine, entry.seq, permissions)?);
         }
         let sweep = self.sweep();
         sweep.cursor.seq = entry.seq + 1;
@@ -160,11 +160,11 @@ impl Copies<'_> {
         action: Action,
         quarantine: StreamId,
         seq: u64,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<Progress, StepError> {
         match action {
-            Action::List => self.list_quarantined(quarantine, seq, rights)?,
-            Action::Release => match self.release(quarantine, seq, rights) {
+            Action::List => self.list_quarantined(quarantine, seq, permissions)?,
+            Action::Release => match self.release(quarantine, seq, permissions) {
                 Ok(Progress::Done(())) => self.sweep().removed += 1,
                 Err(StepError::Refused(error)) => *self.sweep().kept.entry(error.description).or_default() += 1,
                 unfinished => return unfinished,
@@ -181,8 +181,13 @@ impl Copies<'_> {
     }
 
     /// Adds a message to the page. One that is damaged, or that the client may not read, must not hide the later ones.
-    fn list_quarantined(&mut self, quarantine: StreamId, seq: u64, rights: &dyn Permissions) -> Result<(), StepError> {
-        let contents = match self.describe_quarantined(quarantine, seq, rights) {
+    fn list_quarantined(
+        &mut self,
+        quarantine: StreamId,
+        seq: u64,
+        permissions: &dyn Permissions,
+    ) -> Result<(), StepError> {
+        let contents = match self.describe_quarantined(quarantine, seq, permissions) {
             Err(StepError::Refused(error)) => json!({ "reason": format!("not shown: {}", error.description) }),
             result => result?,
         };
@@ -194,10 +199,15 @@ impl Copies<'_> {
         Ok(())
     }
 
-    fn describe_quarantined(&mut self, from: StreamId, seq: u64, rights: &dyn Permissions) -> Result<Value, StepError> {
+    fn describe_quarantined(
+        &mut self,
+        from: StreamId,
+        seq: u64,
+        permissions: &dyn Permissions,
+    ) -> Result<Value, StepError> {
         let message = self.message(from, seq, READ_AHEAD)?;
         let reason = self.view().destination(from, &message).err().map(|error| error.description);
-        let mut message = self.release_to_request(message, rights)?;
+        let mut message = self.release_to_request(message, permissions)?;
         let payload_bytes = message.payload.len();
         // In base64, a whole message of the largest size would not fit into the response.
         message.headers.truncate(self.page_bytes());
@@ -218,12 +228,12 @@ impl Copies<'_> {
         name: &str,
         filter: String,
         has_more: bool,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Value {
         let Sweep { cursor, listed, removed, kept, .. } = std::mem::take(self.sweep());
         if action == Action::Discard && removed > 0 {
             let purge = RemovalKind::Purge { filter, messages: removed };
-            self.note_removal(&format!("{name} (quarantine)"), purge, rights);
+            self.note_removal(&format!("{name} (quarantine)"), purge, permissions);
         }
         let result = match action {
             Action::List => json!({ "messages": listed }),

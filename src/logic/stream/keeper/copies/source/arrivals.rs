@@ -61,14 +61,14 @@ impl Copies<'_> {
     /// Moves the first arrival of a copy into its queue.
     pub(super) fn take_arrival(&mut self, id: SourceId) {
         // Decoded messages take more memory than their batch has reserved.
-        let has_room = self.sources().held_bytes <= self.held_bytes_max();
+        let has_capacity = self.sources().held_bytes <= self.held_bytes_max();
         let Parts { cache, sources, .. } = self.parts();
         let Some(run) = sources.source_mut(id).ok().and_then(|source| source.run_mut()) else { return };
         let Some(arrival) = run.arrivals.pop_front() else { return };
         run.batch_bytes -= arrival.bytes();
         let batch = match arrival {
             Arrival::Plain(batch) => Some(*batch),
-            Arrival::Packed(packed) if has_room || run.batches.is_empty() => {
+            Arrival::Packed(packed) if has_capacity || run.batches.is_empty() => {
                 cache.cost += packed.cost();
                 CopyBatch::unpack(&packed).filter(|batch| batch.number == run.number)
             }

@@ -23,7 +23,7 @@ use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::publishing::room::{Allowance, Shape};
 use crate::keeper::{CopyState, Owner, Progress, SourceId, StepError, done};
 use crate::key::Kind;
-use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_ROOM_MS};
+use crate::limits::{COPY_BATCH_BYTES, COPY_FULL_MS, COPY_IDLE_MS, COPY_WAIT_MS};
 use crate::protocol::{CopyBatch, Message, Mode, Position, RequestPurpose, Restart};
 use crate::rows::{Entry, SourceRow, Stored};
 
@@ -249,7 +249,7 @@ impl Copies<'_> {
             Err(_) if self.view().sets_aside(id.stream) => return self.store_refused(id, plan, message),
             selected => selected?,
         };
-        done!(self.settle_for_room(id.stream)?);
+        done!(self.settle_for_capacity(id.stream)?);
         if plan.mode != Mode::Source {
             return Ok(Progress::Done(self.store_mirrored(id, subject, message)?));
         }
@@ -277,7 +277,7 @@ impl Copies<'_> {
         };
 
         let shape = Shape::of_copied(admission.message(), &message.headers);
-        if let Some(error) = self.lack_of_room(id.stream, &shape, Allowance::default())? {
+        if let Some(error) = self.capacity_error(id.stream, &shape, Allowance::default())? {
             if self.view().sets_aside(id.stream) && self.view().never_fits(id.stream, &shape) {
                 return self.store_refused(id, plan, message);
             }
@@ -330,7 +330,7 @@ impl Copies<'_> {
         }
         source.lag = lag;
         self.save_lag(id);
-        Ok(Progress::Done(Some(now.plus_millis(COPY_ROOM_MS))))
+        Ok(Progress::Done(Some(now.plus_millis(COPY_WAIT_MS))))
     }
 
     /// Moves the position past the next message of the first batch.

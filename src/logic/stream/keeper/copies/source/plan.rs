@@ -57,7 +57,7 @@ impl Copies<'_> {
         draft: &Draft,
         config: &StreamConfig,
         old: Option<StreamId>,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         if !config.is_copy() {
             return Ok(());
@@ -73,8 +73,8 @@ impl Copies<'_> {
                 return Err(ApiError::unknown_site(store));
             }
             if is_new {
-                self.check_creator(config, origin, rights)?;
-                origin.store().map_or(Ok(()), |store| self.sites().check_served(config, store, rights))?;
+                self.check_creator(config, origin, permissions)?;
+                origin.store().map_or(Ok(()), |store| self.sites().check_served(config, store, permissions))?;
             }
             if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
                 return Err(ApiError::duplicate_source());
@@ -143,17 +143,22 @@ impl Copies<'_> {
 
     /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy
     /// exists.
-    fn check_creator(&self, config: &StreamConfig, origin: &Origin, rights: &dyn Permissions) -> Result<(), ApiError> {
+    fn check_creator(
+        &self,
+        config: &StreamConfig,
+        origin: &Origin,
+        permissions: &dyn Permissions,
+    ) -> Result<(), ApiError> {
         let refusal = |lack: String| {
             let reason = format!("permission denied: a copy of '{}' needs the right to {lack}", origin.name);
             Err(ApiError::new(ErrorKind::NotPermitted, reason))
         };
         for transform in origin.transforms()? {
             let hint = if transform.from.as_str() == ">" { ", or a filter" } else { "" };
-            if !rights.may_read(&transform.from) {
+            if !permissions.may_read(&transform.from) {
                 return refusal(format!("read '{}'{hint}", transform.from));
             }
-            if !rights.writes_all(&transform.to) {
+            if !permissions.writes_all(&transform.to) {
                 return refusal(format!("write '{}'{hint}", transform.to));
             }
         }
@@ -164,7 +169,7 @@ impl Copies<'_> {
         let store = origin.store().or_else(|| self.site()).filter(|store| *store != ALL_SITES);
         let at_store = store.map(|store| site_form(store, &creation));
         for subject in [creation, acknowledgement].into_iter().chain(at_store) {
-            if !RawName::parse(subject.as_bytes()).is_ok_and(|name| rights.may_write(name)) {
+            if !RawName::parse(subject.as_bytes()).is_ok_and(|name| permissions.may_write(name)) {
                 return refusal(format!("write '{subject}'"));
             }
         }
@@ -234,12 +239,12 @@ impl Copies<'_> {
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
             let creator = first
                 .map(|first| first.row.creator.clone())
-                .or_else(|| creator.map(|rights| name_of(rights).to_owned()));
+                .or_else(|| creator.map(|permissions| name_of(permissions).to_owned()));
             let mut template = None;
             for key in keys.into_iter().filter(|key| placed.insert(key.clone())) {
                 let id = match old.remove(&key) {
                     Some(id) => id,
-                    None if template.is_some() && !self.has_room_for_site(stream, template) => continue,
+                    None if template.is_some() && !self.has_capacity_for_site(stream, template) => continue,
                     None => self.add_source(stream, key.clone(), creator.clone().unwrap_or_default())?,
                 };
                 let source = self.sources_mut().source_mut(id)?;
@@ -282,7 +287,7 @@ impl Copies<'_> {
     }
 
     /// Returns true if a stream can copy from one more site. Otherwise the template of its entry shows the reason.
-    fn has_room_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
+    fn has_capacity_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
         let count = self.sources().of(stream).filter(|(_, source)| !source.is_template()).count();
         self.visit(count / 8);
         if count < STREAM_SOURCES_MAX && self.has_memory() {
@@ -324,13 +329,13 @@ impl Copies<'_> {
     pub(in crate::keeper) fn adopt_refused(
         &mut self,
         stream: StreamId,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let config = &self.catalog().stream(stream)?.row.config;
         // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.
         let is_lapsed = |source: &Source| {
             let Some(plan) = source.plan.as_ref().filter(|_| config.is_at_sites()) else { return false };
-            let creator = rights.of_agent(&source.row.creator);
+            let creator = permissions.of_agent(&source.row.creator);
             creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
         };
         let has_lapsed = self.sources().of(stream).next().is_some_and(|(_, source)| is_lapsed(source));
@@ -340,14 +345,14 @@ impl Copies<'_> {
         let refused = self.sources().of(stream).filter(|(_, source)| is_refused(source));
         let mut plans: BTreeMap<_, _> =
             refused.filter_map(|(_, source)| source.plan.as_ref()).map(|plan| (plan.index, Arc::clone(plan))).collect();
-        plans.retain(|_, plan| self.check_creator(config, &plan.origin, rights).is_ok());
+        plans.retain(|_, plan| self.check_creator(config, &plan.origin, permissions).is_ok());
 
         for id in self.sources().ids_of(stream) {
             self.visit(1);
             let source = self.sources_mut().source_mut(id)?;
             if source.plan.as_ref().is_some_and(|plan| plans.contains_key(&plan.index)) {
                 source.fault.take_if(|fault| fault.state == CopyState::Refused);
-                name_of(rights).clone_into(&mut self.source_row_mut(id)?.creator);
+                name_of(permissions).clone_into(&mut self.source_row_mut(id)?.creator);
                 self.pause_source(id, self.now());
             }
         }

@@ -68,7 +68,7 @@ impl Copies<'_> {
         self.check_contact(source)?;
 
         let number = self.next_request_number();
-        let creator = name_of(&*operation.rights).to_owned();
+        let creator = name_of(&*operation.permissions).to_owned();
         let request =
             Request { number, creator, filters: vec![filter], ..self.request_of(id, RequestPurpose::Purge { keep })? };
         self.ask_origin(id, &request)?;

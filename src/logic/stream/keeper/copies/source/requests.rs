@@ -19,7 +19,7 @@ use crate::keeper::publishing::room::Allowance;
 use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, StreamId, Target};
-use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_ROOM_MS, STREAM_RETRY_MS};
+use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WAIT_MS, STREAM_RETRY_MS};
 use crate::protocol::{Assembly, Reply, Request, RequestPurpose, Start};
 
 /// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them
@@ -228,9 +228,9 @@ impl Copies<'_> {
             Activity::Paused(_) => self.begin_run(id, false)?,
             Activity::Full(shape, until) => {
                 let (shape, is_due) = (shape.clone(), *until <= self.now());
-                let is_full = self.lack_of_room(id.stream, &shape, Allowance::default())?.is_some();
+                let is_full = self.capacity_error(id.stream, &shape, Allowance::default())?.is_some();
                 if is_full && !is_due {
-                    return Ok(Progress::Done(Some(self.now().plus_millis(COPY_ROOM_MS))));
+                    return Ok(Progress::Done(Some(self.now().plus_millis(COPY_WAIT_MS))));
                 }
                 self.begin_run(id, is_full)?;
             }
@@ -361,7 +361,7 @@ impl Copies<'_> {
             ..Request::default()
         };
         if source.mirrors_bucket() && source.run().is_some_and(|run| run.began_full && !run.has_followed) {
-            request.window_bytes = Request::NO_ROOM;
+            request.window_bytes = Request::NO_CAPACITY;
         }
         if let Some(plan) = &source.plan {
             let filters = plan.transforms.iter().map(|transform| transform.from.as_str());

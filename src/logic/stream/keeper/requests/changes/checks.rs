@@ -19,7 +19,7 @@ impl Keeper {
         let change = set.change(index)?;
         self.cache.cost += change.operation.payload.len() as u64;
         if set.purpose != Purpose::Define {
-            change.check_right()?;
+            change.check_permission()?;
         }
         let rank = match change.consumer() {
             Some(name) => self.draft_consumer(set, &change, name)?,
@@ -83,11 +83,11 @@ impl Keeper {
     fn check_drafted_stream(&mut self, draft: &mut Draft, change: &Change) -> Result<Progress<u64>, StepError> {
         let Stream { row: StreamRow { config, .. }, filters, .. } = draft.stream(&self.catalog, &change.stream)?;
         let (config, filters) = (config.clone(), filters.clone());
-        let rights = &*change.operation.rights;
+        let permissions = &*change.operation.permissions;
         let old = self.catalog.stream_id(&change.stream).ok();
         let checked = match old {
-            Some(id) => self.check_stream_update(draft, id, &config, &filters, rights),
-            None => self.check_stream_creation(draft, &config, &filters, rights),
+            Some(id) => self.check_stream_update(draft, id, &config, &filters, permissions),
+            None => self.check_stream_creation(draft, &config, &filters, permissions),
         };
         let mapped_by = done!(match checked {
             Err(StepError::Refused(error)) if error.is(ErrorKind::SubjectsOverlap) => {

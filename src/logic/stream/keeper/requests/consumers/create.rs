@@ -45,20 +45,20 @@ impl Keeper {
             }
             Some(id) => id,
             None => {
-                self.make_room_for_watcher(stream, &config.name, &*operation.rights)?;
+                self.make_room_for_watcher(stream, &config.name, &*operation.permissions)?;
                 let id = done!(self.add_consumer(self.catalog.stream_id(stream)?, config, filters, None)?);
-                self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.rights));
+                self.catalog.consumer_mut(id)?.creator = Some(AccountId::of_sender(&*operation.permissions));
                 id
             }
         };
-        self.adopt_letters(id, &*operation.rights, is_changed)?;
+        self.adopt_letters(id, &*operation.permissions, is_changed)?;
         Ok(Progress::Done((id, ignored)))
     }
 
     /// Checks that the tenant may have one more consumer, besides `added` ones that it does not have yet.
     pub(in crate::keeper::requests) fn check_consumer_count(&self, added: usize) -> Result<(), ApiError> {
-        let has_room = self.catalog.consumers.len() + added < self.quota.consumers as usize;
-        if has_room { Ok(()) } else { Err(ApiError::too_many_consumers()) }
+        let has_capacity = self.catalog.consumers.len() + added < self.quota.consumers as usize;
+        if has_capacity { Ok(()) } else { Err(ApiError::too_many_consumers()) }
     }
 
     /// Checks a new consumer against the others, and against the tenant's memory.

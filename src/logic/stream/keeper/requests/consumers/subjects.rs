@@ -41,24 +41,24 @@ pub(in crate::keeper::requests) fn check_reach(
         return Err(explained(ApiError::filter_outside(), &explanation));
     }
     let read = if filters.is_empty() { stream.read_filters() } else { filters };
-    check_filters_in(stream, &*operation.rights, read)
-        .map_err(|error| explain_refusal(error, read, &*operation.rights))?;
+    check_filters_in(stream, &*operation.permissions, read)
+        .map_err(|error| explain_refusal(error, read, &*operation.permissions))?;
 
     // The gate checks each dead letter again, but only here can the agent be told.
     if let Some(subject) = config.dead_letter().and_then(literal)
-        && !operation.rights.may_write(subject)
+        && !operation.permissions.may_write(subject)
     {
         return Err(ApiError::not_permitted());
     }
-    if literal(&config.deliver_subject).is_some_and(|subject| !operation.rights.may_deliver_to(subject)) {
+    if literal(&config.deliver_subject).is_some_and(|subject| !operation.permissions.may_deliver_to(subject)) {
         return Err(ApiError::not_permitted());
     }
     Ok(())
 }
 
 /// Adds the cause to a refusal, if the sender may read all names below one of the filters, but not this one.
-fn explain_refusal(error: ApiError, filters: &[RawFilter], rights: &dyn Permissions) -> ApiError {
-    let is_readable = |filter: &RawFilter| rights.readable(filter) == Extent::All;
+fn explain_refusal(error: ApiError, filters: &[RawFilter], permissions: &dyn Permissions) -> ApiError {
+    let is_readable = |filter: &RawFilter| permissions.readable(filter) == Extent::All;
     let explanation = filters.iter().find(|filter| !is_readable(filter)).and_then(|filter| {
         let below = RawFilter::parse(format!("{filter}.>").as_bytes()).ok().filter(is_readable)?;
         explain_miss(below.as_str(), filter.as_str())

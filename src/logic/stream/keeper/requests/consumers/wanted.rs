@@ -47,8 +47,8 @@ impl Keeper {
         let mut config = self.read_consumer_config(stream, &request.config, rest)?;
         let filters = config.filters()?;
         let old = self.catalog.consumer_id(name, &config.name).and_then(|id| self.catalog.consumer(id)).ok();
-        self.check_watcher(name, &config, old.map(|old| old.id), &*operation.rights)?;
-        self.limit_watcher_times(name, &mut config, &*operation.rights)?;
+        self.check_watcher(name, &config, old.map(|old| old.id), &*operation.permissions)?;
+        self.limit_watcher_times(name, &mut config, &*operation.permissions)?;
         if let Ok(id) = self.catalog.stream_id(name) {
             self.copies_view().check_bucket_name(id, &filters)?;
         }

@@ -45,7 +45,7 @@ impl Keeper {
                 messages: 0,
             }),
         };
-        let result = self.unpack_next(&mut unpacking, &*operation.rights);
+        let result = self.unpack_next(&mut unpacking, &*operation.permissions);
         let job = self.job();
         // A later batch must not overtake the messages of this one.
         job.may_step_aside = unpacking.batch.messages.is_empty();
@@ -82,7 +82,7 @@ impl Keeper {
         Ok(batch)
     }
 
-    fn unpack_next(&mut self, unpacking: &mut Unpacking, rights: &dyn Permissions) -> Result<Progress, StepError> {
+    fn unpack_next(&mut self, unpacking: &mut Unpacking, permissions: &dyn Permissions) -> Result<Progress, StepError> {
         let stream = unpacking.stream;
         if let Some(range) = unpacking.batch.deleted.get(unpacking.ranges) {
             done!(self.copies().delete_range(stream, range)?);
@@ -91,9 +91,9 @@ impl Keeper {
         }
         let Some(message) = unpacking.batch.messages.get(unpacking.messages) else { return Ok(Progress::Done(())) };
         if self.is_retained_stream(stream) {
-            done!(self.import_value(message, rights).map_err(|error| naming(message, error))?);
+            done!(self.import_value(message, permissions).map_err(|error| naming(message, error))?);
         } else if message.seq > self.state(stream)?.last {
-            self.store_migrated(stream, message, rights).map_err(|error| naming(message, error))?;
+            self.store_migrated(stream, message, permissions).map_err(|error| naming(message, error))?;
         }
         unpacking.messages += 1;
         Ok(Progress::More)
@@ -105,7 +105,7 @@ impl Keeper {
         &mut self,
         stream: StreamId,
         message: &Message,
-        rights: &dyn Permissions,
+        permissions: &dyn Permissions,
     ) -> Result<(), StepError> {
         if message.seq > FIRST_SEQUENCE_MAX {
             return Err(ApiError::new(ErrorKind::BadRequest, "its sequence is too large").into());
@@ -120,14 +120,14 @@ impl Keeper {
 
         let Message { subject, headers, payload, .. } = message.clone();
         let target = directives.text(Header::ScheduleTarget).filter(|_| is_schedule);
-        let admission = self.admit_migrated(stream, Stored { subject, ns, headers, payload }, target, rights)?;
+        let admission = self.admit_migrated(stream, Stored { subject, ns, headers, payload }, target, permissions)?;
         self.check_quota(admission.message())?;
         let id = self.recent_id(stream, &directives, ns)?;
 
         self.copies().leave_hole(stream, message.seq)?;
         self.append_expiring(&admission, Entry { due_ns, ..Entry::default() }, ttl)?;
         if is_schedule {
-            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(rights));
+            self.sign_schedule(stream.key(Kind::Schedule, due_ns, message.seq), name_of(permissions));
         }
         if let Some(id) = id {
             self.remember_id(stream, id, message.seq, ns, AccountId::NOBODY);

@@ -86,7 +86,7 @@ impl Sessions {
     }
 
     /// Compares the lists of filters with all sites again, if the rights of confined ones have changed.
-    pub(super) fn review_rights(&mut self, keeper: &mut Keeper) {
+    pub(super) fn review_permissions(&mut self, keeper: &mut Keeper) {
         if keeper.site().is_some() || self.confinement == keeper.sites.confinement {
             return;
         }

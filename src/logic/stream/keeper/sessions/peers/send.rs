@@ -165,7 +165,7 @@ impl Sessions {
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
-        keeper.sites.confined_asker(request.store, &*operation.rights)?;
+        keeper.sites.confined_asker(request.store, &*operation.permissions)?;
         let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
         let (Some(site), Some(to)) = (site, &operation.reply) else {
             return Err(ApiError::unknown_site(request.store).into());

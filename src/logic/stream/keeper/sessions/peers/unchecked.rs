@@ -44,12 +44,12 @@ impl Sessions {
         // site. All other copies are guesses, and must leave the room to the messages that are owed.
         let is_owed = receivers.is_empty();
         let all_bytes_max = self.queues_bytes_max(keeper);
-        let has_room = |number: Number| {
+        let has_capacity = |number: Number| {
             let bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
             bytes < all_bytes_max.min(self.terms.backlog_bytes) / 4 && keeper.queued_bytes() < all_bytes_max / 2
         };
         let sites = self.unchecked.iter().filter(|number| **number != fan_out.source);
-        let (served, full): (Vec<Number>, Vec<Number>) = sites.partition(|number| is_owed || has_room(**number));
+        let (served, full): (Vec<Number>, Vec<Number>) = sites.partition(|number| is_owed || has_capacity(**number));
         receivers.extend(served.into_iter().map(|number| (number, DemandLevel::Persistent as u64)));
         keeper.count_dropped_in(Class::Live, DropReason::Congested, full.len() as u64);
     }

@@ -196,12 +196,12 @@ impl Sessions {
     pub(in crate::keeper::sessions) fn make_up_for_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let Some(payers) = self.peers.get(&number).map(|peer| &peer.refused_payers) else { return Progress::Done(()) };
         keeper.cache.visit(payers.len());
-        let has_room = payers.iter().any(|payer| self.has_ample_memory(keeper, *payer));
+        let has_capacity = payers.iter().any(|payer| self.has_ample_memory(keeper, *payer));
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some()) else {
             return Progress::Done(());
         };
         let is_sent = self.queues.get(number).is_some_and(|queue| queue.cursor == queue.next);
-        if has_room {
+        if has_capacity {
             peer.refused_payers.clear();
             self.append_item(keeper, number, Item::AskList);
         } else if peer.values == ValuesAtSite::Lost && is_sent {

@@ -10,7 +10,7 @@ use glocal_core::time::UnixTime;
 
 use super::*;
 use crate::deliver::reliable::tests::request::unanswered;
-use crate::limits::{MQTT_PATIENCE_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
+use crate::limits::{MQTT_QUEUED_ACK_MS_MAX, MQTT_TIMEOUT_MS_MAX};
 
 /// Returns brokers whose site has stored sessions with this interest in `s.>`, and the ports of the home and the site.
 pub(super) fn with_sessions(interest: Interest) -> (Line, Port, Port) {
@@ -135,7 +135,7 @@ fn a_home_that_is_silent_delays_a_local_message_only_briefly() {
     line.outdate_interest();
     assert_eq!(device.publish(&mut line.nodes[A], "local=1", 1, 1), NONE);
     assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), NONE);
-    line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_PATIENCE_MS_MAX);
+    line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_TIMEOUT_MS_MAX);
     assert_eq!(device.read(&mut line.nodes[A]), ["PUBACK #1"], "a stream of the home has the second topic");
 }
 
