@@ -323,7 +323,7 @@ impl Outbox {
             StoredDelivery::Nothing => {}
             StoredDelivery::Entry(seq) => self.acknowledgements.push(Acknowledgement::Done(seq)),
             StoredDelivery::Receipt | StoredDelivery::PacketId => {
-                self.acknowledgements.push(Acknowledgement::Complete(id))
+                self.acknowledgements.push(Acknowledgement::Complete(id));
             }
         }
         if self.unanswered.is_empty() {
