@@ -1,6 +1,6 @@
 //! The `glocal` command.
 
-/// Version with the commit, which `build.rs` finds out. It stands here, so that a new commit rebuilds only this file.
+/// Version with the commit from `build.rs`. It is defined here so that a new commit rebuilds only this file.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
 
 #[global_allocator]

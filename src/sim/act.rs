@@ -16,13 +16,14 @@ use crate::client::{Client, PAYLOAD_BYTES_MIN, Publish};
 use crate::oracle::{ClientView, Subscription, Violation};
 use crate::world::World;
 
+/// Maximum number of connected clients that random events create.
 const CLIENTS_AT_ONCE: usize = 12;
-/// Tokens of names. There are few, so that many filters match.
+/// Subject tokens. The set is small, so that many filters match.
 const TOKENS: [&str; 3] = ["a", "b", "c"];
 const GROUPS: [&str; 2] = ["g", "h"];
 
 impl World {
-    /// Carries out one random event.
+    /// Performs one random event. The width of each range is the event's probability in percent.
     pub(crate) fn act(&mut self) -> Result<(), Violation> {
         match self.random.below(100) {
             0..12 => self.connect(),
@@ -94,7 +95,7 @@ impl World {
         self.log_event(|| format!("client {number} of tenant {tenant} comes to node {node}"));
     }
 
-    /// Disconnects a client. Everything on its way to the client is lost.
+    /// Disconnects a client. All messages in transit to the client are lost.
     pub(crate) fn disconnect(&mut self, number: u32) {
         let Some(mut client) = self.clients.remove(&number) else { return };
         self.forget(&mut client);
@@ -104,20 +105,23 @@ impl World {
         }
     }
 
+    /// Marks a client as dead in the oracle, and counts the messages in its lanes as lost.
     fn forget(&mut self, client: &mut Client) {
-        let broker = self.brokers[client.node].as_ref();
-        if let Some(broker) = broker.filter(|_| client.held) {
+        if client.held
+            && let Some(broker) = self.brokers[client.node].as_ref()
+        {
             client.effects.flush(&broker.shared, self.now);
         }
-        let tenant = self.oracle.clients.get_mut(&client.number).map_or(0, |view| {
+        let mut tenant = 0;
+        if let Some(view) = self.oracle.clients.get_mut(&client.number) {
             view.alive = false;
-            view.tenant
-        });
+            tenant = view.tenant;
+        }
         if let Some(handle) = client.session.handle() {
             handle.inbox().close();
             let mut drops = Drops::new();
             handle.inbox().with(|lanes| lanes.clear_classes(&mut drops));
-            // Small messages leave a lane together, so the client may have read some of these.
+            // Small messages leave a lane in batches, so the client may already have read some of the dropped ones.
             self.faulted |= !drops.is_empty();
             self.lose(client.node, tenant, &drops);
         }
@@ -148,14 +152,17 @@ impl World {
         let own = view.tenant;
         let superuser = view.superuser;
         let mut sub = subscription(filter.clone(), Some(own));
-        sub.queue = self.random.chance(30).then(|| (*self.random.pick(&GROUPS).unwrap_or(&"g")).to_owned());
+        if self.random.chance(30) {
+            sub.queue = Some((*self.random.pick(&GROUPS).unwrap_or(&"g")).to_owned());
+        }
         let mut text = filter.clone();
         if superuser || self.random.chance(25) {
             let tenant = if superuser { self.random.below(self.plan.tenants.len()) } else { own };
-            let class = self.random.chance(50).then(|| self.class());
+            let class = if self.random.chance(50) { Some(self.class()) } else { None };
             sub.class = class;
             sub.qualified = true;
-            sub.tenant = Some(tenant).filter(|_| !(superuser && self.random.chance(40)));
+            let is_for_all_tenants = superuser && self.random.chance(40);
+            sub.tenant = if is_for_all_tenants { None } else { Some(tenant) };
             let id = sub.tenant.and_then(|t| self.plan.tenants.get(t)).map_or("*", |t| t.as_str());
             text = format!("T.{id}.{}.{filter}", class.map_or("*", Class::as_str));
         }
@@ -178,7 +185,7 @@ impl World {
         let Some(view) = self.oracle.clients.get(&number) else { return };
         let live: Vec<u32> = view.subs.iter().filter(|(_, s)| !s.ended && !s.local_only).map(|(sid, _)| *sid).collect();
         let Some(sid) = self.random.pick(&live).copied() else { return };
-        let max = self.random.chance(30).then(|| self.random.between(1, 6) as u64);
+        let max = if self.random.chance(30) { Some(self.random.between(1, 6) as u64) } else { None };
         self.end(number, sid, max);
     }
 
@@ -193,7 +200,7 @@ impl World {
         self.log_event(|| format!("client {number} ends subscription {sid}, after {max:?}"));
     }
 
-    /// Ends the subscriptions that have a limit on their deliveries.
+    /// Unsubscribes all subscriptions that have a delivery limit.
     pub(crate) fn end_limited(&mut self) {
         let limited: Vec<(u32, u32)> = self
             .oracle
@@ -201,7 +208,9 @@ impl World {
             .iter()
             .flat_map(|(n, v)| v.subs.iter().filter(|(_, s)| s.max_asked && !s.ended).map(|(sid, _)| (*n, *sid)))
             .collect();
-        limited.into_iter().for_each(|(number, sid)| self.end(number, sid, None));
+        for (number, sid) in limited {
+            self.end(number, sid, None);
+        }
     }
 
     fn class(&mut self) -> Class {
@@ -298,7 +307,7 @@ impl World {
         }
         self.faulted = true;
         self.stats.crashes += 1;
-        // Half of the crashes are silent: neighbours notice them by their own probes.
+        // Half of the crashes are silent, so neighbours can detect them only with probes.
         let silently = self.random.chance(50);
         self.log_event(|| format!("node {node} dies, silently: {silently}"));
         let here: Vec<u32> = self.clients.iter().filter(|(_, c)| c.node == node).map(|(n, _)| *n).collect();

@@ -1,8 +1,8 @@
 //! Limits the rate of one direction of a simulated edge.
 //!
-//! The writer takes only as much from the engine's scheduler as the link has had time to send. So the backlog stays in
-//! the lanes, as it does above the send window of a real bridge. Rates count the bytes of streams, without packet
-//! headers.
+//! The writer takes only as many bytes from the engine's scheduler as the link has had time to send. The backlog
+//! therefore stays in the lanes, as it does above the send window of a real bridge. Rates count stream bytes, without
+//! packet headers.
 
 use glocal_core::time::Time;
 
@@ -15,6 +15,8 @@ pub(crate) const KBITS_MAX: usize = 1_000_000;
 /// Maximum time between two rounds that the link can use for sending. The simulation skips longer times only when idle.
 const ROUND_MICROS_MAX: u64 = 250_000;
 
+/// Bytes per kilobit, for converting rates.
+const BYTES_PER_KBIT: u64 = 125;
 /// Rate and occupancy of one direction of a link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bandwidth {
@@ -28,7 +30,7 @@ pub(crate) struct Bandwidth {
 impl Bandwidth {
     /// Returns an idle link with a rate in kbit/s.
     pub(crate) const fn new(kbits: usize, now: Time) -> Self {
-        Self { bytes_per_s: kbits as u64 * 125, busy_until: now, last_round: now }
+        Self { bytes_per_s: kbits as u64 * BYTES_PER_KBIT, busy_until: now, last_round: now }
     }
 
     /// Begins a round, and returns the number of bytes that the link can send in it. Unused time is not carried over.
@@ -46,7 +48,7 @@ impl Bandwidth {
         self.send(bytes, now)
     }
 
-    /// Occupies the link with `bytes`. Returns the microseconds from `now` until the last of them has left.
+    /// Occupies the link with `bytes`. Returns the microseconds from `now` until the last byte has been sent.
     pub(crate) const fn send(&mut self, bytes: usize, now: Time) -> u64 {
         self.busy_until = self.busy_until.plus_micros((bytes as u64 * 1_000_000).div_ceil(self.bytes_per_s));
         self.busy_until.micros_since(now)
@@ -61,7 +63,7 @@ pub(crate) fn draw_kbits(random: &mut Random, least: usize) -> usize {
     random.between(low, 2 * low).min(KBITS_MAX)
 }
 
-/// State of the lines below the edges.
+/// State of the shared links (*lines*) that carry the edges.
 #[derive(Debug)]
 pub(crate) struct Lines {
     /// For each broker, its uplink and its downlink; `None` if that direction has no limit.

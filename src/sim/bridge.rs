@@ -21,7 +21,7 @@ use crate::tap::{Counts, Tap};
 pub(crate) enum Stage {
     /// Handshake, which ends at this time.
     Opening(Time),
-    /// Handshake completed; the control half has not processed it yet.
+    /// Handshake completed; the control plane has not processed it yet.
     Announced,
     /// Up.
     Up,
@@ -40,11 +40,11 @@ pub(crate) struct End {
     pub(crate) writer: LaneWriter,
     /// Readers of this end, once the bridge is up.
     pub(crate) readers: Vec<LaneReader>,
-    /// Bytes on their way to this end, by stream.
+    /// Bytes in transit to this end, by stream, with their arrival times.
     pub(crate) coming: Vec<VecDeque<(Time, Bytes)>>,
     /// Failure detector for the peer, once the bridge is up.
     pub(crate) incarnation: Option<Liveness>,
-    /// True if the broker was told that the peer is silent.
+    /// True if this end has reported the peer as silent to its broker.
     pub(crate) is_silent: bool,
     /// Number of control frames received.
     pub(crate) received: u64,
@@ -52,11 +52,11 @@ pub(crate) struct End {
     pub(crate) keep_alive_at: Time,
     /// Time of the next report of the round trip.
     pub(crate) reports_at: Time,
-    /// Bytes that this end has written since the last one.
+    /// Bytes that this end has written since the last report.
     pub(crate) unreported_bytes: u64,
-    /// Shortest round trip since then, in microseconds.
+    /// Shortest round trip since the last report, in microseconds.
     pub(crate) fastest_micros: Option<u64>,
-    /// Control frames on their way to this end. An empty frame is a keep-alive.
+    /// Control frames in transit to this end. An empty frame is a keep-alive.
     pub(crate) control: VecDeque<(Time, Bytes)>,
     /// The other end's `Ready` notice in transit: its time of arrival, and the number of full tenant lists that it
     /// announces.
@@ -75,7 +75,7 @@ impl End {
         self.readers = (0..BRIDGE_STREAMS).map(|_| LaneReader::new(Arc::clone(incoming))).collect();
     }
 
-    /// Loses the bridge at this end, which notices it at the given time. Nothing arrives any more.
+    /// Discards all data in transit to this end. The end detects the loss of the bridge at the time `at`.
     pub(crate) fn lose(&mut self, at: Time) {
         self.coming.iter_mut().for_each(VecDeque::clear);
         self.control.clear();
@@ -150,7 +150,7 @@ impl Bridge {
                 end.wrote
                     .see(write.stream, &part)
                     .map_err(|fault| Violation(format!("on the wire of bridge {number}: {fault}")))?;
-                if let Some(stream) = other.coming.get_mut(write.stream).filter(|_| !broken) {
+                if !broken && let Some(stream) = other.coming.get_mut(write.stream) {
                     let earliest = stream.back().map_or(now, |(time, _)| *time);
                     stream.push_back((earliest.max(now.plus_micros(delay_micros)), part));
                 }

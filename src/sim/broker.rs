@@ -24,7 +24,7 @@ use crate::fabric;
 use crate::oracle::Violation;
 use crate::plan::Plan;
 
-/// Command on its way to the control half, with its sender.
+/// Command that is queued for the control plane, with its sender.
 #[derive(Debug)]
 pub(crate) enum Todo {
     /// Command of a client. The client continues after the command has taken effect.
@@ -40,13 +40,13 @@ pub(crate) enum Todo {
 /// One incarnation of a broker.
 #[derive(Debug)]
 pub(crate) struct Broker {
-    /// Shared state of control half and data half.
+    /// State that the control plane and the data plane share.
     pub(crate) shared: Arc<Shared>,
-    /// Control half.
+    /// Control plane.
     pub(crate) driver: Driver,
     /// Tenants, with counters.
     pub(crate) tenants: Arc<Tenants>,
-    /// Commands that the control half has not processed.
+    /// Commands that the control plane has not processed.
     pub(crate) todo: VecDeque<Todo>,
     /// Clients that wait until the interest of other brokers is known.
     pub(crate) held: Vec<(u32, Outcome)>,
@@ -89,7 +89,7 @@ impl Broker {
         self.end(&mut arrivals.batch);
     }
 
-    /// Ends the subscriptions that had their last delivery in a batch.
+    /// Queues the removal of the subscriptions that reached their delivery limit in a batch.
     pub(crate) fn end(&mut self, batch: &mut Batch) {
         self.todo.extend(Command::end_finished(batch).map(Todo::Reader));
     }
@@ -117,17 +117,20 @@ fn principal(tenant: &TenantId, node: &NodeId, agent: Label, role: Role, number:
         tenant: tenant.clone(),
         region: Some(node.region().clone()),
         agent: Some(agent),
-        node: (role == Role::Node).then(|| node.clone()),
+        node: if role == Role::Node { Some(node.clone()) } else { None },
         serial: vec![1],
         not_before: UnixTime(0),
         not_after: UnixTime(1),
     };
-    let mut print = [0; 32];
-    print.iter_mut().zip(number.to_le_bytes()).for_each(|(slot, byte)| *slot = byte);
-    Arc::new(Principal::from_leaf(leaf, role, KeyId([0; 32]), Fingerprint(print)))
+    // The number makes the certificate's fingerprint unique.
+    let mut fingerprint = [0; 32];
+    for (slot, byte) in fingerprint.iter_mut().zip(number.to_le_bytes()) {
+        *slot = byte;
+    }
+    Arc::new(Principal::from_leaf(leaf, role, KeyId([0; 32]), Fingerprint(fingerprint)))
 }
 
-/// Returns what the readers of a bridge need to know at one end.
+/// Returns the context that the readers at one end of a bridge share.
 pub(crate) fn incoming(shared: &Arc<Shared>, link: &Link) -> Option<Arc<Incoming>> {
     let edge = Arc::clone(link.edge());
     let peer = link.edge().peer();
@@ -137,11 +140,12 @@ pub(crate) fn incoming(shared: &Arc<Shared>, link: &Link) -> Option<Arc<Incoming
 
 /// Decodes a frame of a bridge's control stream.
 pub(crate) fn decode_control(frame: &[u8]) -> Option<Control> {
+    // The kind byte follows the frame's 4-byte length.
     let (kind, body) = frame.get(4).zip(frame.get(CONTROL_HEAD_BYTES..))?;
     Control::decode(*kind, body, CONTROL_BYTES_MAX).ok()?
 }
 
-/// Decodes such a frame if it has link state.
+/// Decodes a frame of a bridge's control stream as a link-state message. Returns `None` for other frames.
 pub(crate) fn link_message(frame: &[u8]) -> Option<LinkMessage> {
     link_state::from_wire(decode_control(frame)?).ok()?.ok()
 }

@@ -9,10 +9,10 @@
 //! - A section crosses an edge only if it or an earlier version names this edge, and both configurations allow the
 //!   tenant.
 //! - An end accepts only tokens that its own bundle and configuration allow. It refuses a token only if its allowed set
-//!   shrank before the sender could know.
+//!   shrank before the sender could have been notified.
 //! - A tenant of both the older and the newer bundle stays on the mesh (`steady.rs`).
-//! - After a rest all brokers use the newest bundle, and both ends of every edge carry exactly the tenants they allow
-//!   (`check.rs`).
+//! - Once the simulation is idle, all brokers use the newest bundle, and both ends of every edge carry exactly the
+//!   tenants they allow (`check.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,6 +40,7 @@ mod steady;
 
 /// Maximum delay of a frame, in milliseconds.
 const LONGEST_WAY_MS: usize = 120;
+/// Number of random events for each seed.
 const STEPS: usize = 400;
 
 /// Statistics of one seed.
@@ -59,12 +60,14 @@ pub struct Statistics {
 struct End {
     gossip: Gossip,
     allowance: Allowance,
-    /// Tenants in force. A change takes effect at once here; in a node the control half must process it first.
+    /// Tenants in force. A change takes effect at once here; in a node the control plane must process it first.
     sends: TenantSet,
     accepts: TenantSet,
     /// Time at which each tenant was last removed from `accepts`.
     narrowed: BTreeMap<TenantKey, Time>,
+    /// Control frames in transit to this end, with their arrival times.
     control: VecDeque<(Time, Control)>,
+    /// Tokens in transit to this end: arrival time, send time and tenant.
     tokens: VecDeque<(Time, Time, TenantKey)>,
 }
 
@@ -98,7 +101,7 @@ struct World {
     /// For each tenant, all edges that a past or present section names.
     named: BTreeMap<usize, BTreeSet<Label>>,
     newest: SignedHead,
-    /// Seconds by which the brokers' calendars have jumped ahead; `None` if they never jump in this simulation.
+    /// Seconds by which the brokers' wall clocks have jumped ahead; `None` if they never jump in this simulation.
     jumped: Option<i64>,
     outdated: steady::Outdated,
     statistics: Statistics,
@@ -133,6 +136,7 @@ pub fn run(seed: u64) -> Result<Statistics, Violation> {
     Ok(world.statistics)
 }
 
+/// Returns a fast, non-cryptographic stand-in for a 32-byte digest.
 fn digest(bytes: &[u8]) -> [u8; 32] {
     let mut out = [0; 32];
     for (part, salt) in out.chunks_mut(8).zip(0u64..) {
@@ -144,7 +148,7 @@ fn digest(bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-/// Signature of the fabric. Malicious peers cannot make it.
+/// Returns the fabric's simulated signature of `bytes`. Malicious peers never call this function.
 fn signature(bytes: &[u8]) -> Bytes {
     let mut out = digest(b"the bundle key").to_vec();
     out.extend(digest(bytes));
@@ -181,7 +185,7 @@ impl World {
             pieces: BTreeMap::new(),
             named: BTreeMap::new(),
             newest: Self::head(&nodes, &ends, 0, &[])?,
-            jumped: random.chance(25).then_some(0),
+            jumped: if random.chance(25) { Some(0) } else { None },
             outdated: steady::Outdated::default(),
             statistics: Statistics::default(),
             random,
@@ -192,13 +196,13 @@ impl World {
         let all: Vec<EncodedSection> = world.listed();
         for node in 0..count {
             // Each broker starts with the sections that its edges may carry.
-            let mine = |piece: &&EncodedSection| {
-                let touches = |n: &usize, ends: &[usize; 2]| ends.contains(n);
-                ends.iter().enumerate().any(|(n, ends)| touches(&node, ends) && piece.section.edges.contains(&name(n)))
+            let is_carried = |piece: &&EncodedSection| {
+                ends.iter()
+                    .enumerate()
+                    .any(|(edge, ends)| ends.contains(&node) && piece.section.edges.contains(&name(edge)))
             };
-            world
-                .holdings
-                .push(HeldBundle::new(world.newest.clone(), all.iter().filter(mine).cloned().collect()).ok()?);
+            let sections = all.iter().filter(is_carried).cloned().collect();
+            world.holdings.push(HeldBundle::new(world.newest.clone(), sections).ok()?);
         }
         for (number, ends) in ends.into_iter().enumerate() {
             let every = 0..world.tenants.len();
@@ -233,6 +237,7 @@ impl World {
         }
     }
 
+    /// Makes `next` the broker's bundle, and updates its ends of all edges. Always returns true.
     fn hold(&mut self, node: usize, next: HeldBundle, complete: bool) -> bool {
         self.watch(node, &next, complete);
         self.holdings[node] = next;
@@ -306,6 +311,7 @@ impl World {
         end.gossip.look(holding, |tenant| allows(tenants, &configured, tenant), now);
     }
 
+    /// Advances the time, and performs one random event.
     fn act(&mut self) -> Result<(), Violation> {
         self.now = self.now.plus_micros(self.random.between(1, 60_000) as u64);
         match self.random.below(20) {
@@ -377,7 +383,7 @@ impl World {
         let forged = matches!(&control, Control::BundleNotice(_));
         self.take(number, side, control)?;
         if forged {
-            // The peer answers the request with an unsigned head.
+            // The peer responds to the resulting request with an unsigned head.
             let bytes = vec![self.random.byte(); 200];
             let answer = BundlePart { digest: made_up, total: 200, offset: 0, bytes };
             self.take(number, side, answer.into())?;
@@ -407,10 +413,14 @@ impl World {
         self.check_steady()
     }
 
+    /// Removes and returns the next control frame that has arrived at one end.
     fn due(&mut self, number: usize, side: usize) -> Option<Control> {
         let now = self.now;
         let end = &mut self.edges[number].bridge[side];
-        end.control.front().filter(|(time, _)| *time <= now)?;
+        let (arrival, _) = end.control.front()?;
+        if *arrival > now {
+            return None;
+        }
         end.control.pop_front().map(|(_, control)| control)
     }
 
@@ -426,7 +436,8 @@ impl World {
                 return Ok(());
             };
             if let Control::BundlePart(part) = &control
-                && let Some(piece) = self.pieces.get(&part.digest).filter(|_| part.total > 0)
+                && part.total > 0
+                && let Some(piece) = self.pieces.get(&part.digest)
             {
                 self.statistics.sections += u64::from(part.offset == 0);
                 let number = self.tenants.iter().position(|tenant| *tenant == piece.section.tenant).unwrap_or(0);
@@ -504,18 +515,19 @@ impl World {
         let Ok(section) = decode_section(&bytes) else { return };
         let piece = EncodedSection { section: Arc::new(section), digest: digest(&bytes), bytes };
         let configured = edge.configured[side].clone();
-        let may = allows(&self.tenants, &configured, &piece.section.tenant);
+        let is_configured = allows(&self.tenants, &configured, &piece.section.tenant);
         let holding = &self.holdings[node];
         if piece.digest != asked {
             return;
         }
-        if !holding.admits(&piece, &edge.name, may) {
+        if !holding.admits(&piece, &edge.name, is_configured) {
             self.edges[number].bridge[side].gossip.decline(asked);
         } else if let Ok(next) = holding.with([piece]) {
             self.hold(node, next, false);
         }
     }
 
+    /// Receives the tokens that have arrived at one end, and checks that each is accepted or refused correctly.
     fn take_tokens(&mut self, number: usize, side: usize) -> Result<(), Violation> {
         let edge = &self.edges[number];
         let own: BTreeSet<TenantKey> = self.own(edge, side).into_iter().map(|(key, _)| key).collect();
@@ -529,7 +541,7 @@ impl World {
                 self.statistics.tokens += 1;
                 continue;
             }
-            // The only valid reason is that the allowed set shrank before the sender could know.
+            // A refusal is valid only if the allowed set shrank before the sender could have been notified.
             let narrowed = end.narrowed.get(&tenant).copied();
             let known_by = narrowed.map(|at| at.plus_millis(2 * LONGEST_WAY_MS as u64 + 200));
             ensure!(

@@ -20,8 +20,9 @@ use crate::world::World;
 
 /// Maximum number of rounds until an undisturbed simulation comes to rest.
 const ROUNDS_TO_REST: usize = 4_000;
-/// Number of rounds after which time passes faster, and the step after that, in milliseconds.
+/// Number of rounds after which the simulation skips ahead in time, to let timers fire.
 const ROUNDS_OF_HASTE: usize = 500;
+/// Time that each of these later rounds skips, in milliseconds.
 const TIMEOUT_MS: u64 = 20;
 /// Names that are looked up in every table.
 const PROBES: [&str; 9] = ["a", "b", "a.a", "a.b", "b.a", "c.b", "a.b.c", "c.c.c", "b.b.a"];
@@ -47,8 +48,10 @@ impl World {
                 // The remaining work waits for a timer, for example messages that found a full lane.
                 self.sleep(self.now.plus_millis(TIMEOUT_MS));
             }
-            // Even after the last fault, an end may find that its peer was silent for too long.
-            (0..self.bridges.len()).for_each(|edge| self.dial(edge));
+            // Even after the last fault, an end may close its bridge because the peer was silent for too long.
+            for edge in 0..self.bridges.len() {
+                self.dial(edge);
+            }
             self.pump(true)?;
             for broker in self.brokers.iter_mut().flatten() {
                 broker.driver.pump(self.now);
@@ -125,7 +128,7 @@ impl World {
         self.check_account()
     }
 
-    /// Checks that neighbours know the same brokers with subscribers, by comparing one hash.
+    /// Checks that neighbours agree on which brokers have subscribers, by comparing their root hashes.
     fn check_roots(&self) -> Result<(), Violation> {
         for (number, edge) in self.plan.edges.iter().enumerate() {
             let root = |node: usize| {
@@ -138,8 +141,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that, in `live` and `tele`, the origin broker knows how many of its copies arrived, and counts each lost
-    /// copy once.
+    /// Checks that, in `live` and `tele`, the origin broker has the correct count of arrived copies, and counts each
+    /// lost copy once.
     fn check_loss_reports(&self) -> Result<(), Violation> {
         let live = || self.brokers.iter().enumerate().filter_map(|(node, broker)| Some((node, broker.as_ref()?)));
         for ((node, broker), tenant) in live().flat_map(|from| self.plan.tenants.iter().map(move |id| (from, id))) {
@@ -158,6 +161,7 @@ impl World {
                     lost += missing;
                     let place = format!("node {node}, {tenant}, {}, to node {far}", class.as_str());
                     ensure!(copies <= arrived + missing, "{place}: {copies} copies, {arrived} arrived, {missing} lost");
+                    // The counts are exact only if the target broker has never restarted.
                     let exact = self.incarnations.get(far) == Some(&1);
                     let there = other
                         .tenants
@@ -176,7 +180,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that a broker knows which other brokers have observers of all tenants.
+    /// Checks a broker's list of the other brokers that have observers of all tenants.
     fn check_observers(&self, node: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let observes = |far: usize| {
@@ -201,6 +205,7 @@ impl World {
             .collect()
     }
 
+    /// Checks a broker's presence, interest and routing table for one tenant against the oracle.
     fn check_table(&self, node: usize, tenant: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let Some(held) = broker.tenants.by_id(self.plan.tenants[tenant].as_str()) else {
@@ -219,8 +224,10 @@ impl World {
             let (inboxes, mut announced): (Vec<_>, Vec<_>) =
                 self.subs(far, tenant).into_iter().partition(|(_, s)| s.local_only);
             // Observers of all tenants are announced once, not per tenant.
-            let is_here = announced.iter().any(|(_, s)| s.tenant.is_some());
-            present.extend(is_here.then(|| u32::try_from(far).map(BrokerIndex).ok()).flatten());
+            let is_present = announced.iter().any(|(_, s)| s.tenant.is_some());
+            if is_present && let Ok(index) = u32::try_from(far) {
+                present.push(BrokerIndex(index));
+            }
             if !follows {
                 continue;
             }
@@ -248,6 +255,8 @@ impl World {
         Ok(())
     }
 
+    /// Looks up one subject in a broker's table, and compares the targets, queue groups and local matches with the
+    /// oracle.
     fn probe(&self, node: usize, tenant: usize, held: &Arc<Tenant>, class: Class, name: &str) -> Result<(), Violation> {
         let Ok(raw) = RawName::parse(name.as_bytes()) else { return Ok(()) };
         let found = held.table().find(class, raw, &held.section());
@@ -257,9 +266,9 @@ impl World {
         for far in (0..self.brokers.len()).filter(|far| *far != node && hops.get(*far).is_some_and(Option::is_some)) {
             for (_, sub) in self.subs(far, tenant) {
                 if sub.wants(tenant, class, name) {
-                    match sub.queue.clone().filter(|_| !sub.observer) {
-                        Some(group) => members.insert((group, far)),
-                        None => plain.insert(far),
+                    match &sub.queue {
+                        Some(group) if !sub.observer => members.insert((group.clone(), far)),
+                        _ => plain.insert(far),
                     };
                 }
             }
@@ -268,7 +277,9 @@ impl World {
         let reached: BTreeSet<usize> = found.edges.iter().flat_map(|e| e.brokers.iter().map(number)).collect();
         let place = format!("node {node}, tenant {tenant}, {}.{name}", class.as_str());
         let control = self.brokers[node].as_ref().map(|broker| broker.driver.control());
-        if let Some(control) = control.filter(|control| !control.interest().is_following(held.key())) {
+        if let Some(control) = control
+            && !control.interest().is_following(held.key())
+        {
             // A broker without a publisher knows no remote filters, so it routes to every broker with a subscriber of
             // the tenant.
             let present: BTreeSet<usize> = control.present(held.key()).iter().map(number).collect();
@@ -289,6 +300,7 @@ impl World {
         Ok(())
     }
 
+    /// Checks that a broker leaks no subscriptions or lanes, and has refused nothing from honest peers.
     fn check_bounds(&self, node: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_ref() else { return Ok(()) };
         let subscriptions: usize = self
@@ -355,10 +367,12 @@ fn ended_with_bridges(link: &Link, tenant: TenantKey, class: Class) -> u64 {
 
 /// Returns a subscription in the form that other brokers receive.
 fn interest_of(sub: &Subscription) -> Option<Interest> {
+    // An observer is never a member of a queue group.
+    let queue = if sub.observer { None } else { sub.queue.as_deref() };
     Some(Interest {
         filter: RawFilter::parse(sub.filter.as_bytes()).ok()?,
         classes: sub.class.map_or(ClassSet::ALL, ClassSet::one),
-        queue: sub.queue.as_deref().filter(|_| !sub.observer).map(QueueGroup::parse).transpose().ok()?,
+        queue: queue.map(QueueGroup::parse).transpose().ok()?,
         observer: sub.observer,
     })
 }

@@ -39,16 +39,18 @@ pub(crate) struct Client {
     pub(crate) waiting: usize,
     /// True if the last batch is not flushed yet.
     pub(crate) held: bool,
+    /// Bytes from the broker that do not form a complete frame yet.
     received: BytesMut,
     /// Prefix of its reply subjects.
     pub(crate) inbox: String,
     /// Expected acknowledgements.
     pub(crate) acks: BTreeSet<u64>,
-    /// Notices about publishes that have missed a broker, by number. `None` if the client does not ask for them.
+    /// Notices about publishes that did not reach a broker, by sequence number. `None` if the client did not request
+    /// them.
     pub(crate) unreached: Option<BTreeMap<u64, Vec<Unreached>>>,
-    /// Expected refusals: access and number.
+    /// Expected refusals: `(0, subscription id)` for a subscription, or `(1, sequence number)` for a publish.
     pub(crate) refusals: BTreeSet<(u8, u64)>,
-    /// Publishes that were refused as `congested`. `None` if the client sends too little for that.
+    /// Publishes that were refused as `congested`. `None` if the client sends too little to cause congestion.
     pub(crate) congested: Option<BTreeSet<u64>>,
     /// Subscriptions without a confirmation.
     pub(crate) unconfirmed: BTreeSet<u32>,
@@ -58,12 +60,14 @@ pub(crate) struct Client {
     pub(crate) unread: VecDeque<(u64, MessageId)>,
     /// Number of bytes that the broker has read.
     pub(crate) read: u64,
+    /// Total number of bytes that the client has written.
     total: u64,
     /// Requests: number and message.
     pub(crate) requests: Vec<(u64, MessageId)>,
     next_sid: u32,
     /// Number of the next publish.
     pub(crate) next_seq: u64,
+    /// Number of messages published in each class.
     counts: [u32; 4],
 }
 
@@ -112,7 +116,7 @@ impl Client {
             received: BytesMut::new(),
             inbox: String::new(),
             acks: BTreeSet::new(),
-            unreached: wants_outage_notices.then(BTreeMap::new),
+            unreached: if wants_outage_notices { Some(BTreeMap::new()) } else { None },
             refusals: BTreeSet::new(),
             congested: None,
             unconfirmed: BTreeSet::new(),
@@ -159,10 +163,11 @@ impl Client {
 
     /// Publishes. Returns the message's id and the frame's number.
     pub(crate) fn publish(&mut self, publish: &Publish<'_>, refused: bool) -> (MessageId, u64) {
-        let count = self.counts.get_mut(publish.class.index()).map_or(0, |count| {
-            *count += 1;
-            *count
-        });
+        let mut count = 0;
+        if let Some(published) = self.counts.get_mut(publish.class.index()) {
+            *published += 1;
+            count = *published;
+        }
         let id = (self.number, publish.class.code(), count);
         let mut payload = BytesMut::with_capacity(publish.payload_bytes);
         payload.put_slice(MARK);
@@ -196,7 +201,7 @@ impl Client {
         is_read && self.waiting == 0 && !self.held && idle
     }
 
-    /// Checks that the client has received every expected answer.
+    /// Checks that the client has received every expected response.
     pub(crate) fn check_answers(&self) -> Result<(), Violation> {
         let number = self.number;
         ensure!(self.acks.is_empty(), "client {number} was not acknowledged {:?}", self.acks);
@@ -214,7 +219,9 @@ impl Client {
         if let Some(handle) = self.session.handle() {
             handle.inbox().with(|lanes| lanes.fill(max_bytes, now, &mut parts, &mut drops));
         }
-        parts.iter().for_each(|part| self.received.extend_from_slice(part));
+        for part in &parts {
+            self.received.extend_from_slice(part);
+        }
         let mut out = Vec::new();
         loop {
             let used = match next_frame(&self.received, &FrameLimits::open(1 << 20)) {
@@ -239,6 +246,7 @@ impl Client {
     }
 }
 
+/// Returns the padding byte of a message's payload. It depends on the id, so that corruption is detected.
 const fn fill(id: MessageId) -> u8 {
     let [a, ..] = id.0.to_le_bytes();
     let [b, ..] = id.2.to_le_bytes();
@@ -269,5 +277,5 @@ fn identify(payload: &[u8]) -> Option<MessageId> {
     let id = (u32::from_le_bytes(*publisher), *class, u32::from_le_bytes(*count));
     // A comparison of slices is fast even without optimisation. All bytes are equal if a shift by one changes nothing.
     let is_filled = rest.split_first().is_none_or(|(first, others)| *first == fill(id) && rest.starts_with(others));
-    (mark == MARK && is_filled).then_some(id)
+    if mark == MARK && is_filled { Some(id) } else { None }
 }

@@ -48,9 +48,12 @@ impl World {
         frames.extend(link.outbox().with(link_state::Outbox::take));
         for frame in frames {
             self.stats.wire_bytes += frame.len() as u64;
-            let sending = self.bandwidths[edge][side].as_mut().map_or(0, |link| link.send(frame.len(), self.now));
+            let transmit_micros = match self.bandwidths[edge][side].as_mut() {
+                Some(bandwidth) => bandwidth.send(frame.len(), self.now),
+                None => 0,
+            };
             if !broken {
-                enqueue(&mut other.control, self.now, sending + delay, frame);
+                enqueue(&mut other.control, self.now, transmit_micros + delay, frame);
             }
         }
     }
@@ -59,6 +62,7 @@ impl World {
     pub(crate) fn read_control(&mut self, edge: usize, side: usize) -> Result<(), Violation> {
         let node = self.plan.edges[edge].ends[side];
         while let Some(frame) = self.next_control(edge, side) {
+            // An empty frame is a keep-alive.
             if frame.is_empty() {
                 continue;
             }
@@ -77,7 +81,7 @@ impl World {
         Ok(())
     }
 
-    /// Passes a request or a grant to the link of a broker. Returns false for any other frame.
+    /// Passes a credit request or grant to the link of a broker. Returns false for any other frame.
     fn take_credit_frame(&self, edge: usize, node: usize, frame: &[u8]) -> bool {
         let Some(broker) = self.brokers[node].as_ref() else { return false };
         let Some((link, control)) = broker.link(edge).zip(decode_control(frame)) else { return false };

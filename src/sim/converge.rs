@@ -1,9 +1,9 @@
 //! Measures how routing converges at scale. A thousand simulated brokers without clients learn of each other's
 //! connections (*edges*), and compute routes for many tenants.
 //!
-//! Brokers are core's control planes, without message traffic. They exchange link state over queues with delay. Each
-//! broker processes all messages of one millisecond together, as a node does. At rest, every broker must know the
-//! correct state.
+//! Each broker is only the control plane of `core`, without message traffic. Brokers exchange link state over queues
+//! with delay. Each broker processes all messages of one millisecond together, as a node does. Once the mesh is idle,
+//! every broker must have the correct state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -28,6 +28,7 @@ use crate::random::Random;
 
 /// Number of distinct sets of edges among the tenants. Every broker has one set of routes for each.
 const SETS: usize = 8;
+/// Probability that a set contains a given edge, in percent.
 const SET_PERCENT: usize = 90;
 /// Maximum delay of an edge in one direction, in milliseconds.
 const DELAY_MS: usize = 20;
@@ -65,6 +66,8 @@ pub struct Mesh {
     sets: Vec<BTreeSet<usize>>,
     nodes: Vec<Option<Node>>,
     queues: Vec<[Queue; 2]>,
+    /// Pending events as (time, edge, side). An edge of `usize::MAX` wakes the broker whose index is in the third
+    /// field.
     due: BinaryHeap<Reverse<(u64, usize, usize)>>,
     now: u64,
     cost: Cost,
@@ -134,10 +137,18 @@ impl Mesh {
         self.change([edge], up, true)
     }
 
+    /// Brings edges up or down, runs the brokers until they are idle, and checks the result. Without `routing`, brokers
+    /// compute their routes only once, at the end.
     fn change(&mut self, edges: impl IntoIterator<Item = usize>, up: bool, routing: bool) -> Result<Cost, Violation> {
-        edges.into_iter().for_each(|edge| self.set(edge, up));
+        for edge in edges {
+            self.set(edge, up);
+        }
         self.run_until_idle(routing)?;
-        self.nodes.iter_mut().flatten().filter(|_| !routing).for_each(|node| drop(node.control.commit()));
+        if !routing {
+            for node in self.nodes.iter_mut().flatten() {
+                drop(node.control.commit());
+            }
+        }
         self.check()?;
         Ok(std::mem::take(&mut self.cost))
     }
@@ -149,8 +160,7 @@ impl Mesh {
     pub fn kill(&mut self, node: usize) -> Result<Cost, Violation> {
         self.nodes[node] = None;
         self.now += SILENT_MS_MIN;
-        let of = |(edge, ends): (usize, &Ends)| ends.contains(&node).then_some(edge);
-        let edges: Vec<usize> = self.edges.iter().enumerate().filter_map(of).collect();
+        let edges: Vec<usize> = (0..self.edges.len()).filter(|edge| self.edges[*edge].contains(&node)).collect();
         let cost = self.change(edges, false, true)?;
         Ok(Cost { millis: cost.millis + SILENT_MS_MIN, ..cost })
     }
@@ -176,7 +186,7 @@ impl Mesh {
         }
     }
 
-    /// Runs the brokers until all are idle. With `routing`, they also compute routes on the way.
+    /// Runs the brokers until all are idle. With `routing`, each broker also recomputes its routes after every batch.
     fn run_until_idle(&mut self, routing: bool) -> Result<(), Violation> {
         let begun = self.now;
         while let Some(Reverse((time, ..))) = self.due.peek().copied() {
@@ -239,7 +249,7 @@ impl Mesh {
         }
     }
 
-    /// Checks that every broker knows the state of every edge, and that a sample of them has the correct routes.
+    /// Checks that every broker has the correct state of every edge, and that a sample of brokers has correct routes.
     fn check(&self) -> Result<(), Violation> {
         for (number, node) in self.nodes.iter().enumerate() {
             let Some(node) = node else { continue };

@@ -1,5 +1,5 @@
 //! Simulates the handshake of a new connection between brokers, in which they agree on the tenants that it may carry.
-//! Both sides send the codes of their allowed tenants, with the engine's own functions.
+//! Both sides send a MAC for each of their allowed tenants, using the engine's functions.
 
 use glocal_core::keys::TenantKey;
 use glocal_core::mesh::edge::TenantSet;
@@ -31,12 +31,14 @@ pub(crate) fn exchange_allowed(edge: &PlannedEdge, side: usize, bridge: u64) -> 
     Ok(effective)
 }
 
-/// Returns the code of a tenant for one connection. A node computes it with an HMAC.
+/// Returns a tenant's MAC for one connection. A real node uses an HMAC; the simulation uses a fast hash.
 fn code(bridge: u64, tenant: usize) -> Mac {
     let mut trace = Trace::default();
     trace.number(bridge);
     trace.number(tenant as u64);
     let mut mac = [0; 16];
-    mac.iter_mut().zip(trace.hash().to_le_bytes()).for_each(|(slot, byte)| *slot = byte);
+    for (slot, byte) in mac.iter_mut().zip(trace.hash().to_le_bytes()) {
+        *slot = byte;
+    }
     mac
 }

@@ -36,17 +36,20 @@ pub(crate) fn large_head(name: &str, nodes: usize, edges: &[Ends]) -> Option<Hea
     head(name, &nodes, edges.iter().enumerate().filter_map(label))
 }
 
-/// Returns the edges of a broker in the order of their keys, and their numbers in the head.
+/// Returns the edges of a broker in the order of their keys: first their indexes in the head, then the edges.
 pub(crate) fn edges_of(head: &Head, node: &NodeId) -> (Vec<usize>, Vec<Arc<Edge>>) {
-    let own = head.edges.iter().enumerate().filter(|(_, edge)| edge.a == *node || edge.b == *node);
-    let edge = |(key, (number, edge)): (u32, (usize, &EdgeEntry))| {
+    let mut numbers = Vec::new();
+    let mut edges = Vec::new();
+    let attached = head.edges.iter().enumerate().filter(|(_, edge)| edge.a == *node || edge.b == *node);
+    for (key, (number, edge)) in (0u32..).zip(attached) {
         let peer = if edge.a == *node { &edge.b } else { &edge.a };
-        (number, Arc::new(Edge::new(EdgeKey(key), edge.name.clone(), peer.clone())))
-    };
-    (0u32..).zip(own).map(edge).unzip()
+        numbers.push(number);
+        edges.push(Arc::new(Edge::new(EdgeKey(key), edge.name.clone(), peer.clone())));
+    }
+    (numbers, edges)
 }
 
-/// Returns the key of an edge at a broker with these edges.
+/// Returns a broker's key for the edge with index `edge` in the head. `edges` is the first result of [`edges_of`].
 pub(crate) fn key_of(edges: &[usize], edge: usize) -> Option<EdgeKey> {
     edges.iter().position(|known| *known == edge).and_then(|at| u32::try_from(at).ok()).map(EdgeKey)
 }

@@ -20,6 +20,7 @@ const FAR_FAILOVER_MS: u64 = 5_000;
 const EVERY_MICROS: usize = 10_000;
 /// Number of attempts to draw a case.
 const DRAWS: usize = 8;
+/// Subject of the test messages.
 const NAME: &str = "failover";
 
 /// Fault on the path.
@@ -29,6 +30,7 @@ enum Fault {
     Cut(usize),
     /// Silent edge: nothing arrives at these ends any more.
     Silence(usize, [bool; 2]),
+    /// Crashed broker.
     Death(usize),
     /// Frozen broker.
     Standstill(usize),
@@ -56,11 +58,12 @@ impl World {
         let mut sent: Vec<(u64, MessageId)> = Vec::new();
         let passed = loop {
             let passed = self.now.micros_since(begun);
-            let came = |id: &MessageId| self.oracle.messages.get(id).is_some_and(|message| !message.got.is_empty());
+            let has_arrived =
+                |id: &MessageId| self.oracle.messages.get(id).is_some_and(|message| !message.got.is_empty());
             // The fault blocks all later messages on the old path, so this one took another path.
-            if let Some((at, _)) = sent.iter().find(|(_, id)| came(id)) {
-                let promised = case.round_trip_micros.max(2 * (passed - at)) <= ROUND_TRIP_MICROS;
-                break Some(passed).filter(|_| promised);
+            if let Some((sent_at, _)) = sent.iter().find(|(_, id)| has_arrived(id)) {
+                let has_limit = case.round_trip_micros.max(2 * (passed - sent_at)) <= ROUND_TRIP_MICROS;
+                break if has_limit { Some(passed) } else { None };
             }
             ensure!(passed < FAR_FAILOVER_MS * 1000, "failover: nothing came for {passed} us: {case:?}");
             sent.extend(self.talk(publisher, case.tenant).map(|id| (passed, id)));
@@ -100,12 +103,13 @@ impl World {
             !gone && planned.effective().contains(&tenant)
         });
         let ways = graph::ways(nodes, from, left.map(|(_, planned)| (planned.ends, planned.cost())));
+        // The case is usable only if the target is still reachable after the fault.
         ways.get(to).copied().flatten()?;
         let one_way: u64 = way.iter().filter_map(|(edge, _)| self.plan.edges.get(*edge)).map(|e| e.delay_micros).sum();
         Some(Case { tenant, from, to, fault, round_trip_micros: 2 * one_way })
     }
 
-    /// Returns the path of messages: edges with their near ends.
+    /// Returns the current route as a list of edges, each with the broker that sends on it.
     fn way(&self, tenant: usize, from: usize, to: usize) -> Option<Vec<(usize, usize)>> {
         let mut way = Vec::new();
         let mut node = from;
@@ -129,16 +133,18 @@ impl World {
         self.drain()?;
         let Some(id) = self.talk(first, case.tenant) else { return Ok(None) };
         self.drain()?;
-        let came = self.oracle.messages.get(&id).is_some_and(|message| !message.got.is_empty());
-        ensure!(came || !self.plan.is_roomy(), "failover: nothing came before the fault: {case:?}");
-        Ok(came.then_some((first, first + 1)))
+        let has_arrived = self.oracle.messages.get(&id).is_some_and(|message| !message.got.is_empty());
+        ensure!(has_arrived || !self.plan.is_roomy(), "failover: nothing came before the fault: {case:?}");
+        if has_arrived { Ok(Some((first, first + 1))) } else { Ok(None) }
     }
 
+    /// Publishes one test message.
     fn talk(&mut self, publisher: u32, tenant: usize) -> Option<MessageId> {
         let publish = Publish { name: NAME, class: Class::Live, reply: "", payload_bytes: 30, numbered: false };
         self.publish(publisher, &publish, tenant, NAME, false)
     }
 
+    /// Injects the fault.
     fn strike(&mut self, fault: Fault) {
         match fault {
             Fault::Cut(edge) => self.cut(edge),

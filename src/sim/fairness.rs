@@ -12,7 +12,9 @@ use crate::world::World;
 
 /// Rate of the link, in bytes per second.
 const RATE: u64 = 1_000_000;
+/// Payload size of each flood message, in bytes.
 const FLOOD_BYTES: usize = 50_000;
+/// Number of flood messages. Together they occupy the link for 2 s.
 const FLOOD_MESSAGES: usize = 40;
 
 /// Clients 1 and 2 of the two tenants publish at one broker; clients 3 and 4 subscribe at the other. Returns the

@@ -13,8 +13,8 @@ pub(crate) mod wires;
 pub trait Gauge {
     /// Returns the time of a monotonic clock, in nanoseconds.
     fn nanos(&self) -> u64;
-    /// Returns the CPU time of this process in nanoseconds, with a resolution of some milliseconds. Other processes
-    /// disturb it less than the clock.
+    /// Returns the CPU time of this process in nanoseconds, with a resolution of a few milliseconds. Other processes
+    /// affect CPU time less than they affect the monotonic clock.
     fn cpu_nanos(&self) -> u64;
     /// Returns the resident memory of this process, in bytes.
     fn resident_bytes(&self) -> u64;
@@ -24,6 +24,7 @@ pub trait Gauge {
 const KINDS: u64 = 10;
 /// Number of sites over which the units of a tenant are spread.
 const SITES: u64 = 20;
+/// Number of queue groups over which the filters are spread.
 const GROUPS: u64 = 4;
 
 /// Returns filter `number`, and its queue group if it has one. Different numbers have different filters of two to five
@@ -44,13 +45,14 @@ pub(crate) fn filter(number: u64) -> (String, Option<String>) {
         8 => format!("plant.site{site}.unit{unit}.>"),
         _ => format!("orders.{unit}.>"),
     };
-    (text, (kind == 2).then(|| format!("workers{}", unit % GROUPS)))
+    let queue = if kind == 2 { Some(format!("workers{}", unit % GROUPS)) } else { None };
+    (text, queue)
 }
 
 /// Number of filters that match a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hits {
-    /// None, although the first tokens of the name are known.
+    /// No filter matches, although the first tokens of the subject occur in filters.
     None,
     /// One.
     One,

@@ -18,13 +18,14 @@ use crate::world::World;
 /// Maximum number of recorded link-state messages for replay.
 const RECORDED: usize = 256;
 
-/// Returns the state of all edges and brokers that one broker assumes, as text.
+/// Returns a broker's view of all edges and incarnations as text, for comparison before and after an attack.
 fn beliefs(broker: &Broker) -> String {
     let topology = broker.driver.control().topology();
     let edges: Vec<_> = topology.edges().map(|(name, _, cost)| (name, cost)).collect();
     format!("{edges:?} {:?}", topology.incarnations().collect::<Vec<_>>())
 }
 
+/// Roles in one attack: the malicious broker `node`, and its neighbour `victim`.
 #[derive(Clone, Copy, Debug)]
 struct Liar {
     node: usize,
@@ -52,7 +53,10 @@ impl World {
         let up = self.bridges[edge].as_mut().map(|b| b.pair(side).0.stage) == Some(Stage::Up);
         let liar = Liar { node, victim };
         let lie = if self.random.chance(20) { self.old(liar) } else { self.fresh(liar) };
-        let Some(lie) = lie.filter(|_| up) else { return Ok(()) };
+        let Some(lie) = lie else { return Ok(()) };
+        if !up {
+            return Ok(());
+        }
         self.stats.lies += 1;
         let Some(broker) = self.brokers[victim].as_mut() else { return Ok(()) };
         let Some(key) = broker.key(edge) else { return Ok(()) };
@@ -70,7 +74,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns a recorded message that is old for the victim.
+    /// Returns a recorded message that the victim must treat as stale, for a replay attack.
     fn old(&mut self, liar: Liar) -> Option<LinkMessage> {
         let message = self.random.pick(&self.recorded).cloned()?;
         let broker = self.brokers[liar.victim].as_ref()?;
@@ -86,10 +90,10 @@ impl World {
             LinkMessage::Record(LinkRecord::Observer(_) | LinkRecord::Home(_) | LinkRecord::Silence(_))
             | LinkMessage::Neighbour(_) => false,
         };
-        is_old.then_some(message)
+        if is_old { Some(message) } else { None }
     }
 
-    /// Returns a message that was never true.
+    /// Returns a newly forged message.
     fn fresh(&mut self, liar: Liar) -> Option<LinkMessage> {
         let epoch = *self.random.pick(&[1, self.now.0 + 1_000_000, u64::MAX - 1, u64::MAX])?;
         let other = self.random.below(self.plan.edges.len());
@@ -102,10 +106,13 @@ impl World {
             1 => Some(LinkMessage::Neighbour(NeighbourMessage::Propose { epoch: u64::MAX, metric: u32::MAX })),
             // Signed for the other end of the edge, or for an end that does not exist.
             2 => {
-                let by = own_end.map_or_else(|| self.random.below(4), |end| 1 - end);
+                let by = match own_end {
+                    Some(end) => 1 - end,
+                    None => self.random.below(4),
+                };
                 record(LinkState::Down { epoch, by, end: self.sign(liar, &name, epoch, LinkStatement::Down)? })
             }
-            // Its own edge, with the highest epoch, which would block all later ones.
+            // The attacker's edge with the highest epoch, which would block all later updates.
             3 => {
                 let by = own_end?;
                 let end = self.sign(liar, &name, u64::MAX, LinkStatement::Down)?;
@@ -142,7 +149,7 @@ impl World {
         let incarnation = self.incarnations.get(other)? + 1;
         let key = |node: &NodeId, incarnation| FakeLinkCrypto::boxed(node, incarnation).own_key();
         if other == liar.node {
-            // Its own key, with an incarnation so far ahead that it would block later ones.
+            // The attacker's key, with an incarnation so far ahead that it would block later keys.
             return Some(key(&node, self.now.as_millis() + INCARNATION_AHEAD_MS_MAX + self.random.bits() / 2));
         }
         Some(match self.random.below(4) {

@@ -45,7 +45,9 @@ fn tree(random: &mut Random, nodes: usize) -> Vec<Ends> {
 /// Returns a ring. Two brokers get two parallel edges.
 pub(crate) fn ring(nodes: usize) -> Vec<Ends> {
     let mut edges = line(nodes);
-    edges.extend((nodes > 1).then(|| [0, nodes - 1]));
+    if nodes > 1 {
+        edges.push([0, nodes - 1]);
+    }
     edges
 }
 
@@ -89,25 +91,29 @@ pub fn regular(random: &mut Random, nodes: usize, degree: usize) -> Vec<Ends> {
     edges.into_iter().collect()
 }
 
-/// Returns the cost of the cheapest path from `from` to every broker; `None` if there is no path.
+/// Returns the cost of the cheapest path from `from` to every broker, by Dijkstra's algorithm; `None` if there is no
+/// path.
 pub(crate) fn ways(nodes: usize, from: usize, edges: impl Iterator<Item = (Ends, u32)>) -> Vec<Option<u32>> {
-    let mut around: Vec<Vec<(usize, u32)>> = vec![Vec::new(); nodes];
+    let mut neighbours: Vec<Vec<(usize, u32)>> = vec![Vec::new(); nodes];
     for ([a, b], cost) in edges {
         for (end, other) in [(a, b), (b, a)] {
-            around.get_mut(end).into_iter().for_each(|list| list.push((other, cost)));
+            if let Some(list) = neighbours.get_mut(end) {
+                list.push((other, cost));
+            }
         }
     }
-    let mut out = vec![None; nodes];
+    let mut costs = vec![None; nodes];
     let mut heap = BinaryHeap::from([Reverse((0, from))]);
     while let Some(Reverse((cost, node))) = heap.pop() {
-        match out.get_mut(node) {
+        // The first visit to a broker is over its cheapest path.
+        match costs.get_mut(node) {
             Some(slot @ None) => *slot = Some(cost),
             _ => continue,
         }
-        let onward = around.get(node).into_iter().flatten();
-        heap.extend(onward.map(|(other, more)| Reverse((cost + more, *other))));
+        let onward = neighbours.get(node).into_iter().flatten();
+        heap.extend(onward.map(|(other, edge_cost)| Reverse((cost + edge_cost, *other))));
     }
-    out
+    costs
 }
 
 #[cfg(test)]

@@ -86,9 +86,9 @@ impl World {
         if targets {
             list.target(u32::try_from(victim).ok()?);
         } else {
-            (0..self.random.between(1, 1_000)).for_each(|n| {
-                list.target(1_000_000 + u32::try_from(n).unwrap_or(0));
-            });
+            for offset in 0..self.random.between(1, 1_000) {
+                list.target(1_000_000 + u32::try_from(offset).unwrap_or(0));
+            }
         }
         drop(list);
         let head = DataHead { seq: Some(1), hops: 1, ..DataHead::new(DataKind::Relay, Some(class)) };

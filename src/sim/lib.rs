@@ -1,9 +1,9 @@
 //! Deterministic simulation of many Glocal brokers, with an oracle.
 //!
-//! The simulated brokers are the engine's own state machines. These are the control plane (*control half*), and the
-//! data plane (*data half*) with its sessions, lanes, readers and writers. The simulation has no sockets, clocks or
-//! threads: bytes wait in queues, and time is a number. One seeded generator makes all random decisions, so the same
-//! seed always gives the same run, byte for byte.
+//! The simulated brokers are the engine's own state machines. These are the control plane, and the data plane with its
+//! sessions, lanes, readers and writers. The simulation has no sockets, clocks or threads: bytes wait in queues, and
+//! time is a number. One seeded generator makes all random decisions, so the same seed always gives the same run, byte
+//! for byte.
 //!
 //! The oracle knows the plan and the clients' requests, but not the engine's state. It decides which clients may
 //! receive a message. Once the simulation has settled, it also decides which clients must have received the message.

@@ -1,18 +1,18 @@
 //! Simulates the *lines* of brokers: links with one queue for all edges of a broker, and the grants for their stated
 //! rates.
 //!
-//! A line knows nothing of tenants. Each edge may keep the same amount in its queue, as the windows of real bridges do.
-//! So without a stated rate, the edges get equal parts.
+//! A line does not distinguish tenants. Each edge may keep the same amount of data in the line's queue, as with the
+//! windows of real bridges. Without a stated rate, the edges therefore get equal shares.
 
 use glocal_core::queue::sched::Direction;
 use glocal_engine::shared::lines::grant;
 
 use crate::world::World;
 
-/// Time for which the last write of an edge may still wait in a line when the edge writes again, in microseconds.
+/// Maximum queueing delay of an edge's last write at which the edge may write again, in microseconds.
 const QUEUED_MICROS_MAX: u64 = 50_000;
-/// Bytes that it may wait for on a thinner line: four packets. A real window is never smaller than the grant of another
-/// edge.
+/// Minimum backlog that an edge may have on a slow line, in bytes: four packets. A real window is never smaller than
+/// the grant of another edge.
 const QUEUED_BYTES_MIN: u64 = 6_000;
 
 impl World {
@@ -27,7 +27,7 @@ impl World {
         usize::try_from(least_rate * QUEUED_MICROS_MAX / 1_000_000).unwrap_or(usize::MAX)
     }
 
-    /// Occupies the lines with a write of one end. Returns the microseconds that it waits in them.
+    /// Queues a write of one end on its lines. Returns the write's delay in microseconds.
     pub(crate) fn send_on_lines(&mut self, edge: usize, side: usize, bytes: usize) -> u64 {
         if bytes == 0 {
             return 0;

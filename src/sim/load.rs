@@ -1,9 +1,9 @@
 //! Deterministic load, to count the instructions that a message costs.
 //!
-//! Publishers' bytes go into sessions, and subscribers' bytes come out of theirs, on one broker or over the edge
-//! between two. The code in between is that of a node: frames, policy, tables, lanes, slices. TLS, sockets and tasks
-//! are left out, and so is everything random. A [`Shape`] sets the number of other tenants, subscriptions and sessions.
-//! With the same messages, these numbers should not matter.
+//! The load feeds the publishers' bytes into sessions and reads the subscribers' bytes from theirs, on one broker or
+//! across the edge between two. The code in between is that of a node: frames, policy, tables, lanes, slices. TLS,
+//! sockets, tasks and randomness are left out. A [`Shape`] sets the number of other tenants, subscriptions and
+//! sessions. These numbers should not affect the cost of a message.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub use rules::Rules;
 
 /// Number of messages that a session gets at once.
 pub const BATCH: usize = 64;
-/// Number of the subscription that [`World::change`] makes and ends.
+/// Id of the temporary subscription that [`World::change`] creates and removes.
 const PASSING_SID: u32 = 1;
 
 /// Parameters of the load.
@@ -50,7 +50,8 @@ pub struct Shape {
     pub pairs: usize,
     /// Number of names that each publisher uses in turn.
     pub names: usize,
-    /// Rules that confine each pair. Its two sessions are then of one agent, whose name is in their subjects.
+    /// Rules that confine each pair. Both sessions of a pair then use one client identity, whose name is in their
+    /// subjects.
     pub rules: Option<Rules>,
 }
 
@@ -78,9 +79,9 @@ pub struct World {
     subscribers: Vec<Peer>,
     batches: usize,
     delivery_bytes: u64,
-    /// Number of subscriptions that were made and ended.
+    /// Number of temporary subscriptions that [`World::change`] has created and removed.
     passed: u64,
-    /// Session that made them.
+    /// Session that holds the temporary subscriptions.
     passing: Option<Arc<SessionHandle>>,
 }
 
@@ -157,6 +158,7 @@ impl World {
         Ok(())
     }
 
+    /// Connects one publisher and its subscriber, and encodes the publisher's batches.
     fn join(&mut self, pair: usize) -> Result<(), Violation> {
         let tenant = self.tenant();
         let Shape { protocol, payload_bytes, names, rules, .. } = self.shape;
@@ -276,10 +278,13 @@ impl World {
 
     /// Reads all bytes for a subscriber. Returns their number.
     fn read(&mut self, pair: usize) -> u64 {
-        self.subscribers.get(pair).and_then(Peer::handle).map_or(0, |handle| self.net.read(handle))
+        match self.subscribers.get(pair).and_then(Peer::handle) {
+            Some(handle) => self.net.read(handle),
+            None => 0,
+        }
     }
 
-    /// Makes and ends a subscription in another session of the tenant. Both changes are published at once.
+    /// Creates and removes a subscription in another session of the tenant. Each change is committed immediately.
     ///
     /// # Errors
     /// Fails if the subscription is refused.

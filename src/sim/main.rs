@@ -23,11 +23,16 @@ use glocal_sim::{bundles, converge, graph};
 const USAGE: &str = "usage: glocal-sim [--seed S] [--seeds N] [--steps M] [--keep-going] [--json] [--story]
        glocal-sim --converge BROKERS [--tenants T] [--seed S] [--json]
        glocal-sim --filters FILTERS [--tenants T] [--beside | --brokers B [--publishing T] [--seed S]]";
+/// Number of seeds that run if neither `--seed` nor `--seeds` is given.
+const SEEDS_DEFAULT: u64 = 100;
+/// Maximum value of a size option, such as `--steps` or `--brokers`.
+const SIZE_OPTION_MAX: usize = 1_000_000;
 const TENANTS_DEFAULT: usize = 100;
 /// Default number of tenants with publishers in a mesh with many filters.
 const PUBLISHING_DEFAULT: usize = 100;
-/// Number of brokers in each ring of a ring of rings, and number of edges per broker in a random graph.
+/// Number of brokers in each ring of a ring of rings.
 const RING: usize = 20;
+/// Number of edges per broker in a random graph.
 const DEGREE: usize = 4;
 
 #[derive(Debug)]
@@ -70,9 +75,12 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs one seed, and prints its event log.
 fn story(options: &Options) -> ExitCode {
     let (lines, result) = run_logged(options.seed, options.steps);
-    lines.iter().for_each(|line| println!("{line}"));
+    for line in &lines {
+        println!("{line}");
+    }
     match result {
         Ok(_) => {
             println!("all promises held");
@@ -85,6 +93,7 @@ fn story(options: &Options) -> ExitCode {
     }
 }
 
+/// Parses the command line. Returns `None` for `--help`.
 fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let mut options = Options {
         seed: 0,
@@ -100,7 +109,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, St
         publishing: PUBLISHING_DEFAULT,
         beside: false,
     };
-    let mut one = false;
+    let mut has_seed = false;
     while let Some(name) = args.next() {
         let mut number = || -> Result<u64, String> {
             let value = args.next().ok_or_else(|| format!("{name} needs a number"))?;
@@ -109,7 +118,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, St
         match name.as_str() {
             "--seed" => {
                 options.seed = number()?;
-                one = true;
+                has_seed = true;
             }
             "--seeds" => options.seeds = number()?,
             "--steps" => options.steps = small("--steps", number()?)?,
@@ -127,13 +136,17 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, St
         }
     }
     if options.seeds == 0 {
-        options.seeds = if one { 1 } else { 100 };
+        options.seeds = if has_seed { 1 } else { SEEDS_DEFAULT };
     }
     Ok(Some(options))
 }
 
+/// Converts the value of a size option, and rejects it above [`SIZE_OPTION_MAX`].
 fn small(name: &str, number: u64) -> Result<usize, String> {
-    usize::try_from(number).ok().filter(|n| *n <= 1_000_000).ok_or_else(|| format!("{name} is too large"))
+    match usize::try_from(number) {
+        Ok(size) if size <= SIZE_OPTION_MAX => Ok(size),
+        _ => Err(format!("{name} is too large")),
+    }
 }
 
 fn converge(options: &Options) -> ExitCode {
@@ -179,7 +192,7 @@ fn scale(
         };
         let converge::Cost { millis, records, commits } = cost;
         let cpu = begun.elapsed().as_secs_f64();
-        let whole = records <= bound;
+        let is_within_limit = records <= bound;
         if options.json {
             println!(
                 "{{\"graph\":\"{name}\",\"brokers\":{nodes},\"edges\":{count},\"tenants\":{},\"event\":\"{event}\",\
@@ -191,13 +204,14 @@ fn scale(
                 "  {event}: {millis} ms, {records} records of at most {bound}, {commits} commits, {cpu:.2} s of CPU"
             );
         }
-        if !whole {
+        if !is_within_limit {
             return Err(Violation(format!("{event}: {records} records, more than {bound}")));
         }
     }
     Ok(())
 }
 
+/// Runs the selected seeds, shows the progress on a terminal, and prints a summary.
 fn tour(options: &Options) -> ExitCode {
     let begun = Instant::now();
     let mut shown = Instant::now();
@@ -237,6 +251,7 @@ fn tour(options: &Options) -> ExitCode {
     if broken == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// Prints a violation with its seed.
 fn failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
     if terminal {
         eprint!("\r\x1b[K");
@@ -250,6 +265,7 @@ fn failure(options: &Options, seed: u64, violation: &str, terminal: bool) {
     }
 }
 
+/// Prints the summary of all seeds. `counts` holds the number of seeds that ran, and the number that failed.
 fn verdict(options: &Options, total: &Stats, failovers: &[u64], counts: (u64, u64), trace: u64, took: Duration) {
     let (done, broken) = counts;
     let tries = failovers.len();

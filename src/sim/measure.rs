@@ -15,10 +15,11 @@ use crate::Options;
 
 /// Number of filters of a tenant that is measured beside other tenants.
 const OWN_FILTERS: u64 = 1_000;
-/// Maximum memory of a filter in bytes: at its subscriber's broker, including a share of the session, and at a broker
-/// that has pulled it.
+/// Maximum memory of a filter at its subscriber's broker, including a share of the session, in bytes.
 const ORIGIN_BYTES: u64 = 450;
+/// Maximum memory of a filter at a broker that has pulled it, in bytes.
 const PULLER_BYTES: u64 = 250;
+/// Maximum median time of a match, in nanoseconds.
 const MATCH_NANOS: u64 = 1_000;
 /// Minimum number of subscriptions per second of CPU time, on a core that shares its memory with a busy one.
 const SUBSCRIBED_PER_SECOND: u64 = 50_000;
@@ -29,7 +30,7 @@ const HALF_PERCENT: u64 = 200;
 const BESIDE_PERCENT: u64 = 130;
 /// Maximum memory for the same filters the second time, in percent of the first time.
 const AGAIN_PERCENT: u64 = 115;
-/// Maximum size of one filter in a pulled list, in bytes: its text and 32.
+/// Maximum size of one filter in a pulled list, in bytes: the filter's text plus 32 bytes of overhead.
 const PULL_BYTES: u64 = 72;
 /// Maximum traffic for one more filter and its acknowledgement at the receiving broker, in bytes.
 const ADDED_BYTES: u64 = 256;
@@ -56,10 +57,11 @@ impl Gauge for Process {
     }
 }
 
-/// Results of the goals, and true if one was missed.
+/// Results of the performance goals.
 #[derive(Default)]
 struct Goals {
     lines: Vec<String>,
+    /// True if a goal was missed.
     short: bool,
 }
 
@@ -94,7 +96,9 @@ pub(crate) fn filters(options: &Options) -> ExitCode {
     } else {
         on_one(&gauge, options, &mut goals)
     };
-    goals.lines.iter().for_each(|line| println!("{line}"));
+    for line in &goals.lines {
+        println!("{line}");
+    }
     match measured {
         Err(violation) => {
             println!("broken: {violation}");
@@ -148,7 +152,7 @@ fn in_mesh(gauge: &Process, options: &Options, goals: &mut Goals) -> Result<(), 
     let Options { brokers, tenants, publishing, filters, seed, .. } = *options;
     let figures = mesh::figures(gauge, (brokers, tenants, publishing), filters, seed)?;
     let held = gauge.resident_bytes();
-    // This comes after all measurements of memory, because it leaves memory allocated.
+    // This step must follow all memory measurements, because it leaves memory allocated.
     let few = mesh::presence_of_few(brokers, tenants, seed)?;
     let Figures { filters, pairs, origin_bytes_each, puller_bytes_each, presence, pulled, pull, added, .. } = figures;
     println!(

@@ -3,33 +3,33 @@
 /// Kind of a turn: work that a broker does without a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Session processes its input.
+    /// A session processes its input.
     Bytes,
-    /// Batch of a session or lane goes to its targets.
+    /// The batch of a session or lane is flushed to its targets.
     Flush,
-    /// Control half carries out one command.
+    /// The control plane applies one command.
     Command,
-    /// Control half publishes changed tables.
+    /// The control plane publishes changed tables.
     Commit,
-    /// Control half does its periodic work, once per second.
+    /// The control plane does its periodic work, once per second.
     Tick,
-    /// Bridge's reader processes its input.
+    /// A bridge's reader processes its input.
     Lane,
-    /// Session fills a write for its client.
+    /// A session fills a write buffer for its client.
     Write,
-    /// Home makes steps, and begins commits.
+    /// The home runs steps, and begins commits.
     Steps,
-    /// Home takes rows that the store has read.
+    /// The home processes rows that the store has read.
     Rows,
-    /// Home takes the result of a commit.
+    /// The home processes the result of a commit.
     Stored,
-    /// Home takes a batch for a source or mirror.
+    /// The home processes a replicated batch for a source or mirror.
     Copied,
-    /// Home forgets a tenant's state.
+    /// The home discards a tenant's state, to reload it from the store.
     Reopen,
-    /// Home's port changes its subscriptions.
+    /// The home's port changes its subscriptions.
     Subjects,
-    /// Home's port sends answers.
+    /// The home's port sends responses.
     Answers,
     /// The broker publishes advisories and republished messages.
     Advisories,

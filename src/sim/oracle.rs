@@ -3,11 +3,11 @@
 //!
 //! These invariants always hold:
 //!
-//! - Only superusers receive messages of other tenants. The answers to requests under a grant are checked in `calls.rs`
+//! - Only superusers receive messages of other tenants. Responses to requests under a grant are checked in `calls.rs`
 //!   instead.
 //! - No client receives a message that was refused, forged or never sent.
 //! - No subscription receives a message twice.
-//! - Messages of one publisher and class arrive in order, except redeliveries in a queue group and answers under a
+//! - Messages of one publisher and class arrive in order, except redeliveries in a queue group and responses under a
 //!   grant.
 //! - At most one member of a queue group receives a message, unless it is redelivered in a reliable class.
 //!
@@ -55,13 +55,13 @@ pub(crate) struct Subscription {
     pub(crate) local_only: bool,
     /// True if the client set a limit on the deliveries. The oracle does not track how many remain.
     pub(crate) max_asked: bool,
-    /// True if the client has ended the subscription.
+    /// True if the client has unsubscribed.
     pub(crate) ended: bool,
     /// True for an observer: a superuser's subscription outside its own tenant, which does not count as a responder.
     pub(crate) observer: bool,
     /// Number of deliveries.
     pub(crate) delivered: u64,
-    /// True if the simulation was at rest since the subscription was made, so that every broker knows it.
+    /// True if the simulation has been idle since the subscription was made, so that it has reached every broker.
     pub(crate) settled: bool,
 }
 
@@ -211,15 +211,15 @@ impl Oracle {
             ensure!(*name == form, "'{name}' was delivered, '{form}' expected");
             ensure!(message.got.insert((client, *sid)), "client {client} got {id:?} twice for subscription {sid}");
             sub.delivered += 1;
-            // A member that was chosen as a second choice may already have received later messages.
+            // A queue group member that gets a redelivery may already have received later messages.
             let again = *redelivered && sub.queue.is_some();
             ensure!(again || !redelivered, "message {id:?} says to be redelivered, for subscription {sid}");
-            // The answer to a call travels in other lanes than the other messages of its publisher.
+            // The response to a call uses different lanes from the other messages of its publisher.
             if !again && !is_answer(&message.name) {
                 let last = self.last.insert((client, *sid, id.0, of, id.1), id.2);
                 ensure!(last.is_none_or(|last| last < id.2), "order: client {client} got {id:?} after {last:?}");
             }
-            if let Some(group) = sub.queue.clone().filter(|_| !sub.observer) {
+            if let (Some(group), false) = (sub.queue.clone(), sub.observer) {
                 let served = message.groups.entry(group.clone()).or_insert(0);
                 *served += 1;
                 let twice = again && class.is_reliable();
@@ -244,9 +244,11 @@ impl Oracle {
                 if sub.ended || !sub.wants(message.tenant, message.class, &message.name) {
                     continue;
                 }
-                match sub.queue.as_ref().filter(|_| !sub.observer) {
-                    Some(group) => groups.entry(group.clone()).or_default().push((distance, *client, *sid)),
-                    None => {
+                match &sub.queue {
+                    Some(group) if !sub.observer => {
+                        groups.entry(group.clone()).or_default().push((distance, *client, *sid))
+                    }
+                    _ => {
                         plain.insert((*client, *sid));
                     }
                 }
@@ -268,8 +270,8 @@ impl Oracle {
         plain.iter().any(counts) || !groups.is_empty()
     }
 
-    /// Checks that every message reached exactly the right subscriptions, after a phase without changes and faults. Up
-    /// to `left_out` copies of reliable classes for observers may be missing, because there was no room for them.
+    /// Checks that every message reached exactly the expected subscriptions, after a phase without changes and faults.
+    /// Up to `left_out` copies of reliable classes for observers may be missing, because their queues were full.
     pub(crate) fn check_exact(&self, plan: &Plan, left_out: u64) -> Result<(), Violation> {
         let mut spared = BTreeSet::new();
         for (id, message) in self.messages.iter().filter(|(_, m)| !m.foreign) {
@@ -286,6 +288,7 @@ impl Oracle {
                 got.remove(&member);
             }
             let mut missing: Vec<_> = plain.difference(&got).collect();
+            // Excuse the missing copies for observers on other brokers, up to the number that was dropped.
             missing.retain(|(client, sid)| {
                 let view = self.clients.get(client);
                 let far = view.filter(|view| message.class.is_reliable() && view.node != message.node);
@@ -311,8 +314,8 @@ impl Oracle {
     }
 
     /// Checks that no `ctrl` or `bulk` message was lost between brokers that did not restart, after any faults. A
-    /// message to such a broker must have reached every subscription that was there all the time. `incarnations` has
-    /// those of the brokers.
+    /// message to one of these brokers must have reached every subscription that existed throughout. `incarnations`
+    /// holds the brokers' current incarnations. Returns the number of deliveries checked.
     pub(crate) fn check_kept(&self, incarnations: &[u64]) -> Result<u64, Violation> {
         let mut checked = 0;
         let reliable = self.messages.iter().filter(|(_, m)| m.class.is_reliable() && !m.foreign);
@@ -347,7 +350,9 @@ impl Oracle {
         self.messages.clear();
         for view in self.clients.values_mut() {
             if view.alive {
-                view.subs.values_mut().for_each(|sub| sub.settled = true);
+                for sub in view.subs.values_mut() {
+                    sub.settled = true;
+                }
                 view.subs.retain(|_, sub| !sub.ended);
             } else {
                 view.subs.clear();
@@ -356,4 +361,5 @@ impl Oracle {
     }
 }
 
+/// For each queue group, the (client, subscription) pairs that may receive a message.
 type GroupChoices = BTreeMap<String, BTreeSet<(u32, u32)>>;

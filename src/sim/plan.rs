@@ -33,7 +33,7 @@ pub(crate) struct PlannedEdge {
     pub(crate) configured: [Tenants; 2],
     /// Metric in each end's configuration, which is added to the cost.
     pub(crate) metrics: [u32; 2],
-    /// Rate that the plan states. It enters only the cost.
+    /// Rate that the plan states. It affects only the edge's cost.
     pub(crate) stated_bits_per_s: Option<u64>,
     /// Minimum delay in one direction, in microseconds.
     pub(crate) delay_micros: u64,
@@ -162,7 +162,7 @@ impl Plan {
         plan
     }
 
-    /// Computes the costs of all paths. Must follow each change of the edges.
+    /// Computes the costs of all paths. Must be called after each change of the edges.
     pub(crate) fn measure(&mut self) {
         let costs: Vec<u32> = self.edges.iter().map(PlannedEdge::cost).collect();
         self.measure_with(&costs);
@@ -181,7 +181,8 @@ impl Plan {
 
     /// Returns the tenant that may publish to `c.>` of `tenant`: the next one.
     fn grantee(&self, tenant: usize) -> Option<&TenantId> {
-        self.tenants.get((tenant + 1) % self.root()).filter(|_| tenant < self.root())
+        let next = self.tenants.get((tenant + 1) % self.root());
+        if tenant < self.root() { next } else { None }
     }
 
     /// Returns the tenant that lets the agents of `tenant` publish to `c.>`.

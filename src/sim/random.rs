@@ -47,7 +47,7 @@ impl Random {
     }
 }
 
-/// Hash of all events in order. Equal seeds have equal hashes.
+/// Hash of all events in order. Two runs of the same seed have the same hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trace(u64);
 
@@ -65,6 +65,7 @@ impl Trace {
 
     /// Adds bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
+        // A variant of FNV-1a that consumes eight bytes per step.
         let (words, rest) = bytes.as_chunks::<8>();
         let words = words.iter().map(|word| u64::from_le_bytes(*word));
         for word in words.chain(rest.iter().map(|byte| u64::from(*byte))) {
@@ -72,7 +73,7 @@ impl Trace {
         }
     }
 
-    /// Adds the length of a chunk and its beginning. Hashing whole payloads would take most of a run's time.
+    /// Adds the length of a chunk and its first 64 bytes. Hashing whole payloads would take most of a run's time.
     pub fn chunk(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.bytes(bytes.get(..64).unwrap_or(bytes));

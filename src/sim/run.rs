@@ -59,6 +59,7 @@ pub fn run_logged(seed: u64, steps: usize) -> (Vec<String>, Result<Report, Viola
     (world.story.unwrap_or_default(), result)
 }
 
+/// Runs all phases of one seed.
 fn live(world: &mut World, seed: u64, steps: usize) -> Result<Report, Violation> {
     for edge in 0..world.bridges.len() {
         world.dial(edge);

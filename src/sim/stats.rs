@@ -17,8 +17,8 @@ pub struct Stats {
     pub silences: u64,
     /// Attacks by malicious peers.
     pub lies: u64,
-    /// Deliveries that had to happen despite all faults, and did.
+    /// Deliveries in reliable classes that were required despite all faults, and verified.
     pub kept: u64,
-    /// Requests under a grant that got their answer.
+    /// Requests under a grant that received their response.
     pub answered: u64,
 }

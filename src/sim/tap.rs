@@ -14,6 +14,10 @@ pub(crate) type Counts = BTreeMap<(usize, u8), u64>;
 /// Types of the extensions that name a message's origin, its incarnation and its sender.
 const SOURCE_EXTENSIONS: [u8; 3] = [2, 3, 5];
 
+/// Length of a slice's header, in bytes.
+const SLICE_HEADER_BYTES: usize = 12;
+/// Maximum length of a slice without its header, in bytes.
+const SLICE_BYTES_MAX: usize = 16 * 1024;
 /// Error in the bytes on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireFault {
@@ -37,8 +41,10 @@ struct Lane {
 pub(crate) struct Tap {
     names: Vec<String>,
     allowed: Tenants,
+    /// For each stream, the bytes of its incomplete slice.
     streams: Vec<Vec<u8>>,
     lanes: BTreeMap<u32, Lane>,
+    /// For each stream, the highest lane number that was opened.
     newest: Vec<u32>,
     /// Number of complete messages.
     pub(crate) messages: Counts,
@@ -48,7 +54,7 @@ pub(crate) struct Tap {
     pub(crate) records: u64,
     /// Lane and identity of every message so far.
     seen: BTreeSet<(u32, Vec<u8>)>,
-    /// Size of the frames whose message had crossed before.
+    /// Total size of the retransmitted frames, in bytes.
     pub(crate) repeated_bytes: usize,
 }
 
@@ -75,11 +81,11 @@ impl Tap {
         let mut buffer = std::mem::take(self.streams.get_mut(stream).ok_or(WireFault::Broken("stream"))?);
         buffer.extend_from_slice(bytes);
         let mut rest = buffer.as_slice();
-        while let Some((header, after)) = rest.split_first_chunk::<12>() {
+        while let Some((header, after)) = rest.split_first_chunk::<SLICE_HEADER_BYTES>() {
             let [i0, i1, i2, i3, l0, l1, l2, l3, flags, ..] = *header;
             let lane = u32::from_le_bytes([i0, i1, i2, i3]);
             let len = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-            if len > 16 * 1024 {
+            if len > SLICE_BYTES_MAX {
                 return Err(WireFault::Broken("slice too long"));
             }
             let Some((data, after)) = after.split_at_checked(len) else { break };
@@ -93,11 +99,13 @@ impl Tap {
         Ok(())
     }
 
+    /// Processes one complete slice, and counts the frames that it completes.
     fn slice(&mut self, stream: usize, lane: u32, flags: u8, data: &[u8]) -> Result<(), WireFault> {
         let data = match flags {
             0 => data,
-            // A lane with flag 8 carries messages under a grant.
+            // Flag 1 opens a lane. With flag 8 as well, the lane carries messages under a grant.
             1 | 9 => self.open(stream, lane, data)?,
+            // Flag 2 resets a lane.
             2 => {
                 let gone = self.lanes.remove(&lane).ok_or(WireFault::Broken("reset of no lane"))?;
                 return if gone.partial.is_empty() { Ok(()) } else { Err(WireFault::Broken("reset inside a frame")) };
@@ -112,13 +120,16 @@ impl Tap {
             let len = u32::from_le_bytes([a, b, c, d]) as usize + 4;
             let Some((frame, after)) = rest.split_at_checked(len) else { break };
             match kind {
+                // A relayed message.
                 0x42 => {
                     *self.messages.entry((state.tenant, state.class)).or_default() += 1;
                     if identity(frame).is_some_and(|identity| !self.seen.insert((lane, identity))) {
                         self.repeated_bytes += len;
                     }
                 }
+                // Control frames about presence and edge exclusions.
                 0x38 | 0x39 | 0x3c | 0x3d => self.records += 1,
+                // The other control frames that a lane may carry.
                 0x18 | 0x19 | 0x1d | 0x1e => {}
                 _ => return Err(WireFault::Broken("a kind that no lane has")),
             }
@@ -130,6 +141,7 @@ impl Tap {
         Ok(())
     }
 
+    /// Registers a lane from its open header. Returns the data that follows the header.
     fn open<'d>(&mut self, stream: usize, lane: u32, data: &'d [u8]) -> Result<&'d [u8], WireFault> {
         match self.newest.get_mut(stream) {
             Some(newest) if lane > *newest => *newest = lane,
@@ -158,7 +170,11 @@ impl Tap {
 /// are readable in a sealed frame, too.
 fn identity(frame: &[u8]) -> Option<Vec<u8>> {
     let (&[_, _, _, _, _, flags, .., e0, e1], rest) = frame.split_first_chunk::<16>()?;
-    let (seq, rest) = rest.split_first_chunk::<8>().filter(|_| flags & 1 != 0)?;
+    // Flag 1 means that a sequence number follows, and flag 2 that a time to live follows it.
+    if flags & 1 == 0 {
+        return None;
+    }
+    let (seq, rest) = rest.split_first_chunk::<8>()?;
     let ttl_bytes = if flags & 2 == 0 { 0 } else { 4 };
     let mut extensions = rest.get(ttl_bytes..ttl_bytes + usize::from(u16::from_le_bytes([e0, e1])))?;
     let mut identity = seq.to_vec();

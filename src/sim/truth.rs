@@ -37,7 +37,8 @@ impl World {
                 let up = bridge.as_ref().is_some_and(|bridge| !bridge.broken);
                 let name = Label::parse(&planned.name).ok()?;
                 let known = states.get(&name).copied().flatten();
-                if known != up.then(|| self.true_cost(planned)) {
+                let expected = if up { Some(self.true_cost(planned)) } else { None };
+                if known != expected {
                     return Some(format!("node {node} holds edge {name} to cost {known:?}, while up is {up}"));
                 }
             }
@@ -54,14 +55,18 @@ impl World {
         None
     }
 
-    /// Returns the cost that an edge must have while it is up. Faults and measurements add to the planned cost, by what
-    /// the end that signs the cost has found.
+    /// Returns the cost that an edge must have while it is up. Faults and measurements can raise the planned cost; the
+    /// value at the end that signs the cost is then authoritative.
     pub(crate) fn true_cost(&self, edge: &PlannedEdge) -> u32 {
-        let signed = self.known_cost(edge.ends[0], edge).filter(|_| self.faulted || self.is_measured);
-        signed.unwrap_or(0).max(edge.cost())
+        if (self.faulted || self.is_measured)
+            && let Some(signed) = self.known_cost(edge.ends[0], edge)
+        {
+            return signed.max(edge.cost());
+        }
+        edge.cost()
     }
 
-    /// Returns the cost of an edge as a broker knows it, or `None` if the edge is down.
+    /// Returns the cost of an edge in a broker's topology, or `None` if the edge is down.
     pub(crate) fn known_cost(&self, node: usize, edge: &PlannedEdge) -> Option<u32> {
         let topology = self.brokers[node].as_ref()?.driver.control().topology();
         topology.edges().find(|(name, ..)| name.as_str() == edge.name)?.2
@@ -90,7 +95,7 @@ impl World {
             };
             let [a, b] = edge.ends;
             let peer = if a == node { b } else { a };
-            // Without this broker, so that the rest of the path does not come back.
+            // Exclude this broker, so that the rest of the path cannot loop back through it.
             let onward = carrying().filter(|edge| !edge.ends.contains(&node));
             let onward = graph::ways(nodes, peer, onward.map(|edge| (edge.ends, cost_of(edge))));
             let rest = onward.get(target).copied().flatten();

@@ -58,7 +58,7 @@ pub(crate) struct World {
     pub(crate) bridges: Vec<Option<Bridge>>,
     /// For each edge, the bandwidth from its first and from its second end; `None` if it has no limit.
     pub(crate) bandwidths: Vec<[Option<Bandwidth>; 2]>,
-    /// For each edge, the percentage of its packets that are lost, and sent again.
+    /// For each edge, the percentage of its packets that are lost and retransmitted.
     pub(crate) loss_percents: Vec<usize>,
     /// True if bridges report round trips and loss. Otherwise only flapping changes a cost.
     pub(crate) is_measured: bool,
@@ -80,7 +80,7 @@ pub(crate) struct World {
     pub(crate) active_faults: ActiveFaults,
     /// True if there was any fault.
     pub(crate) faulted: bool,
-    /// True if new clients ask for notices about publishes that miss a broker.
+    /// True if new clients request notices about publishes that do not reach a broker.
     pub(crate) wants_outage_notices: bool,
     pub(crate) stats: Stats,
     /// Log of events, if requested.
@@ -185,6 +185,7 @@ impl World {
         Ok(())
     }
 
+    /// Moves a client's bytes to its session, runs the session, and processes the frames that the client receives.
     fn move_client(&mut self, number: u32, hurry: bool) -> Result<(), Violation> {
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
         let most = if hurry { usize::MAX } else { self.random.between(1, 4_000) };
@@ -242,6 +243,7 @@ impl World {
         client.effects.allowances.clear();
         client.waiting += client.effects.commands.len();
         broker.todo.extend(client.effects.commands.drain(..).map(|command| Todo::Client(number, command)));
+        // Sometimes delay the flush, so that other tasks run between a turn and its flush.
         if !hurry && self.random.chance(10) {
             client.held = true;
         } else {
@@ -250,6 +252,7 @@ impl World {
         Ok(())
     }
 
+    /// Processes one frame that a client received. Fails if a response matches no request.
     fn receive(&mut self, number: u32, got: Got) -> Result<(), Violation> {
         use glocal_wire::control::Control;
         let Some(client) = self.clients.get_mut(&number) else { return Ok(()) };
@@ -272,8 +275,14 @@ impl World {
             Got::Control(Control::Denied(body)) => client.refusals.remove(&(body.access, body.id)),
             Got::Control(Control::NoResponders(body)) => client.unanswered.insert(body.seq),
             Got::Control(Control::Unreached(body)) => {
-                let notices = client.unreached.as_mut().filter(|_| client.acks.contains(&body.seq));
-                notices.map(|notices| notices.entry(body.seq).or_default().push(body.clone())).is_some()
+                if client.acks.contains(&body.seq)
+                    && let Some(notices) = client.unreached.as_mut()
+                {
+                    notices.entry(body.seq).or_default().push(body.clone());
+                    true
+                } else {
+                    false
+                }
             }
             Got::Control(_) => false,
             Got::Message(delivered) => return self.receive_message(number, delivered),
@@ -333,7 +342,7 @@ impl World {
         Some(id)
     }
 
-    /// Runs up to `most` commands in the control half of a broker.
+    /// Runs up to `most` commands in the control plane of a broker.
     fn drive(&mut self, node: usize, most: usize) -> Result<(), Violation> {
         let Some(broker) = self.brokers[node].as_mut() else { return Ok(()) };
         let mut done = Vec::new();
@@ -355,7 +364,7 @@ impl World {
                 },
                 Todo::Reader(command) => {
                     // Only the log of events needs this text. A failed seed is run again with a log.
-                    let text = self.story.as_ref().map(|_| format!("{command:?}")).unwrap_or_default();
+                    let text = if self.story.is_some() { format!("{command:?}") } else { String::new() };
                     commands.push(text.clone());
                     match broker.driver.apply(command) {
                         Outcome::RecordRefused(error) => {
@@ -410,7 +419,7 @@ impl World {
         broker.end(&mut batch);
     }
 
-    /// Opens one end of a bridge, after its control half has processed the new state.
+    /// Opens one end of a bridge, after its control plane has processed the new state.
     fn opened(&mut self, node: usize, edge: usize, side: usize, number: u64, lists: u32) {
         let ready = self.now.plus_micros(self.delay(edge));
         let Some(broker) = self.brokers[node].as_ref() else { return };
@@ -542,7 +551,7 @@ impl World {
 
     fn read(&mut self, edge: usize, side: usize, hurry: bool) -> Result<(), Violation> {
         let node = self.plan.edges[edge].ends[side];
-        // As in a real broker, the reader waits for the control half before it delivers the messages that follow new
+        // As in a real broker, the reader waits for the control plane before it delivers the messages that follow new
         // interest.
         while let Some(mut arrivals) = self.read_until_interest(edge, side, hurry)? {
             let Some(broker) = self.brokers[node].as_mut() else { break };
@@ -584,7 +593,7 @@ impl World {
                     .map_err(|fault| Violation(format!("read from bridge {number}: {fault}")))?;
                 let mut arrivals = Arrivals::default();
                 self.trace.chunk(&chunk);
-                // Copied, as reading from a socket does.
+                // Copy the chunk, as a read from a socket would.
                 reader.on_chunk(Bytes::copy_from_slice(&chunk), self.now, &mut arrivals).map_err(closed)?;
                 if arrivals.awaits_commit() {
                     return Ok(Some(arrivals));

@@ -3,7 +3,7 @@
 //! This module is the codec of the broker's NATS port. It follows the public documentation of the NATS client protocol.
 //! In cases that the documentation does not cover, it accepts the same input as common servers. [`next_op`] decodes the
 //! next operation in a receive buffer. [`ConnectOptions`] decodes the JSON of CONNECT. [`ServerInfo`], [`Refusal`] and
-//! the `encode_…` functions encode answers to the client. [`client`] is the client's side, for tests and load programs.
+//! the `encode_…` functions encode responses. [`client`] is the client's side, for tests and load generators.
 //!
 //! Names and sizes are checked before more bytes are requested. Operations borrow from the buffer, and no memory is
 //! allocated for bytes that have not arrived. The result does not depend on the fragmentation of the input. No argument
@@ -101,8 +101,8 @@ pub enum Op<'a> {
     Unsub {
         /// Subscription id.
         sid: &'a [u8],
-        /// Total number of deliveries after which the subscription ends. `None` means now, also for 0 and invalid
-        /// numbers.
+        /// Total number of deliveries after which the subscription is removed. `None` means immediately; 0 and invalid
+        /// numbers are also decoded as `None`.
         max: Option<u64>,
     },
     /// PING.
@@ -129,7 +129,7 @@ pub enum Next<T> {
 type Decoded<T> = Result<(T, usize), Undecoded>;
 
 impl<T> Next<T> {
-    /// Inlined like all code before it, so that a publish is decoded without copies of its result.
+    /// Converts the internal result. The whole fast path is inlined, so that a decoded publish is never copied.
     #[inline(always)]
     fn new(decoded: Decoded<T>) -> Result<Self, NatsError> {
         match decoded {
@@ -144,8 +144,8 @@ impl<T> Next<T> {
 /// All other input takes the general path. Both end in `publish`.
 ///
 /// # Errors
-/// [`NatsError`] as soon as the received bytes show it. The session may continue if [`NatsError::skip_bytes`] returns a
-/// length.
+/// [`NatsError`] as soon as the received bytes are invalid. The session may continue if [`NatsError::skip_bytes`]
+/// returns a length.
 pub fn next_op<'a>(buffer: &'a [u8], limits: &NatsLimits) -> Result<Next<Op<'a>>, NatsError> {
     if let Some(max) = limits.payload_bytes_max
         && let Some((name, name_bytes)) = publish_name(buffer)
@@ -192,7 +192,10 @@ fn publish_name(buffer: &[u8]) -> Option<(Name, usize)> {
     if folded & 0x00ff_ffff == PUB && line::is_blank(d) {
         return Some((Name::Pub, 3));
     }
-    (folded == HPUB && line::is_blank(*buffer.get(4)?)).then_some((Name::Hpub, 4))
+    if folded == HPUB && line::is_blank(*buffer.get(4)?) {
+        return Some((Name::Hpub, 4));
+    }
+    None
 }
 
 /// General path for any operation, complete or not.
@@ -238,7 +241,7 @@ fn publish<'a>(name: Name, buffer: &'a [u8], tokens: &Tokens<'a>, line_bytes: us
         _ => return Err(NatsError::BadArguments(text).into()),
     };
     let (headers, payload, bytes) = line::message(text, buffer, line_bytes, [header_size, Some(size)], max)?;
-    // The flag spares the usual publish a second pass over its subjects.
+    // The flag avoids a second pass over the subjects in the common case.
     if tokens.has_control {
         checked("subject", subject, true, bytes)?;
         checked("reply subject", reply, true, bytes)?;

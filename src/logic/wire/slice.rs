@@ -26,7 +26,7 @@ pub use delta::DeltaWriter;
 
 /// Length of a slice's header.
 pub const SLICE_HEADER_BYTES: usize = 12;
-/// Length of the class and the tenant's length, with which an open header begins.
+/// Length of the fixed part of an open header: one byte for the class, and one for the length of the tenant id.
 const OPEN_FIXED_BYTES: usize = 2;
 /// Maximum length of an open header.
 pub const OPEN_HEADER_BYTES_MAX: usize = OPEN_FIXED_BYTES + LABEL_BYTES_MAX;
@@ -39,7 +39,7 @@ const FLAG_DELTA: u8 = 16;
 const FLAGS_OPEN_GRANTED: u8 = FLAG_OPEN | FLAG_GRANTED;
 /// Length of a probe's number.
 const PROBE_BYTES: usize = 8;
-/// Length of the longest part that a reader must have whole.
+/// Size of the reader's scratch buffer. It fits the longest header that must be buffered before it can be decoded.
 const SCRATCH_BYTES: usize = delta::ENCODED_ROOM_BYTES;
 const _: () = assert!(OPEN_HEADER_BYTES_MAX <= SCRATCH_BYTES);
 
@@ -56,7 +56,7 @@ pub enum SliceKind {
     OpenGranted,
     /// End of a lane. Discards a partial frame.
     Reset,
-    /// Probe without a lane. The receiver answers on the control stream with the probe's number.
+    /// Probe without a lane. The receiver echoes the probe's number on the control stream.
     Probe,
 }
 
@@ -146,7 +146,7 @@ impl SliceHeader {
 
 /// Appends a probe.
 pub fn probe_slice(id: u64, out: &mut BytesMut) {
-    // Lane 0, and the length of the number.
+    // The header has lane 0, a length of `PROBE_BYTES`, and the probe flag.
     out.extend_from_slice(&[0, 0, 0, 0, 8, 0, 0, 0, FLAG_PROBE, 0, 0, 0]);
     out.extend_from_slice(&id.to_le_bytes());
 }
@@ -220,14 +220,14 @@ pub enum SliceEvent<'a> {
         /// Data.
         bytes: Bytes,
     },
-    /// The lane has ended.
+    /// The peer closed the lane.
     Reset {
         /// Lane.
         lane: u32,
     },
     /// The peer probes this stream.
     Probe {
-        /// Number for the answer.
+        /// Probe number, which the response echoes.
         id: u64,
     },
 }
@@ -238,9 +238,10 @@ pub struct SliceReader {
     state: State,
     /// Part of an incomplete header, or the last reported open header.
     scratch: [u8; SCRATCH_BYTES],
+    /// Number of bytes collected in `scratch`.
     filled: usize,
-    /// Last head of each lane that has had a delta slice. Only open lanes have one, because data of any other lane ends
-    /// the bridge.
+    /// Last head of each lane that has had a delta slice. Only open lanes have an entry, because data on any other lane
+    /// closes the bridge.
     heads: BTreeMap<u32, Bytes>,
 }
 
@@ -340,17 +341,18 @@ impl SliceReader {
     fn fill_open(&mut self, chunk: &mut Bytes, slice_bytes: usize) -> Result<Option<usize>, FrameError> {
         let Some([_, tenant_bytes]) = self.fill::<OPEN_FIXED_BYTES>(chunk) else { return Ok(None) };
         let open_bytes = OPEN_FIXED_BYTES + usize::from(tenant_bytes);
-        // The length is the peer's, so it must fit the scratch space and the slice before more bytes are collected.
+        // The length is untrusted, so it must fit the scratch space and the slice before more bytes are collected.
         if open_bytes > OPEN_HEADER_BYTES_MAX {
             return Err(FrameError::BadLaneTenant);
         }
         if open_bytes > slice_bytes {
             return Err(FrameError::Truncated);
         }
-        Ok(self.fill_to(open_bytes, chunk).then_some(open_bytes))
+        if self.fill_to(open_bytes, chunk) { Ok(Some(open_bytes)) } else { Ok(None) }
     }
 
-    /// Collects the pieces of a delta slice in the scratch space. Returns the head that they make.
+    /// Collects the pieces of a delta slice in the scratch space. Returns the decoded head once all pieces have
+    /// arrived.
     fn read_head(&mut self, chunk: &mut Bytes, lane: u32, slice_bytes: usize) -> Result<Option<Bytes>, FrameError> {
         let Some([pieces_bytes]) = self.fill(chunk) else { return Ok(None) };
         let encoded_bytes = 1 + usize::from(pieces_bytes);
@@ -366,9 +368,9 @@ impl SliceReader {
         Ok(Some(head.clone()))
     }
 
-    /// Moves bytes from the chunk until the scratch space has `wanted` bytes. Returns true if it has.
+    /// Moves bytes from the chunk into the scratch space. Returns true once it holds at least `wanted` bytes.
     fn fill_to(&mut self, wanted: usize, chunk: &mut Bytes) -> bool {
-        // More than `wanted` may be there: `fill_open` asks for its first bytes again with each chunk.
+        // `filled` may exceed `wanted`, because `fill_open` requests its fixed part again for each chunk.
         let missing = wanted.saturating_sub(self.filled).min(chunk.len());
         if let Some(slot) = self.scratch.get_mut(self.filled..self.filled + missing) {
             chunk.copy_to_slice(slot);
@@ -416,7 +418,7 @@ impl LaneBuffer {
             }
         }
         loop {
-            // `peek` asks for the head first and then for the whole frame, so no byte of the next frame is copied.
+            // `peek` returns the header's length first and then the frame's, so no byte of the next frame is copied.
             match peek(&self.partial, &self.limits)?.saturating_sub(self.partial.len()) {
                 0 => return Ok(Some(std::mem::take(&mut self.partial).freeze())),
                 _ if chunk.is_empty() => return Ok(None),

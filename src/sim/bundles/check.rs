@@ -18,15 +18,20 @@ impl World {
         let newest = self.listed();
         for edge in &self.edges {
             for (number, tenant) in self.tenants.iter().enumerate() {
-                let of = |side: usize| self.holdings.get(edge.node(side));
+                let bundle_at = |side: usize| self.holdings.get(edge.node(side));
                 let newest = newest.iter().find(|piece| piece.section.tenant == *tenant);
                 let configured = edge.configured.iter().all(|set| set.contains(&number));
-                if let Some(piece) = newest.filter(|piece| configured && piece.section.edges.contains(&edge.name)) {
-                    let [a, b] = [0, 1].map(|side| of(side).is_some_and(|held| held.piece(&piece.digest).is_some()));
+                if configured
+                    && let Some(piece) = newest
+                    && piece.section.edges.contains(&edge.name)
+                {
+                    let [a, b] =
+                        [0, 1].map(|side| bundle_at(side).is_some_and(|held| held.piece(&piece.digest).is_some()));
                     ensure!(a == b, "{}: one end lacks the section of {tenant}", edge.name);
                     ensure!(a || !whole, "{}: both ends lack the section of {tenant}", edge.name);
                 }
-                let allows = |side| of(side).is_some_and(|h| h.bundle().edge_allows(&edge.name, tenant.as_str()));
+                let allows =
+                    |side| bundle_at(side).is_some_and(|held| held.bundle().edge_allows(&edge.name, tenant.as_str()));
                 let truth = configured && allows(0) && allows(1);
                 for end in &edge.bridge {
                     let sends = end.sends.contains(key(number));

@@ -30,6 +30,7 @@ impl World {
         let number = self.random.below(self.edges.len());
         let side = self.random.below(2);
         let tenant = self.random.below(self.tenants.len());
+        // Tenant 0 must stay on every edge, because `check_steady` relies on it.
         if tenant != 0 {
             self.toggle(number, side, tenant);
         }
@@ -50,16 +51,16 @@ impl World {
         }
     }
 
+    /// Adds every missing tenant to the configuration of both ends of every edge.
     pub(super) fn allow_all(&mut self) {
-        let missing = |edge: &Edge, side: usize| {
-            let set = edge.configured[side].clone();
-            (0..self.tenants.len()).filter(move |tenant| !set.contains(tenant)).map(move |tenant| (side, tenant))
-        };
-        let of =
-            |(number, edge)| [0, 1].map(|side| missing(edge, side)).into_iter().flatten().map(move |m| (number, m));
-        let all: Vec<_> = self.edges.iter().enumerate().flat_map(of).collect();
-        for (number, (side, tenant)) in all {
-            self.toggle(number, side, tenant);
+        for number in 0..self.edges.len() {
+            for side in 0..2 {
+                for tenant in 0..self.tenants.len() {
+                    if !self.edges[number].configured[side].contains(&tenant) {
+                        self.toggle(number, side, tenant);
+                    }
+                }
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ use super::{World, digest, name, signature};
 use crate::fabric;
 
 impl World {
+    /// Builds and signs a head that lists `pieces` as its sections.
     pub(super) fn head(
         nodes: &[NodeId],
         ends: &[[usize; 2]],
@@ -54,6 +55,7 @@ impl World {
         }
     }
 
+    /// Signs the next version for the edges `ends`. Each tenant randomly leaves, keeps its section or gets a new one.
     pub(super) fn sign_for(&mut self, ends: &[[usize; 2]]) -> Option<()> {
         let old = self.listed();
         let mut pieces = Vec::new();
@@ -65,7 +67,9 @@ impl World {
                 // The tenant leaves the fabric.
                 continue;
             }
-            if let Some(known) = known.filter(|_| self.random.chance(50)) {
+            if let Some(known) = known
+                && self.random.chance(50)
+            {
                 pieces.push(known.clone());
                 continue;
             }

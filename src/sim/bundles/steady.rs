@@ -14,20 +14,22 @@ use glocal_core::time::UnixTime;
 use super::{World, key};
 use crate::oracle::{Violation, ensure};
 
-/// For each broker and tenant, the time since which it uses an outdated section, in seconds; and the first violation.
+/// Tracks the brokers that still use an outdated section.
 #[derive(Debug, Default)]
 pub(super) struct Outdated {
+    /// Unix time in seconds at which the section became outdated, by broker and tenant.
     since: BTreeMap<(usize, usize), i64>,
+    /// First violation that `watch` found. `check_steady` reports it.
     broken: Option<Violation>,
 }
 
 impl World {
-    /// Returns the date by the brokers' calendars.
+    /// Returns the current time of the brokers' wall clocks.
     pub(super) fn date(&self) -> UnixTime {
         UnixTime(i64::try_from(self.now.as_millis() / 1000).unwrap_or(i64::MAX) + self.jumped.unwrap_or(0))
     }
 
-    /// Lets hours pass without actions.
+    /// Advances the wall clocks by up to about 11 hours, if this simulation has clock jumps.
     pub(super) fn jump(&mut self) {
         let seconds = self.random.between(1, 40_000) as i64;
         self.jumped = self.jumped.map(|jumped| jumped + seconds);
@@ -37,12 +39,12 @@ impl World {
     pub(super) fn watch(&mut self, node: usize, next: &HeldBundle, complete: bool) {
         let (now, held) = (self.date().0, &self.holdings[node]);
         for (number, tenant) in self.tenants.iter().enumerate() {
-            let before = held.bundle().section(tenant.as_str()).is_some();
+            let had_section = held.bundle().section(tenant.as_str()).is_some();
             let digest = next.bundle().section_digest(tenant.as_str());
             let listed = self.listed_by(&next.signed().head, number);
             let since = self.outdated.since.get(&(node, number)).copied();
-            let is_over = since.is_some_and(|since| now - since >= BUNDLE_AWAIT_SECONDS_MAX);
-            if before && digest.is_none() && listed.is_some() && !complete && !is_over {
+            let has_timed_out = since.is_some_and(|since| now - since >= BUNDLE_AWAIT_SECONDS_MAX);
+            if had_section && digest.is_none() && listed.is_some() && !complete && !has_timed_out {
                 let text =
                     format!("{tenant} leaves the mesh at broker {node}, which awaits its section since {since:?}");
                 self.outdated.broken.get_or_insert(Violation(text));
@@ -74,8 +76,12 @@ impl World {
                 "broker {node} goes by an old section of {tenant} for a day"
             );
         }
+        // After a clock jump, a broker may legitimately drop a tenant whose section is overdue.
+        if self.jumped.is_some() {
+            return Ok(());
+        }
         // The first tenant is on every edge in every version, so every edge always carries it.
-        for edge in self.edges.iter().filter(|_| self.jumped.is_none()) {
+        for edge in &self.edges {
             let carried = edge.bridge.iter().all(|end| end.sends.contains(key(0)) && end.accepts.contains(key(0)));
             ensure!(carried, "{} does not carry the steady tenant", edge.name);
         }

@@ -18,6 +18,7 @@ use crate::graph;
 use crate::oracle::{Violation, ensure};
 use crate::random::Random;
 
+/// Approximate number of edges of each broker.
 const DEGREE: usize = 4;
 /// Number of brokers at which a tenant has subscribers.
 const ORIGINS: usize = 10;
@@ -93,8 +94,8 @@ impl Mesh {
 
     /// Returns the brokers at which a tenant has subscribers: consecutive ones, never the last two.
     fn origins(&self, tenant: usize) -> impl Iterator<Item = usize> + use<> {
-        let settled = self.sites.len() - QUIET;
-        (0..ORIGINS.min(settled)).map(move |at| (tenant + at) % settled)
+        let candidates = self.sites.len() - QUIET;
+        (0..ORIGINS.min(candidates)).map(move |offset| (tenant + offset) % candidates)
     }
 
     /// Returns the broker that gets publishers.
@@ -122,7 +123,9 @@ impl Mesh {
                 self.sessions.push((tenant, node, handle));
             }
         }
-        self.sites.iter_mut().for_each(|site| site.commit(self.now));
+        for site in &mut self.sites {
+            site.commit(self.now);
+        }
         Ok(filters)
     }
 
@@ -137,6 +140,7 @@ impl Mesh {
         Ok(())
     }
 
+    /// Connects a publisher for each of the first `tenants` tenants to broker `node`.
     fn publish_from(&mut self, node: usize, tenants: usize) {
         let now = self.now;
         let site = &mut self.sites[node];
@@ -179,7 +183,9 @@ impl Mesh {
         self.now = self.wires.next().map_or(self.next_tick, |next| next.min(self.next_tick));
         if self.now >= self.next_tick {
             self.next_tick = self.now.plus_millis(FOLLOW_MS);
-            self.sites.iter_mut().for_each(|site| site.driver.follow(self.now));
+            for site in &mut self.sites {
+                site.driver.follow(self.now);
+            }
             self.commit_all();
         }
         let touched = self.wires.read(&mut self.sites, self.now)?;
@@ -254,7 +260,9 @@ impl Mesh {
             while synced.is_none() {
                 ensure!(millis(begun, mesh.now) < TIMEOUT_MS, "not in sync after {TIMEOUT_MS} ms");
                 mesh.step()?;
-                synced = mesh.knows_all(tenants).then(|| millis(begun, mesh.now));
+                if mesh.knows_all(tenants) {
+                    synced = Some(millis(begun, mesh.now));
+                }
             }
             Ok(())
         })?;
@@ -271,6 +279,7 @@ impl Mesh {
         Ok((traffic, synced.unwrap_or(0), pulled))
     }
 
+    /// Returns true if the broker with publishers is in sync for the first `tenants` tenants.
     fn knows_all(&self, tenants: usize) -> bool {
         let Some(site) = self.sites.last() else { return false };
         (0..tenants).all(|number| site.tenant(number).is_some_and(|tenant| tenant.table().in_sync()))

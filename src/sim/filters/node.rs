@@ -33,13 +33,13 @@ pub struct Load {
     /// Median and 99th percentile of a match in nanoseconds, by [`Hits::ALL`]. Results are not cached, and successive
     /// names belong to different tenants, so that the processor's caches do not help.
     pub matches: [[u64; 2]; 3],
-    /// The same for names of one tenant only, as a publisher has them.
+    /// The same measurement with the subjects of one tenant only, which is the access pattern of a single publisher.
     pub own_matches: [[u64; 2]; 3],
     /// Time for the second half of the subscriptions, in percent of the time for the first half.
     pub second_half_percent: u64,
     /// Unsubscriptions per second.
     pub ended_per_second: u64,
-    /// Memory that remains allocated after all subscriptions have ended, in bytes per filter.
+    /// Memory that remains allocated after all subscriptions were removed, in bytes per filter.
     pub left_each: u64,
     /// Memory after the same subscriptions are made again, in percent of the first time.
     pub again_percent: u64,
@@ -50,6 +50,7 @@ pub struct Load {
 pub(crate) struct Subscribers {
     /// Broker of the tenants.
     pub(crate) site: Site,
+    /// For each joined tenant: its index, its number of filters, and its sessions.
     tenants: Vec<(usize, u64, Vec<Arc<SessionHandle>>)>,
 }
 
@@ -80,7 +81,7 @@ impl Subscribers {
         Ok(())
     }
 
-    /// Ends all subscriptions. The tenants take turns.
+    /// Removes all subscriptions. The tenants take turns.
     pub(crate) fn unsubscribe(&mut self) {
         let most = self.tenants.iter().map(|(_, filters, _)| *filters).max().unwrap_or(0);
         for number in 0..most {
@@ -136,7 +137,9 @@ pub fn load(gauge: &impl Gauge, tenants: usize, filters: u64) -> Result<Load, Vi
     let of_each = (filters / tenants as u64 / KINDS).max(1) * KINDS;
     let filters = of_each * tenants as u64;
     let mut subscribers = Subscribers::new(tenants)?;
-    (0..tenants).for_each(|tenant| subscribers.join(tenant, of_each));
+    for tenant in 0..tenants {
+        subscribers.join(tenant, of_each);
+    }
     let empty = gauge.resident_bytes();
     let begun = gauge.cpu_nanos();
     subscribers.subscribe(0, of_each / 2)?;
@@ -202,11 +205,15 @@ pub fn beside(gauge: &impl Gauge, tenants: usize, own: u64, large: u64) -> Resul
     let others: [Vec<u64>; 3] = [Vec::new(), vec![own; tenants], vec![large]];
     for (others, figure) in others.into_iter().zip(&mut beside.bytes_each) {
         let mut neighbours = Subscribers::new(tenants + PROBES)?;
-        others.iter().enumerate().for_each(|(at, filters)| neighbours.join(at + PROBES, *filters));
+        for (index, filters) in others.iter().enumerate() {
+            neighbours.join(index + PROBES, *filters);
+        }
         neighbours.subscribe(0, others.iter().copied().max().unwrap_or(0))?;
         // The measured tenants subscribe last, so that nothing else changes the memory from here on.
         let mut subscribers = Subscribers { site: neighbours.site, tenants: Vec::new() };
-        (0..PROBES).for_each(|tenant| subscribers.join(tenant, own));
+        for tenant in 0..PROBES {
+            subscribers.join(tenant, own);
+        }
         let before = gauge.resident_bytes();
         subscribers.subscribe(0, own)?;
         *figure = each(before, gauge.resident_bytes(), own * PROBES as u64);

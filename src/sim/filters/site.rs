@@ -43,14 +43,16 @@ pub(crate) fn sites(nodes: usize, edges: &[Ends], tenants: usize) -> Result<Vec<
 /// One broker.
 #[derive(Debug)]
 pub(crate) struct Site {
-    /// Shared state of control half and data half.
+    /// State that the control plane and the data plane share.
     pub(crate) shared: Arc<Shared>,
-    /// Control half.
+    /// Control plane.
     pub(crate) driver: Driver,
     /// Indexes of its edges in the fabric, in the order of their keys.
     pub(crate) edges: Vec<usize>,
     handles: Vec<Arc<SessionHandle>>,
+    /// Work since the last commit, counted in subscription commands.
     uncommitted: usize,
+    /// Sessions with responses to drain at the next commit.
     touched: Vec<Arc<SessionHandle>>,
 }
 
@@ -102,7 +104,7 @@ impl Site {
         Ok(())
     }
 
-    /// Ends one subscription. Commits if enough commands have accumulated.
+    /// Removes one subscription. Commits if enough commands have accumulated.
     pub(crate) fn unsubscribe(&mut self, handle: &SessionHandle, sid: u32, now: Time) {
         self.driver.apply(Command::Unsubscribe { session: handle.id(), sid, max: None });
         self.count(now);
@@ -114,13 +116,13 @@ impl Site {
         }
     }
 
-    /// Counts a command that takes as long as `subscriptions`. Returns true if a commit is due after it.
+    /// Counts a command that costs as much as `subscriptions` subscription commands. Returns true if a commit is due.
     pub(crate) const fn counts(&mut self, subscriptions: usize) -> bool {
         self.uncommitted += subscriptions;
         self.uncommitted >= COMMANDS
     }
 
-    /// Publishes changed tables. Clients read their answers.
+    /// Publishes the changed routing tables, and drains the responses that are queued for the clients.
     pub(crate) fn commit(&mut self, now: Time) {
         self.uncommitted = 0;
         self.driver.commit(now);
@@ -151,6 +153,7 @@ impl Site {
     }
 }
 
+/// Authorises a session's subscription to filter `number`. Returns the permit and the filter's queue group.
 fn permit(
     shared: &Shared,
     handle: &SessionHandle,

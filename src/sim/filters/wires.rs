@@ -25,11 +25,13 @@ const DELAY_MS: usize = 20;
 /// Number of pieces that a reader processes in one round, as in a node.
 const ROUND_PIECES: usize = 48;
 
+/// One end of a bridge.
 #[derive(Debug)]
 struct End {
     node: usize,
     writer: LaneWriter,
     readers: Vec<LaneReader>,
+    /// Bytes in transit to this end, by stream, with their arrival times.
     coming: Vec<VecDeque<(Time, Bytes)>>,
     control: VecDeque<(Time, Bytes)>,
     /// Bytes of lanes that this end wrote.
@@ -39,7 +41,9 @@ struct End {
 /// All bridges, in the order of the fabric's edges.
 #[derive(Debug)]
 pub(crate) struct Wires {
+    /// Both ends of each bridge, and its one-way delay in milliseconds.
     bridges: Vec<([End; 2], u64)>,
+    /// Pending arrivals as (time, edge, side).
     due: BinaryHeap<Reverse<(Time, usize, usize)>>,
     /// Maximum size of a piece that arrives, in bytes.
     piece_bytes_max: usize,
@@ -84,9 +88,16 @@ impl Wires {
 
     /// Returns the bytes of lanes sent to a broker so far.
     pub(crate) fn sent_to(&self, node: usize) -> u64 {
-        let towards =
-            |([a, b], _): &([End; 2], u64)| u64::from(b.node == node) * a.wrote + u64::from(a.node == node) * b.wrote;
-        self.bridges.iter().map(towards).sum()
+        let mut bytes = 0;
+        for ([a, b], _) in &self.bridges {
+            if b.node == node {
+                bytes += a.wrote;
+            }
+            if a.node == node {
+                bytes += b.wrote;
+            }
+        }
+        bytes
     }
 
     /// Sends all pending frames of a broker to its neighbours.
@@ -99,7 +110,7 @@ impl Wires {
             let (from, to) = pair(ends, side);
             let writes = link.inbox().with(|lanes| from.writer.fill(&link, lanes, &site.shared, now, usize::MAX));
             let frames = link.outbox().with(link_state::Outbox::take);
-            let any = !(writes.is_empty() && frames.is_empty());
+            let has_written = !writes.is_empty() || !frames.is_empty();
             for write in writes {
                 let stream = &mut to.coming[write.stream];
                 for mut part in write.parts {
@@ -111,7 +122,7 @@ impl Wires {
                 }
             }
             to.control.extend(frames.into_iter().map(|frame| (arrival, frame)));
-            if any {
+            if has_written {
                 self.due.push(Reverse((arrival, *edge, 1 - side)));
             }
         }
@@ -206,7 +217,10 @@ fn has_arrived(coming: &VecDeque<(Time, Bytes)>, now: Time) -> bool {
 }
 
 fn arrived(coming: &mut VecDeque<(Time, Bytes)>, now: Time) -> Option<Bytes> {
-    has_arrived(coming, now).then(|| coming.pop_front()).flatten().map(|(_, bytes)| bytes)
+    if !has_arrived(coming, now) {
+        return None;
+    }
+    coming.pop_front().map(|(_, bytes)| bytes)
 }
 
 /// Processes frames from the control stream of a bridge.

@@ -11,6 +11,7 @@ const NAME: &str = "load.everywhere";
 pub(super) struct FanOut {
     net: Net,
     publisher: Option<Peer>,
+    /// Broker of the publisher.
     at: usize,
     subscribers: Vec<Peer>,
 }
@@ -21,7 +22,9 @@ impl FanOut {
     pub(super) fn new(brokers: usize, edges: Vec<Ends>, at: usize, subscribers: usize) -> Self {
         let net = Net::new(brokers, edges, 1).unwrap();
         let mut fan = Self { net, publisher: None, at, subscribers: Vec::new() };
-        (0..brokers).for_each(|node| fan.subscribe(node, subscribers));
+        for node in 0..brokers {
+            fan.subscribe(node, subscribers);
+        }
         fan.publisher = Some(fan.connect(at, 0));
         // The first message waits until the interest of all brokers is known.
         fan.publish(16);

@@ -49,7 +49,7 @@ impl Protocol {
                 let hello = Hello { versions, features: 0, client: "load".into(), default_class: 0, echo: true };
                 Control::from(hello).encode_into(&mut out).map_err(unwritten)?;
             }
-            // As client libraries connect: without an answer to each publish.
+            // Client libraries disable `verbose`, so that the broker does not acknowledge each publish.
             Self::Nats => {
                 let options = ConnectOptions { verbose: false, pedantic: false, ..ConnectOptions::default() };
                 client::encode_connect_into(&mut out, &options);

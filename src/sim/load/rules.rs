@@ -9,7 +9,7 @@ use glocal_engine::shared::Shared;
 
 use super::peer::agent_name;
 
-/// Form of the rules. Both give the same rights.
+/// Form of the rules. Both forms give the same permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rules {
     /// Each agent has its own rule for each access.

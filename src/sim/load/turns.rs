@@ -26,9 +26,9 @@ use input::{Step, Verb};
 /// Number of bytes that a session gets at once, unless one operation is larger. Also the maximum size of one write to
 /// its client.
 const SESSION_BYTES: usize = 64 * 1024;
-/// Number of session turns after which an input ends.
+/// Maximum number of session turns for one input.
 const TURNS: usize = 3_000;
-/// Maximum number of waits in one step, each of some milliseconds.
+/// Maximum number of waits in one step. Each wait lasts a few milliseconds.
 const WAITS: usize = 300;
 
 struct Session {
@@ -65,7 +65,9 @@ impl Run<'_, '_> {
             self.feed(who, &who.protocol().hello()?)?;
         }
         let has = |verb| step.ops.iter().any(|op| op.verb == verb);
-        if let Some(session) = self.sessions.get_mut(&who).filter(|_| has(Verb::Deaf)) {
+        if let Some(session) = self.sessions.get_mut(&who)
+            && has(Verb::Deaf)
+        {
             session.reads = false;
         }
         self.feed(who, &step.bytes())?;
@@ -134,7 +136,7 @@ impl Run<'_, '_> {
         self.pass()
     }
 
-    /// Runs commands of a session in the control half of a broker, and waits until they have taken effect.
+    /// Runs commands of a session in the control plane of a broker, and waits until they have taken effect.
     fn command(&mut self, broker: usize, mut commands: Vec<Command>) -> Result<(), Violation> {
         let mut awaited = None;
         let mut uncommitted = 0;
@@ -201,7 +203,8 @@ impl Run<'_, '_> {
         let net = &mut self.net;
         net.now = net.now.plus_millis(1);
         for session in self.sessions.values().filter(|session| session.reads) {
-            let (Some(handle), mut filled) = (session.peer.handle(), 1) else { continue };
+            let Some(handle) = session.peer.handle() else { continue };
+            let mut filled = 1;
             while filled > 0 {
                 let now = net.now;
                 let parts = &mut net.parts;

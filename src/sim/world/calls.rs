@@ -1,13 +1,13 @@
 //! Simulates requests from one tenant to another under a *grant*, the other tenant's permission, and checks their
 //! responses. Each tenant, the *owner*, lets the next one send requests to its subjects `b.>`.
 //!
-//! Every subscriber of the owner answers, each with a reply subject of its own. These invariants always hold:
+//! Every subscriber of the owner responds, and sets a reply subject on its response. These invariants always hold:
 //!
-//! - The owner never sees the caller's reply subject, and the caller never sees that of an answer.
-//! - An answer reaches only its caller, under the reply subject of its own request.
-//! - A request gets at most one answer, and none that was sent after the end of the grant.
+//! - The owner never sees the caller's reply subject, and the caller never sees that of a response.
+//! - A response reaches only its caller, under the reply subject of the matching request.
+//! - A request gets at most one response, and none that was sent after the grant was revoked.
 //!
-//! Without changes and faults, a request with a responder gets its answer.
+//! Without changes and faults, every request with a responder gets a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +20,15 @@ use crate::client::Publish;
 use crate::oracle::{Delivered, MessageId, Violation, ensure};
 use crate::world::World;
 
-/// Number of steps in which brokers must read all requests, before the grants end.
+/// Number of steps in which brokers must read all requests, before the grants are revoked.
 const STEPS_TO_READ: usize = 200;
 
-/// Requests and answers that may be in transit.
+/// Requests and responses that may be in transit.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     requests: BTreeMap<MessageId, Request>,
     answers: BTreeMap<MessageId, Answer>,
+    /// True if the grants have been revoked.
     have_ended: bool,
 }
 
@@ -36,7 +37,7 @@ struct Request {
     inbox: String,
     has_responder: bool,
     answer: Option<MessageId>,
-    /// Subscriptions of the caller that have got the answer.
+    /// Subscriptions of the caller that have received the response.
     answered: BTreeSet<u32>,
 }
 
@@ -67,7 +68,7 @@ impl World {
             .insert(request, Request { inbox, has_responder: false, answer: None, answered: BTreeSet::new() });
     }
 
-    /// Publishes a message whose sender is never told that there are no responders.
+    /// Publishes a message for which the publisher expects no no-responders notice.
     fn publish_without_notice(
         &mut self,
         number: u32,
@@ -80,7 +81,7 @@ impl World {
         Some(id)
     }
 
-    /// Answers a delivery if it is a call. Returns false for any other message.
+    /// Responds to a delivery if it is a call. Returns false for any other message.
     pub(crate) fn answer_call(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
         let Some(request) = self.calls.requests.get_mut(&id) else { return Ok(false) };
         ensure!(got.reply != request.inbox, "isolation: client {number} has seen the reply subject of call {id:?}");
@@ -93,11 +94,15 @@ impl World {
         Ok(true)
     }
 
-    /// Checks a delivery if it is an answer for another tenant than the owner. Returns false for any other one.
+    /// Checks a delivery if it is a response to a caller outside the owner's tenant. Returns false for other
+    /// deliveries.
     pub(crate) fn receive_answer(&mut self, number: u32, id: MessageId, got: &Delivered) -> Result<bool, Violation> {
         let Some(view) = self.oracle.clients.get(&number).filter(|view| !view.superuser) else { return Ok(false) };
         let is_foreign = self.oracle.messages.get(&id).is_some_and(|message| message.tenant != view.tenant);
-        let Some(answer) = self.calls.answers.get(&id).filter(|_| is_foreign) else { return Ok(false) };
+        if !is_foreign {
+            return Ok(false);
+        }
+        let Some(answer) = self.calls.answers.get(&id) else { return Ok(false) };
         let call = answer.request;
         let Some(request) = self.calls.requests.get_mut(&call) else { return Ok(false) };
         let raw = got.name.strip_prefix("T.").and_then(|rest| rest.splitn(3, '.').nth(2)).unwrap_or(&got.name);
@@ -112,7 +117,7 @@ impl World {
         Ok(true)
     }
 
-    /// Lets every client call, and ends the grants as soon as the brokers have read these requests.
+    /// Sends a call from every client, and revokes the grants as soon as the brokers have read these requests.
     pub(crate) fn end_calls(&mut self) -> Result<(), Violation> {
         for number in self.clients.keys().copied().collect::<Vec<_>>() {
             self.call(number);
@@ -141,7 +146,7 @@ impl World {
 }
 
 impl Calls {
-    /// Checks that each request with a responder has its answer, after a phase without changes and faults.
+    /// Checks that each request with a responder has its response, after a phase without changes and faults.
     pub(crate) fn check_answered(&self) -> Result<(), Violation> {
         let unanswered = self.requests.iter().find(|(_, request)| request.has_responder && request.answer.is_none());
         ensure!(unanswered.is_none(), "a call has a responder, but no answer: {unanswered:?}");

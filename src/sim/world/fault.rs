@@ -101,13 +101,12 @@ impl World {
     /// Separates some brokers from all other brokers.
     fn partition(&mut self) {
         let apart: Vec<bool> = (0..self.brokers.len()).map(|_| self.random.chance(40)).collect();
-        let of = |node: &usize| apart.get(*node).copied().unwrap_or(false);
-        let across = |(edge, planned): (usize, &crate::plan::PlannedEdge)| {
-            let [a, b] = planned.ends;
-            (of(&a) != of(&b)).then_some(edge)
-        };
-        let edges: Vec<usize> = self.plan.edges.iter().enumerate().filter_map(across).collect();
-        edges.into_iter().for_each(|edge| self.silence_edge(edge, [true, true]));
+        for edge in 0..self.plan.edges.len() {
+            let [a, b] = self.plan.edges[edge].ends;
+            if apart[a] != apart[b] {
+                self.silence_edge(edge, [true, true]);
+            }
+        }
     }
 
     /// Freezes a broker until a given time.
@@ -133,7 +132,9 @@ impl World {
 
     /// Repairs all silent edges and frozen brokers.
     pub(crate) fn heal(&mut self) {
-        (0..self.bridges.len()).for_each(|edge| self.restore_edge(edge));
+        for edge in 0..self.bridges.len() {
+            self.restore_edge(edge);
+        }
         self.active_faults = ActiveFaults::fair(&self.plan);
     }
 
@@ -163,8 +164,11 @@ impl World {
         let Some(bridge) = self.bridges[edge].as_mut() else { return };
         let broken = bridge.broken;
         let (end, other) = bridge.pair(side);
-        let Some(incarnation) = end.incarnation.as_mut().filter(|_| end.stage == Stage::Up) else { return };
-        let peer = incarnation.check(end.received, rtt_micros, now);
+        if end.stage != Stage::Up {
+            return;
+        }
+        let Some(liveness) = end.incarnation.as_mut() else { return };
+        let peer = liveness.check(end.received, rtt_micros, now);
         if peer == Pulse::Dead {
             return self.give_up(edge, side);
         }
@@ -192,7 +196,11 @@ impl World {
     pub(crate) fn sleep(&mut self, until: Time) {
         self.now = self.now.max(until);
         let ends = self.bridges.iter_mut().flatten().flat_map(|bridge| &mut bridge.ends);
-        ends.for_each(|end| end.incarnation = end.incarnation.map(|_| Liveness::new(end.received, self.now)));
+        for end in ends {
+            if end.incarnation.is_some() {
+                end.incarnation = Some(Liveness::new(end.received, self.now));
+            }
+        }
     }
 
     /// Draws the delay of one transmission over an edge, in microseconds.

@@ -1,6 +1,6 @@
 //! Reports the round trip and the loss of each bridge to its brokers, as QUIC does for a real one.
 //!
-//! The simulated links have no packets. A backlog in either direction stands for a full send window, which delays every
+//! The simulated links have no packets. A backlog in either direction represents a full send window, which delays every
 //! round trip.
 
 use glocal_core::limits::KEEP_ALIVE_MS;
@@ -11,13 +11,15 @@ use crate::bridge::Stage;
 use crate::broker::Todo;
 use crate::world::World;
 
+/// Interval between two reports, in milliseconds.
 const REPORT_MS: u64 = 1_000;
+/// Assumed packet size, for converting bytes to packets.
 const PACKET_BYTES: u64 = 1_200;
 /// Packets of an idle bridge between two reports: its keep-alives, and the acknowledgements of the peer's.
 const IDLE_PACKETS: u64 = 2 * REPORT_MS / KEEP_ALIVE_MS;
 /// Bytes that a full send window keeps in the queue of the bottleneck.
 const QUEUED_BYTES: u64 = 4 * PACKET_BYTES;
-/// Number of packets whose loss is drawn one by one. The others lose the same part.
+/// Maximum number of packets whose loss is drawn individually. The result is scaled up for the other packets.
 const DRAWN_PACKETS_MAX: u64 = 200;
 
 impl World {

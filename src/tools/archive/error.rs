@@ -9,21 +9,21 @@ use glocal_migrate::MigrateError;
 
 pub(crate) type Result<T> = std::result::Result<T, ArchiveError>;
 
-/// Failure of an export or an import. Its texts can have names from the files.
+/// Failure of an export or an import. Error messages may contain names that were read from the files.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The store refuses a request, or does not answer.
+    /// The store refused a request, or did not respond.
     #[error("{about}")]
     Store {
         /// Object of the request.
         about: String,
-        /// The store's answer.
+        /// The store's error.
         source: Box<StreamError>,
     },
     /// An object cannot be read or stored.
     #[error(transparent)]
     Bucket(Box<BucketError>),
-    /// The store does not take a stream.
+    /// The store rejected an imported stream.
     #[error(transparent)]
     Import(Box<MigrateError>),
     /// A file cannot be written.
@@ -31,7 +31,7 @@ pub enum ArchiveError {
     Write {
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file cannot be read.
@@ -39,15 +39,15 @@ pub enum ArchiveError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A file is not what an export writes.
+    /// A file does not have the format of an export.
     #[error("{place}: {flaw}")]
     Damaged {
-        /// The file, and perhaps its line.
+        /// Path of the file, with the line number if it is known.
         place: String,
-        /// Its flaw.
+        /// Description of the damage.
         flaw: String,
     },
     /// The directory cannot be used. Nothing was changed.
@@ -55,7 +55,7 @@ pub enum ArchiveError {
     Directory {
         /// The cause.
         cause: String,
-        /// The next step.
+        /// Suggested next step for the user.
         hint: &'static str,
     },
     /// The files and the store disagree.

@@ -1,5 +1,5 @@
-//! Exports the streams of one store, each with its description. That gets its `count` last, which marks the stream as
-//! complete.
+//! Exports the streams of one store, each with a description file. The description's `count` is written last, and marks
+//! the stream's export as complete.
 
 mod consumers;
 mod messages;
@@ -20,13 +20,13 @@ use crate::names::Kind;
 use crate::records::{Description, is_at_sites};
 use crate::store::Store;
 
-/// A running export. It keeps others out of its directory.
+/// A running export. It holds a lock on its directory.
 pub struct Exporter<'s> {
     store: Store<'s>,
     layout: Layout,
 }
 
-/// A stream in an export.
+/// Result of exporting one stream.
 #[derive(Debug)]
 pub struct Exported {
     /// Number of its messages, or of its objects.
@@ -36,20 +36,20 @@ pub struct Exported {
 }
 
 impl<'s> Exporter<'s> {
-    /// Makes the directory for these streams, or adds them to an export of the same store.
+    /// Creates the export directory for `streams`, or adds them to an existing export of the same store.
     ///
     /// # Errors
-    /// [`ArchiveError::Directory`], or that of a file.
+    /// [`ArchiveError::Directory`], or an error of reading or writing a file.
     pub fn begin(store: Store<'s>, directory: &Path, streams: Vec<String>) -> Result<Self> {
         let source =
             format!("{}@{}", store.client.whoami().tenant, store.streams.site_name().unwrap_or(SiteName::HOME));
         Ok(Self { layout: Layout::begin(directory, source, streams)?, store })
     }
 
-    /// Exports one of them, unless an earlier run has done so.
+    /// Exports one stream, unless an earlier run has completed it.
     ///
     /// # Errors
-    /// [`ArchiveError`]. The files stay for the next run.
+    /// [`ArchiveError`]. The files are kept, so that the next run can resume.
     pub async fn export(&self, info: &StreamInfo) -> Result<Exported> {
         let name = &info.config.name;
         let files = self.layout.make_files(name)?;
@@ -69,8 +69,8 @@ impl<'s> Exporter<'s> {
         Ok(Exported { count, left_behind: description.left_behind })
     }
 
-    /// Writes the description of an unfinished export. Consumers have their places from before the first message, so
-    /// none skips one.
+    /// Writes the description of an unfinished export. The consumers' positions are recorded before any message is
+    /// exported, so that no consumer skips a message after an import.
     async fn describe(&self, files: &Files, info: &StreamInfo) -> Result<Description> {
         let name = &info.config.name;
         let answer =
@@ -95,6 +95,7 @@ impl<'s> Exporter<'s> {
         Ok(description)
     }
 
+    /// Verifies a stream that an earlier run has exported, and returns its count.
     fn keep(&self, files: &Files, name: &str, count: u64) -> Result<u64> {
         if Kind::of(name).0 != Kind::Objects
             && let Err(error) = files.read(List::Messages).and_then(|file| Lines::new(file).check(count))
@@ -105,6 +106,7 @@ impl<'s> Exporter<'s> {
         Ok(count)
     }
 
+    /// Exports the stream's contents, and then marks its description as complete. Returns the count.
     async fn fill(&self, files: &Files, name: &str, description: &mut Description) -> Result<u64> {
         let kind = Kind::of(name).0;
         let count = match kind {
@@ -124,22 +126,28 @@ fn part(info: &StreamInfo, key: &str) -> Value {
     info.json().get(key).cloned().unwrap_or_default()
 }
 
+/// Returns true if the description is of this stream, and not of an earlier one with the same name.
 fn is_of(description: &Description, info: &StreamInfo) -> bool {
     description.config.get("name") == part(info, "config").get("name") && part(info, "created") == *description.created
 }
 
-/// Says what a stream with these settings stops doing after an import.
+/// Describes the replication or placement that a stream with this configuration loses in an import, if any.
 pub(crate) fn lost_origins(config: &Value) -> Option<&'static str> {
     if is_at_sites(config) {
         return Some("its place at every site; 'glocal tenant apply' or --at-sites --update gives it to the new sites");
     }
-    let copies = ["sources", "mirror"].iter().any(|key| config.get(key).is_some_and(|origins| *origins != json!([])));
-    copies.then_some("its origins; it keeps its messages, but no longer copies from other streams")
+    let is_replicated =
+        ["sources", "mirror"].iter().any(|key| config.get(key).is_some_and(|origins| *origins != json!([])));
+    if is_replicated {
+        return Some("its origins; it keeps its messages, but no longer copies from other streams");
+    }
+    None
 }
 
-/// Fails if messages that belong into a stream wait at an origin, so that its export lacks them.
+/// Fails if the export lacks messages that still wait for replication at an origin.
 fn check_copies(info: &StreamInfo) -> Result<()> {
-    // A source for all sites also lists those without the stream. A complete mirror is meant to be read in a cut.
+    // A source for all sites also lists the sites that lack the stream. A complete mirror is meant to be read during an
+    // outage.
     let stopped = info.sources.iter().filter(|copy| copy.cause.is_some() && copy.state != "missing");
     let behind = stopped.chain(info.mirror.iter().filter(|mirror| mirror.cause.is_some() && !mirror.is_complete));
     let origins = Vec::from_iter(behind.map(|copy| format!("{} ({})", copy.origin(), copy.state)));

@@ -1,5 +1,6 @@
-//! A directory whose contents are not trusted. It opens its entries relative to its own descriptor, follows no link,
-//! and reads and writes only plain files. So nothing in it leads outside, and no pipe or device blocks a command.
+//! Safe access to a directory whose contents are not trusted. Entries are opened relative to the directory's
+//! descriptor, links are not followed, and only regular files are read or written. No entry can therefore lead outside
+//! the directory, and no pipe or device can block a command.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -20,7 +21,7 @@ pub(crate) struct Folder {
     path: PathBuf,
 }
 
-/// An open plain file, with its path for errors.
+/// An open regular file, with its path for error messages.
 pub(crate) struct OpenFile {
     pub(crate) file: File,
     pub(crate) path: PathBuf,
@@ -28,7 +29,7 @@ pub(crate) struct OpenFile {
 }
 
 impl Folder {
-    /// Opens the directory that the user has named. This path may have links.
+    /// Opens the directory that the user has named. This path is trusted, and may contain symbolic links.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self { directory: rustix::fs::open(path, flags, Mode::empty())?.into(), path: path.to_owned() })
@@ -39,7 +40,7 @@ impl Folder {
         self.path.join(name)
     }
 
-    /// Keeps other exports out for as long as this value lives. Returns false if one is running.
+    /// Locks the directory until this value is dropped. Returns false if another export holds the lock.
     pub(crate) fn lock(&self) -> bool {
         self.directory.try_lock().is_ok()
     }
@@ -55,7 +56,7 @@ impl Folder {
         Ok(Some(Self { directory, path }))
     }
 
-    /// Opens a directory in this one, and makes it if it is missing.
+    /// Opens a subdirectory, and creates it if it is missing.
     pub(crate) fn make_folder(&self, name: &str) -> Result<Self> {
         if let Some(folder) = self.folder(name)? {
             return Ok(folder);
@@ -71,7 +72,7 @@ impl Folder {
         missing_is_none(self.plain(name, OFlags::RDONLY)).map_err(ArchiveError::reading(&self.path_of(name)))
     }
 
-    /// Opens a file for reading and appending, and makes it if it is missing.
+    /// Opens a file for reading and appending, and creates it if it is missing.
     pub(crate) fn append(&self, name: &str) -> Result<OpenFile> {
         let open = || {
             let opened = self.plain(name, OFlags::RDWR | OFlags::APPEND | OFlags::CREATE)?;
@@ -83,19 +84,19 @@ impl Folder {
         open().map_err(ArchiveError::writing(&self.path_of(name)))
     }
 
-    /// Makes an empty file in place of any entry with this name.
+    /// Creates an empty file, replacing any entry with this name.
     pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
         self.remove(name)?;
         self.plain(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)
             .map_err(ArchiveError::writing(&self.path_of(name)))
     }
 
-    /// Begins a file that gets its name when it is complete.
+    /// Creates a temporary file, which [`Self::finish`] renames to `name`.
     pub(crate) fn draft(&self, name: &str) -> Result<OpenFile> {
         Ok(OpenFile { path: self.path_of(name), ..self.create(DRAFT)? })
     }
 
-    /// Gives the draft its name, durably.
+    /// Syncs the draft, and renames it durably.
     pub(crate) fn finish(&self, draft: &OpenFile, name: &str) -> Result<()> {
         let rename = || {
             draft.file.sync_all()?;
@@ -118,7 +119,7 @@ impl Folder {
         Ok(names.filter(|name: &Result<String>| !name.as_ref().is_ok_and(|name| name.starts_with('.'))))
     }
 
-    /// Returns true if the disk takes names that differ in case for the same file.
+    /// Returns true if the file system is case-insensitive.
     pub(crate) fn ignores_case(&self) -> Result<bool> {
         self.create(DRAFT)?;
         let twin = self.read(&DRAFT.to_uppercase());
@@ -126,7 +127,7 @@ impl Folder {
         Ok(twin?.is_some())
     }
 
-    /// Syncs all files of the disk. A sync for each would take hours for a million keys.
+    /// Syncs the whole file system. Syncing each file would take hours for a million keys.
     pub(crate) fn sync_files(&self) -> Result<()> {
         syncfs(&self.directory).map_err(|errno| ArchiveError::writing(&self.path)(errno.into()))
     }

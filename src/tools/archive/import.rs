@@ -1,4 +1,4 @@
-//! Imports the streams of an export. It checks the files of each before it stores any of its messages.
+//! Imports the streams of an export. A stream's files are verified before any of its messages is stored.
 
 mod consumers;
 mod messages;
@@ -20,7 +20,7 @@ use crate::names::Kind;
 use crate::records::{Description, is_at_sites};
 use crate::store::Store;
 
-/// Keys of a configuration with which a stream copies from others.
+/// Settings with which a stream replicates other streams.
 const COPYING: [&str; 3] = ["sources", "mirror", "mirror_direct"];
 
 /// A running import.
@@ -29,7 +29,7 @@ pub struct Importer<'s> {
     layout: Layout,
 }
 
-/// One stream of an export, on its way into a store.
+/// The import of one stream.
 struct Job<'j> {
     store: &'j Store<'j>,
     name: &'j str,
@@ -43,18 +43,19 @@ impl<'s> Importer<'s> {
     /// Opens an export.
     ///
     /// # Errors
-    /// [`ArchiveError::Directory`], or that of its file `export.json`.
+    /// [`ArchiveError::Directory`], or an error of reading `export.json`.
     pub fn open(store: Store<'s>, directory: &Path) -> Result<Self> {
         Ok(Self { store, layout: Layout::open(directory)? })
     }
 
-    /// Returns the names of its streams.
+    /// Returns the names of the exported streams.
     #[must_use]
     pub fn streams(&self) -> &[String] {
         &self.layout.contents.streams
     }
 
-    /// Checks that the export of a stream has ended. A damaged stream passes, so that it fails alone.
+    /// Checks that the export of a stream is complete. A damaged stream passes this check, so that only its own import
+    /// fails.
     ///
     /// # Errors
     /// [`ArchiveError::Directory`].
@@ -65,8 +66,8 @@ impl<'s> Importer<'s> {
         }
     }
 
-    /// Returns true if the store is a site, and the stream is one that a home gives to all its sites. The home's export
-    /// has its messages.
+    /// Returns true if the store is a site, and the home defines this stream for all sites. The home's export then
+    /// contains the stream's messages.
     #[must_use]
     pub fn comes_from_home(&self, stream: &str) -> bool {
         self.is_at_site() && self.layout.finished(stream).is_ok_and(|(_, description)| is_at_sites(&description.config))
@@ -79,7 +80,7 @@ impl<'s> Importer<'s> {
     /// Imports a stream, and returns the number of its messages or objects.
     ///
     /// # Errors
-    /// [`ArchiveError`]. Clients do not see a stream that is not complete.
+    /// [`ArchiveError`]. Clients do not see a stream until its import is complete.
     pub async fn import(&self, name: &str) -> Result<u64> {
         self.check_not_overwritten(name)?;
         let (files, description) = self.layout.finished(name)?;
@@ -103,17 +104,17 @@ impl<'s> Importer<'s> {
         Ok(count)
     }
 
-    /// Refuses a bucket whose files a key of [`NAMELESS_BUCKET`] has replaced.
+    /// Refuses a bucket whose files were overwritten by a key of [`NAMELESS_BUCKET`].
     fn check_not_overwritten(&self, stream: &str) -> Result<()> {
         let (Kind::Keys, bucket) = Kind::of(stream) else { return Ok(()) };
         if !self.layout.has_nameless_bucket() {
             return Ok(());
         }
         let names = self.layout.names();
-        let own = Files::main_names(names, bucket);
+        let bucket_files = Files::main_names(names, bucket);
         let mut lines = Lines::new(self.layout.finished(NAMELESS_BUCKET)?.0.read(List::Messages)?);
         while let Some((message, _)) = lines.next_message()? {
-            if own.contains(&names.of(key_of(&message.subject))) {
+            if bucket_files.contains(&names.of(key_of(&message.subject))) {
                 return Err(lines
                     .damaged("the export has written this message over the bucket's files; export the bucket again"));
             }
@@ -123,11 +124,13 @@ impl<'s> Importer<'s> {
 }
 
 impl Job<'_> {
-    /// Returns the settings of a stream that has its messages, and copies none. With its origins, it would get each a
-    /// second time.
+    /// Returns the stream's configuration without replication and without its mark for sites. The import already stores
+    /// the messages, so replication would duplicate them.
     fn settled_config(&self) -> Value {
         let mut settled = self.description.config.clone();
-        settled.get_mut("metadata").and_then(Value::as_object_mut).map(|metadata| metadata.remove(AT_SITES_KEY));
+        if let Some(metadata) = settled.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.remove(AT_SITES_KEY);
+        }
         if let Some(fields) = settled.as_object_mut() {
             fields.retain(|key, _| !COPYING.contains(&key.as_str()));
         }

@@ -14,19 +14,23 @@ use crate::error::{ArchiveError, Result};
 use crate::folder::Folder;
 use crate::limits::{EXPORT_JSON_BYTES_MAX, EXPORT_JSON_MEMORY_BYTES_MAX};
 
-/// Memory of an object, of a list, and of each of their items, in bytes.
+/// Estimated memory of a parsed JSON object, in bytes.
 const OBJECT_BYTES: usize = 700;
+/// Estimated memory of a parsed JSON array, in bytes.
 const LIST_BYTES: usize = 160;
+/// Estimated memory of each further member or element, in bytes.
 const ITEM_BYTES: usize = 100;
 
-/// Parses a text, unless its values would take more memory than this.
+/// Parses JSON, unless the parsed values would take more than `memory_bytes_max`.
 pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], memory_bytes_max: usize) -> std::result::Result<T, String> {
+    // A short text cannot exceed the limit even if every byte opens an object, so it needs no scan.
     if text.len().saturating_mul(OBJECT_BYTES) > memory_bytes_max && exceeds(text, memory_bytes_max) {
         return Err("it has more contents than an export writes".to_owned());
     }
     serde_json::from_slice(text).map_err(|error| error.to_string().chars().take(300).collect())
 }
 
+/// Returns true if the estimated memory of the parsed text exceeds the limit.
 fn exceeds(text: &[u8], memory_bytes_max: usize) -> bool {
     let (mut memory_bytes, mut is_in_string) = (0, false);
     let mut bytes = text.iter();
@@ -37,7 +41,7 @@ fn exceeds(text: &[u8], memory_bytes_max: usize) -> bool {
                 0
             }
             (b'\\', true) => {
-                // An export escapes only signs of one byte. Others can have three.
+                // An export escapes only single-byte characters. Other `\u` escapes can decode to three bytes.
                 if bytes.next() == Some(&b'u') {
                     bytes.nth(3);
                 }

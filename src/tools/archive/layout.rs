@@ -1,4 +1,4 @@
-//! All files of an export. Other modules ask for one by its stream, key or object, and never make a path.
+//! Directory layout of an export. Other modules request a file by its stream, key or object, and never build a path.
 
 use std::path::{Path, PathBuf};
 
@@ -14,9 +14,10 @@ use crate::names::{Kind, Names};
 use crate::records::{Contents, Description, Facts};
 
 const CONTENTS: &str = "export.json";
-/// Version of the layout. Version 2 has added `origin` to the messages, which release 0.8.0 refuses.
+/// Version of the layout. Version 2 added `origin` to the messages, which release 0.8.0 refuses.
 const VERSION: u64 = 2;
-/// A stream that version 1 has taken for a bucket without a name. Its keys went among the files of the other buckets.
+/// A stream that version 1 mistook for a bucket with an empty name. Its keys were written among the files of the other
+/// buckets.
 pub(crate) const NAMELESS_BUCKET: &str = "KV_";
 const NEW_DIRECTORY: &str = "choose a new or empty directory";
 
@@ -28,7 +29,7 @@ pub(crate) struct Layout {
 /// Files of one stream.
 pub(crate) struct Files {
     folder: Folder,
-    /// Their name without a suffix.
+    /// Common name of the stream's files, without a suffix.
     stem: String,
     names: Names,
 }
@@ -37,7 +38,7 @@ pub(crate) struct Files {
 #[derive(Clone, Copy)]
 pub(crate) enum List {
     Messages,
-    /// The open messages of its consumers.
+    /// The unfinished messages of the stream's consumers.
     Unfinished,
 }
 
@@ -51,7 +52,8 @@ pub(crate) struct Values {
 pub(crate) struct AllFacts(Values);
 
 impl Layout {
-    /// Makes the directory, or adds to an export of the same store. The result keeps other exports out.
+    /// Creates the directory, or extends an export of the same store. The directory stays locked until the result is
+    /// dropped.
     pub(crate) fn begin(directory: &Path, source: String, streams: Vec<String>) -> Result<Self> {
         let name = directory.display();
         let opened = glocal_files::make_secret_directories(directory).and_then(|()| Folder::open(directory));
@@ -99,7 +101,7 @@ impl Layout {
         format::check(version, VERSION)
             .map_err(|newer| unusable(format!("'{}' {newer}", file.display()), format::UPGRADE_HINT))?;
         let contents: Contents = serde_json::from_value(found).map_err(|error| ArchiveError::damaged(&file, error))?;
-        // A name becomes a part of the subjects of requests.
+        // Stream names become part of request subjects, so they must be validated.
         if let Some(position) = contents.streams.iter().position(|name| !is_name(name)) {
             return Err(ArchiveError::damaged(&file, format!("its stream number {} has no valid name", position + 1)));
         }
@@ -114,7 +116,7 @@ impl Layout {
         Names { ignores_case: self.contents.ignores_case }
     }
 
-    /// Returns the files of a stream, and makes their directory.
+    /// Returns the files of a stream, and creates their directory.
     pub(crate) fn make_files(&self, stream: &str) -> Result<Files> {
         let (kind, name) = Kind::of(stream);
         Ok(self.files_in(self.root.make_folder(kind.folder())?, name))
@@ -150,14 +152,14 @@ impl List {
 }
 
 impl Files {
-    /// Returns the names of the two files that an import of a bucket of keys cannot do without.
+    /// Returns the names of the two files that the import of a key-value bucket requires.
     pub(crate) fn main_names(names: Names, bucket: &str) -> [String; 2] {
         [".json", List::Messages.suffix()].map(|suffix| names.of(bucket) + suffix)
     }
 
     pub(crate) fn description(&self) -> Result<Option<Description>> {
         let Some(description) = json::read::<Description>(&self.folder, &self.name(".json"))? else { return Ok(None) };
-        // An import copies these values several times.
+        // An import clones these values several times, so their size is limited.
         let is_large = |value: &Value| value.to_string().len() > EXPORT_CONFIG_BYTES_MAX;
         let of_consumers = description
             .consumers
@@ -220,7 +222,7 @@ impl Values {
         self.folder.read(&name)?.ok_or_else(|| missing(&self.folder.path_of(&name)))
     }
 
-    /// Begins a file that needs [`Self::sync`].
+    /// Creates a file that is durable only after [`Self::sync`].
     pub(crate) fn create(&self, name: &str) -> Result<OpenFile> {
         self.folder.create(&self.names.of(name))
     }
@@ -229,7 +231,7 @@ impl Values {
         self.folder.sync_files()
     }
 
-    /// Begins a file that needs [`Self::finish`].
+    /// Creates a temporary file, which [`Self::finish`] renames.
     pub(crate) fn draft(&self, name: &str) -> Result<OpenFile> {
         self.folder.draft(&self.names.of(name))
     }
@@ -252,7 +254,7 @@ impl AllFacts {
         json::write(&self.0.folder, &(self.0.names.of(&facts.name) + ".json"), facts)
     }
 
-    /// Returns the facts of all objects, in no order.
+    /// Returns the facts of all objects, in arbitrary order.
     pub(crate) fn all(&self) -> Result<impl Iterator<Item = Result<Facts>> + '_> {
         let folder = &self.0.folder;
         let read = |name: String| json::read(folder, &name)?.ok_or_else(|| missing(&folder.path_of(&name)));

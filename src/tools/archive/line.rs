@@ -1,4 +1,4 @@
-//! Files of JSON Lines. Those with messages have the form of `glocal stream get --json`.
+//! Reads and writes the JSON Lines files of an export. A message's line has the format of `glocal stream get --json`.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -19,21 +19,21 @@ use crate::error::{ArchiveError, Result};
 use crate::folder::OpenFile;
 use crate::json::{self, time_text};
 
-/// Longest line of a readable export, in bytes: the largest message, with six signs of JSON for each of its bytes.
+/// Maximum length of a line, in bytes. It fits the largest message with every byte escaped as six characters.
 const EXPORT_LINE_BYTES_MAX: u64 = 50 * 1024 * 1024;
-/// Maximum estimated memory of such a line after parsing, in bytes: the largest message in base64, and its headers.
+/// Maximum estimated memory of a line after parsing, in bytes: the largest message in base64, and its headers.
 const EXPORT_LINE_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A message. The members are sorted, as those of the commands are.
+/// The line of one message. The fields are in alphabetical order, as in the output of the commands.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Line {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     headers: Vec<(String, String)>,
-    /// The stored block, if `headers` does not give the same bytes.
+    /// The stored header block, if encoding `headers` would not reproduce it exactly.
     #[serde(skip_serializing_if = "Option::is_none")]
     headers_base64: Option<String>,
-    /// The other members have all that this one says.
+    /// The message's origin, for readers of the file. An import ignores it, because the other fields imply it.
     origin: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
@@ -57,15 +57,22 @@ pub(crate) struct Chunk {
 impl Line {
     pub(crate) fn new(message: &StoredMessage, payload_in: Option<Chunk>) -> Self {
         let headers = Vec::from_iter(message.headers.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
-        let is_whole = block_of(&headers).is_some_and(|block| block == message.header_block);
-        let payload = Some(&message.payload).filter(|_| payload_in.is_none());
-        let text = payload.and_then(|payload| std::str::from_utf8(payload).ok());
+        let is_reproducible = block_of(&headers).is_some_and(|block| block == message.header_block);
+        let headers_base64 = if is_reproducible { None } else { Some(BASE64_STANDARD.encode(&message.header_block)) };
+        // Exactly one of the three payload fields is set.
+        let (payload, payload_base64) = if payload_in.is_some() {
+            (None, None)
+        } else if let Ok(text) = std::str::from_utf8(&message.payload) {
+            (Some(text.to_owned()), None)
+        } else {
+            (None, Some(BASE64_STANDARD.encode(&message.payload)))
+        };
         Self {
             headers,
-            headers_base64: (!is_whole).then(|| BASE64_STANDARD.encode(&message.header_block)),
+            headers_base64,
             origin: Some(message.origin.json()),
-            payload: text.map(str::to_owned),
-            payload_base64: payload.filter(|_| text.is_none()).map(|payload| BASE64_STANDARD.encode(payload)),
+            payload,
+            payload_base64,
             payload_in,
             seq: message.seq,
             subject: message.subject.clone(),
@@ -93,23 +100,29 @@ impl Line {
     }
 }
 
-/// Returns `None` if a header would be more than one line.
+/// Encodes headers as a NATS header block. Returns `None` if a header has a line break, or a colon in its name.
 fn block_of(headers: &[(String, String)]) -> Option<Vec<u8>> {
     let is_one_line = |(name, value): &(String, String)| !name.contains([':', '\n']) && !value.contains('\n');
+    if !headers.iter().all(is_one_line) {
+        return None;
+    }
     let lines: String = headers.iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]).collect();
     let block = if lines.is_empty() { lines } else { format!("NATS/1.0\r\n{lines}\r\n") };
-    headers.iter().all(is_one_line).then_some(block.into_bytes())
+    Some(block.into_bytes())
 }
 
-/// Reader of such a file.
+/// Reader of a JSON Lines file.
 pub(crate) struct Lines {
     pub(crate) path: PathBuf,
     reader: BufReader<File>,
+    /// Number of the current line, starting at 1.
     number: u64,
     read_bytes: u64,
-    /// Number of the messages so far, the last one's sequence, and the bytes up to the end of its line.
+    /// Number of messages read so far.
     pub(crate) count: u64,
+    /// Sequence of the last message.
     pub(crate) last_seq: u64,
+    /// File offset of the end of the last message's line.
     pub(crate) bytes: u64,
 }
 
@@ -118,7 +131,7 @@ impl Lines {
         Self { path, reader: BufReader::new(file), number: 0, read_bytes: 0, count: 0, last_seq: 0, bytes: 0 }
     }
 
-    /// Reads a whole file, which must have this number of messages.
+    /// Reads the whole file, and checks that it has `count` messages.
     pub(crate) fn check(mut self, count: u64) -> Result<()> {
         while self.next_message()?.is_some() {}
         if self.count == count {
@@ -129,7 +142,7 @@ impl Lines {
         Err(ArchiveError::damaged(&self.path, flaw))
     }
 
-    /// Returns the next message, and the place of its payload if the line lacks that.
+    /// Returns the next message, and the location of its payload if that is stored in an object's file.
     pub(crate) fn next_message(&mut self) -> Result<Option<(Message, Option<Chunk>)>> {
         let Some(line) = self.next_item::<Line>()? else { return Ok(None) };
         let (message, chunk) = line.into_message().map_err(|flaw| self.damaged(flaw))?;
@@ -166,7 +179,7 @@ impl Lines {
         }
     }
 
-    /// Returns an error that names the present line.
+    /// Returns an error that names the current line.
     pub(crate) fn damaged(&self, flaw: impl Into<String>) -> ArchiveError {
         ArchiveError::Damaged { place: format!("{}:{}", self.path.display(), self.number), flaw: flaw.into() }
     }

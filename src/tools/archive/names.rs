@@ -1,17 +1,17 @@
-//! The names of the files of an export. Each name of a stream, key or object has its own, on the disk that they are
-//! written to.
+//! Maps the names of streams, keys and objects to file names. Different names get different files, even on a
+//! case-insensitive file system.
 
 use std::fmt::Write as _;
 
 use glocal_core::text::hex;
 
-/// Length from which a file's name is cut, in bytes. File systems allow 255, and suffixes need some.
+/// Length above which a file name is truncated, in bytes. File systems allow 255, and suffixes need some of them.
 const NAME_BYTES: usize = 160;
 
 /// Kind of a stream, by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// No bucket.
+    /// An ordinary stream.
     Stream,
     /// A bucket of keys.
     Keys,
@@ -20,12 +20,17 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind of a stream, and the name that users know.
+    /// Returns the kind of a stream, and its name without the bucket prefix.
     #[must_use]
     pub fn of(stream: &str) -> (Self, &str) {
-        let bucket =
-            |prefix, kind| stream.strip_prefix(prefix).filter(|name: &&str| !name.is_empty()).map(|name| (kind, name));
-        bucket("KV_", Self::Keys).or_else(|| bucket("OBJ_", Self::Objects)).unwrap_or((Self::Stream, stream))
+        for (prefix, kind) in [("KV_", Self::Keys), ("OBJ_", Self::Objects)] {
+            if let Some(name) = stream.strip_prefix(prefix)
+                && !name.is_empty()
+            {
+                return (kind, name);
+            }
+        }
+        (Self::Stream, stream)
     }
 
     pub(crate) const fn folder(self) -> &'static str {
@@ -40,12 +45,12 @@ impl Kind {
 /// Rule for the names of files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Names {
-    /// True for a disk that takes `Pump` and `pump` for one file. Such disks may also drop a final dot.
+    /// True for a case-insensitive file system. These file systems may also drop a final dot.
     pub(crate) ignores_case: bool,
 }
 
 impl Names {
-    /// Returns the name of a file that stays in its directory, and is not hidden. Other bytes than letters, digits and
+    /// Returns a file name that cannot leave its directory, and is not hidden. Bytes other than letters, digits and
     /// `-_=.` become `%XX`.
     pub(crate) fn of(self, name: &str) -> String {
         let mut text = String::new();
@@ -62,6 +67,7 @@ impl Names {
             }
         }
         if text.len() > NAME_BYTES {
+            // A hash of the full name keeps truncated names distinct. Its 32 digits and the `~` fit into the 40 bytes.
             text.truncate(NAME_BYTES - 40);
             text = format!("{text}~{}", hex(glocal_pki::sha256(name.as_bytes()).get(..16).unwrap_or_default()));
         }

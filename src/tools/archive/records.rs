@@ -1,4 +1,4 @@
-//! The contents of the files of an export, besides the messages.
+//! Types for the JSON files of an export, other than the messages.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(crate) struct Contents {
     pub(crate) ignores_case: bool,
 }
 
-/// The file about one stream.
+/// The description file of one stream.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) config: Value,
@@ -31,13 +31,13 @@ pub(crate) struct Description {
     pub(crate) consumers: Vec<Consumer>,
     /// Number of its messages or objects; `None` until all are exported.
     pub(crate) count: Option<u64>,
-    /// Last sequence that has come from a nats-server; `None` if the store has not told.
+    /// Last sequence that was migrated from a nats-server; `None` if the store did not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) foreign_seq: Option<u64>,
     /// `None` unless a bucket of objects was also exported as a stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) chunks: Option<Chunks>,
-    /// Everything of this stream that an import cannot restore, in words.
+    /// Human-readable descriptions of the parts of this stream that an import cannot restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) left_behind: Vec<String>,
 }
@@ -46,30 +46,33 @@ pub(crate) struct Description {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Chunks {
     pub(crate) messages: u64,
-    /// Digest of all facts, by which an import sees that somebody has changed an object.
+    /// Digest of all objects' facts. An import uses it to detect that an object was edited.
     pub(crate) facts_digest: String,
 }
 
+/// A durable consumer in a stream's description.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Consumer {
     pub(crate) config: Value,
     /// Sequence of its first message that was not acknowledged.
     pub(crate) next_seq: u64,
-    /// `None` if the store has not told its exact place.
+    /// Exact position; `None` if the store did not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) place: Option<Place>,
 }
 
+/// Exact position of a consumer.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Place {
-    /// The value of `next_seq` that belongs to this place. A user who changes that one moves the consumer.
+    /// The consumer's `next_seq` at the time of the export. If a user edits [`Consumer::next_seq`], the two differ, and
+    /// the import ignores this position.
     pub(crate) next_seq: u64,
     pub(crate) position: Value,
-    /// Number of its lines in the file of open messages.
+    /// Number of the consumer's lines in the file of unfinished messages.
     pub(crate) unfinished: u64,
 }
 
-/// The file about one object.
+/// The metadata file of one object.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) name: String,
@@ -86,20 +89,20 @@ pub(crate) struct Facts {
     pub(crate) size: Option<u64>,
 }
 
-/// Number and digest of the facts of a bucket, in any order.
+/// Count and digest of the facts of a bucket. The digest does not depend on their order.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) count: u64,
     digest: [u8; 32],
 }
 
-/// Returns true for the settings of a stream at every site.
+/// Returns true if a stream's configuration marks it to exist at every site.
 pub(crate) fn is_at_sites(config: &Value) -> bool {
     config.get("metadata").and_then(|metadata| metadata.get(AT_SITES_KEY)).is_some()
 }
 
-/// Returns true for the settings of a consumer through which a source or a mirror reads. It belongs to its fabric, and
-/// would keep messages for nobody in another. Release 0.8.0 has exported such consumers.
+/// Returns true for the configuration of a consumer through which a source or a mirror replicates. In another fabric,
+/// this consumer would retain messages that nothing reads. Release 0.8.0 exported these consumers.
 pub(crate) fn is_of_copy(config: &Value) -> bool {
     config.pointer("/metadata/glocal.copy").is_some()
 }
@@ -129,7 +132,9 @@ impl From<&ObjectInfo> for Facts {
 impl Tally {
     pub(crate) fn add(&mut self, facts: &Facts) {
         let digest = glocal_pki::sha256(&serde_json::to_vec(facts).unwrap_or_default());
-        self.digest.iter_mut().zip(digest).for_each(|(all, one)| *all ^= one);
+        for (combined, byte) in self.digest.iter_mut().zip(digest) {
+            *combined ^= byte;
+        }
         self.count += 1;
     }
 

@@ -1,4 +1,4 @@
-//! The store of an export or an import, and their needs from the program that runs them.
+//! Access to the store of an export or an import, and the callbacks that the calling application provides.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use serde_json::Value;
 
 use crate::error::{ArchiveError, Result};
 
-/// Services of the program that runs an export or an import.
+/// Callbacks of the application that runs an export or an import.
 pub trait Host {
-    /// Pauses and returns true if a request is to be repeated after this error.
+    /// Returns true, after a pause, if the request should be retried after this error.
     fn outlasts<'h>(&'h self, error: &'h StreamError) -> Pin<Box<dyn Future<Output = bool> + 'h>>;
 
-    /// Learns that the store has answered.
+    /// Records that the store has responded.
     fn note_answer(&self);
 
     /// Shows a line of this `kind`: `note` or `warning`.
     fn tell(&self, kind: &str, line: &str);
 
-    /// Shows how far the work on a stream has come.
+    /// Shows the progress of a stream.
     fn progress(&self, stream: &str, done: u64, total: u64);
 }
 
@@ -29,14 +29,14 @@ pub struct Store<'s> {
     pub client: &'s Client,
     /// Access to the store.
     pub streams: &'s Streams,
-    /// Longest wait for an answer.
+    /// Timeout for a response.
     pub timeout: Duration,
-    /// The calling program.
+    /// Callbacks of the calling application.
     pub host: &'s dyn Host,
 }
 
 impl Store<'_> {
-    /// Sends a request, again and again while the host waits for the end of an outage.
+    /// Sends a request, and retries it for as long as the host chooses to wait out an outage.
     pub(crate) async fn repeat<T, F>(&self, about: &str, request: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, StreamError>>,

@@ -1,4 +1,4 @@
-//! Frames the parts of a backup that passes a pipe as one byte stream. Their sizes are not known in advance, so they
+//! Frames the parts of a backup that is piped as one byte stream. The parts' sizes are not known in advance, so they
 //! are sent in chunks.
 //!
 //! ```text
@@ -11,8 +11,9 @@ use std::io::{self, ErrorKind, Read, Write};
 
 use glocal_core::limits::EXPORT_RECORD_BYTES_MAX;
 
+/// Length value that terminates a complete part.
 const END: u32 = 0;
-/// Ends a part whose export has failed. It does not count, and may be repeated.
+/// Length value that terminates a part whose export failed. Readers discard the part, and a retry may follow.
 const ABANDONED: u32 = u32::MAX;
 
 /// Writer of one part.
@@ -26,7 +27,8 @@ impl<W: Write> ChunkWriter<W> {
     }
 
     pub(crate) fn end(mut self, is_complete: bool) -> io::Result<()> {
-        self.0.write_all(&if is_complete { END } else { ABANDONED }.to_be_bytes())
+        let terminator = if is_complete { END } else { ABANDONED };
+        self.0.write_all(&terminator.to_be_bytes())
     }
 }
 
@@ -50,6 +52,7 @@ pub(crate) struct ChunkReader<R> {
     input: R,
     /// Unread bytes of the current chunk.
     rest: u64,
+    /// The part's terminator, once it has been read.
     end: Option<u32>,
 }
 
@@ -90,7 +93,7 @@ impl<R: Read> Read for ChunkReader<R> {
     }
 }
 
-/// Gives the early end of a stream a text for people.
+/// Replaces an unexpected end of file with an error message for users.
 pub(crate) fn cut_off(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => io::Error::other("it is incomplete, and ends before its list"),

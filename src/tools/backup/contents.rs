@@ -1,5 +1,5 @@
-//! Encodes and decodes `broker.files`, the encrypted part of a backup with a broker's configuration and files, and what
-//! else a restore must know.
+//! Encodes and decodes `broker.files`, the encrypted part of a backup that holds a broker's configuration, its files,
+//! and the metadata for a restore.
 //!
 //! ```text
 //! part     "glocal-broker--1" · random id 16 · encrypted value; its associated data is the first 32 bytes
@@ -29,7 +29,7 @@ const MAGIC: [u8; 16] = *b"glocal-broker--1";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Location {
-    /// Below `state_dir`. A controller's directory is `fabric` there, wherever it was.
+    /// Below `state_dir`. A controller's directory is always stored as `fabric` below it, wherever it originally was.
     State(PathBuf),
     /// Below the directory of the configuration.
     Config(PathBuf),
@@ -41,7 +41,7 @@ pub(crate) enum Location {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedFile {
     pub(crate) place: Location,
-    /// True if everybody could read it.
+    /// True if the file was world-readable.
     pub(crate) public: bool,
     pub(crate) length: usize,
     #[serde(skip)]
@@ -56,21 +56,21 @@ pub struct Contents {
     pub(crate) id: String,
     pub(crate) broker: String,
     pub(crate) fabric: String,
-    /// Begin of the backup, in seconds since 1970.
+    /// Start time of the backup, in seconds since 1970.
     pub(crate) created: i64,
-    /// Name of the configuration's file, whose extension decides about its form.
+    /// Name of the configuration file. Its extension determines the format.
     pub config_name: PathBuf,
     pub(crate) config: String,
     pub(crate) config_public: bool,
-    /// Each key of the configuration that names a path, with the place of that path.
+    /// Each setting that names a path, with the location of that path.
     pub(crate) paths: Vec<(String, Location)>,
-    /// Other keys that had their value from `-D` or the environment.
+    /// Other settings whose values came from `-D` or the environment.
     pub outside: Vec<String>,
     /// URL of the cell's database.
     pub database: Option<String>,
     pub(crate) tenants: Vec<StoredTenant>,
     pub(crate) files: Vec<SavedFile>,
-    /// Units beside the broker. It is missing without the Debian package, and in backups of 0.7.0.
+    /// The systemd units beside the broker. `None` without the Debian package, and in backups of 0.7.0.
     #[serde(default)]
     pub(crate) service: Option<Service>,
 }
@@ -80,7 +80,7 @@ impl Contents {
         self.files.iter().find(|file| file.place == *place)
     }
 
-    /// Returns the place that a key of the configuration names.
+    /// Returns the location that a setting names.
     pub(crate) fn place_of(&self, key: &str) -> Option<&Location> {
         self.paths.iter().find(|(known, _)| known == key).map(|(_, place)| place)
     }
@@ -116,7 +116,7 @@ impl Contents {
 
     fn decode(mut plain: Bytes) -> Option<Self> {
         let length = plain.try_get_u32().ok()? as usize;
-        let mut take = |length| (length <= plain.len()).then(|| plain.split_to(length));
+        let mut take = |length: usize| if length <= plain.len() { Some(plain.split_to(length)) } else { None };
         let mut contents: Self = serde_json::from_slice(&take(length)?).ok()?;
         for file in &mut contents.files {
             file.bytes = take(file.length)?;
@@ -128,7 +128,7 @@ impl Contents {
             Location::State(path) | Location::Config(path) => stays_below(path),
             Location::Elsewhere(path) => path.is_absolute(),
         });
-        is_confined.then_some(contents)
+        if is_confined { Some(contents) } else { None }
     }
 }
 

@@ -1,5 +1,5 @@
-//! Refuses a backup whose disk is not mounted. It would go to the disk below the mount point, which is usually the
-//! broker's own.
+//! Refuses a backup whose disk is not mounted. The backup would otherwise be written to the disk below the mount point,
+//! which is usually the disk that the broker uses.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -10,11 +10,11 @@ use glocal_files::SECRET;
 use crate::as_owner;
 use crate::error::{BackupError, Result};
 
-/// File in `state_dir` with the mount point that the last backup went to.
+/// File in `state_dir` with the mount point of the last backup.
 const LAST_DISK: &str = "last-backup-disk";
 
-/// Fails if `directory` is below a mount point without its disk. Such a point is known from `/etc/fstab`, or from the
-/// last backup.
+/// Fails if `directory` is below a mount point whose disk is not mounted. Mount points are taken from `/etc/fstab` and
+/// from the last backup.
 ///
 /// # Errors
 /// [`BackupError::NotMounted`].
@@ -36,7 +36,7 @@ pub fn check_disk(directory: &Path, state: &Path) -> Result<()> {
     Err(BackupError::NotMounted { point: point.clone(), other_way })
 }
 
-/// Notes the disk of a finished backup.
+/// Records the mount point of a finished backup.
 pub(crate) fn remember(directory: &Path, state: &Path) -> Result<()> {
     let Some(point) = device_root(&real(directory)).filter(|point| point.parent().is_some()) else { return Ok(()) };
     let text = format!("{}\n", point.display());
@@ -46,11 +46,11 @@ pub(crate) fn remember(directory: &Path, state: &Path) -> Result<()> {
 /// Returns the highest directory on the same device as `path`.
 fn device_root(path: &Path) -> Option<PathBuf> {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let own = device(path)?;
-    path.ancestors().take_while(|above| device(above) == Some(own)).last().map(Path::to_owned)
+    let path_device = device(path)?;
+    path.ancestors().take_while(|ancestor| device(ancestor) == Some(path_device)).last().map(Path::to_owned)
 }
 
-/// Returns a path without links, as far as it exists.
+/// Returns an absolute path in which the longest existing prefix is canonicalised.
 fn real(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));

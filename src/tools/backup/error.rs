@@ -1,4 +1,4 @@
-//! The error of a backup or a restore, and the next step after it.
+//! The error of a backup or a restore, with a hint for the user.
 //!
 //! Both share one type, because they read the same files, and their only caller just prints the text and the hint.
 
@@ -21,10 +21,10 @@ pub enum BackupError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Other(Cause),
-    /// A service of the calling program has failed.
+    /// A callback of the calling application has failed.
     #[error("{cause}")]
     Host { cause: String, hint: Option<String> },
-    /// The broker has refused an export, or has failed in it.
+    /// The broker refused an export, or failed during it.
     #[error("{0}")]
     Declined(String),
 
@@ -181,13 +181,13 @@ impl BackupError {
         Some(fixed.to_owned())
     }
 
-    /// Returns true if the user must name something else.
+    /// Returns true for a usage error, which the user must fix with different arguments.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
         matches!(self, Self::SeveralBrokers { .. })
     }
 
-    /// Returns the text with those of all causes.
+    /// Returns the error message, followed by the messages of all its causes.
     pub(crate) fn with_causes(&self) -> String {
         let chain = std::iter::successors(Some(self as &dyn Error), |error| (*error).source());
         chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
@@ -200,7 +200,7 @@ impl BackupError {
 
 /// Names the file at which an operation has failed.
 pub(crate) trait At<T> {
-    /// `variant` is one of [`BackupError`], such as `Write`.
+    /// Wraps the error in `variant`, a constructor of [`BackupError`] such as `Write`.
     fn at(self, variant: fn(PathBuf, Cause) -> BackupError, path: &Path) -> Result<T>;
 }
 

@@ -1,6 +1,6 @@
-//! Collects the files of a broker for a backup: those that its configuration names, those in `state_dir`, and all below
-//! a controller's directory. It knows only the files to leave out, so a backup also has those that a later release
-//! adds.
+//! Collects the files of a broker for a backup: the files that its configuration names, those in `state_dir`, and all
+//! below a controller's directory. The module lists only exclusions, so a backup also includes files that a later
+//! release adds.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,13 +24,14 @@ use crate::limits::{BACKUP_DEPTH_MAX, BACKUP_FILES_BYTES_MAX, BACKUP_FOUND_BYTES
 use crate::list::LIST;
 use crate::{RESTORED, proxies, root_key};
 
-/// Maximum size of the records in a backup, in bytes. The newest come first.
+/// Maximum total size of the usage records in a backup, in bytes. The newest records have priority.
 const USAGE_BACKUP_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Configuration key that names the file with the store's master key.
+/// Setting that names the file with the store's master key.
 pub(crate) const MASTER_KEY: &str = "stream_key_file";
 /// Default name of that file in `state_dir`.
 pub(crate) const MASTER_KEY_FILE: &str = "stream-key";
+/// Files of the store. They are excluded, because the streams are saved as exports.
 const STORE_FILES: [&str; 5] = ["streams.redb", "streams.log", "streams.copies", "streams.reserve", MASTER_KEY_FILE];
 
 /// Returns the files of a broker. `backup_key` is left out.
@@ -96,7 +97,7 @@ pub(crate) fn gather(
     })
 }
 
-/// Returns the path that a key of the broker's configuration names.
+/// Returns the path that a setting of the broker names.
 #[must_use]
 pub fn path_of<'i>(inventory: &'i Inventory, key: &str) -> Option<&'i Path> {
     inventory.paths.iter().find(|(known, _)| known == key).map(|(_, path)| path.as_path())
@@ -110,7 +111,7 @@ pub fn resolved(path: &Path) -> PathBuf {
     resolve().unwrap_or(path)
 }
 
-/// The files so far, and the directories that decide about their places.
+/// The files collected so far, and the directories that determine their locations.
 struct GatheredFiles<'h> {
     host: &'h dyn Host,
     state: PathBuf,
@@ -169,14 +170,17 @@ impl<'h> GatheredFiles<'h> {
         self.files.insert(place.clone(), SavedFile { place, public, length: bytes.len(), bytes });
     }
 
-    /// Adds the files of a directory, and with a `depth` those below it.
+    /// Adds the files of a directory. With a `depth`, also descends that many levels into subdirectories.
     fn walk(&mut self, directory: &Path, depth: Option<usize>) -> Result<()> {
         let Some(entries) = unless_gone(directory.read_dir(), directory)? else { return Ok(()) };
         for entry in entries {
             let path = entry.at(BackupError::File, directory)?.path();
             let Some(metadata) = unless_gone(path.metadata(), &path)? else { continue };
             if metadata.is_dir() {
-                let Some(depth) = depth.filter(|_| self.belongs_to_fabric(&path)) else { continue };
+                let Some(depth) = depth else { continue };
+                if !self.belongs_to_fabric(&path) {
+                    continue;
+                }
                 if depth == 0 {
                     return Err(BackupError::TooDeep(path));
                 }
@@ -188,13 +192,16 @@ impl<'h> GatheredFiles<'h> {
         Ok(())
     }
 
-    /// Adds the files of the proxies. A proxy whose files are gone must not cost the streams their backup.
+    /// Adds the files of the proxies. Missing proxy files cause only a warning, so that the streams are still backed
+    /// up.
     fn add_proxies(&mut self) -> Result<()> {
         for proxy in proxies::all(&self.state) {
-            let Ok(proxy) = proxy.inspect_err(|name| {
-                self.host.warn(&format!("the proxy {name} is left out: its folders cannot be read"));
-            }) else {
-                continue;
+            let proxy = match proxy {
+                Ok(proxy) => proxy,
+                Err(name) => {
+                    self.host.warn(&format!("the proxy {name} is left out: its folders cannot be read"));
+                    continue;
+                }
             };
             self.insert(Location::State(proxy.record.0), true, proxy.record.1.into());
             for (file, place) in proxy.files {
@@ -215,7 +222,7 @@ impl<'h> GatheredFiles<'h> {
         Ok(())
     }
 
-    /// Adds the records of usage, the newest first. Years of them must not make a backup fail.
+    /// Adds the usage records, newest first, up to a size limit. Years of records must not make a backup fail.
     fn add_usage(&mut self) -> Result<()> {
         let mut files = Vec::new();
         let mut directories = vec![self.state.join(glocal_node::usage::DIRECTORY)];
@@ -245,7 +252,8 @@ impl<'h> GatheredFiles<'h> {
         Ok(())
     }
 
-    /// Returns false for a directory below the controller's that has a broker's state or a backup, or is a link back.
+    /// Returns false for a subdirectory of the controller's directory that is hidden, holds a broker's state or a
+    /// backup, or links to an ancestor.
     fn belongs_to_fabric(&self, directory: &Path) -> bool {
         let leads_back = |target: PathBuf| self.fabric.as_ref().is_some_and(|fabric| fabric.starts_with(target));
         let is_hidden = directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
@@ -254,6 +262,7 @@ impl<'h> GatheredFiles<'h> {
         !(is_hidden || is_foreign || directory.canonicalize().is_ok_and(leads_back))
     }
 
+    /// Adds a file that no setting names, unless it is too large or holds a root's private key.
     fn add_found(&mut self, path: &Path, length: u64) -> Result<()> {
         if length > BACKUP_FOUND_BYTES_MAX {
             self.host.warn(&format!("{} is left out: it is too large for a file of a broker", path.display()));
@@ -263,7 +272,7 @@ impl<'h> GatheredFiles<'h> {
         let place = self.place(path);
         let is_beside_root =
             matches!(&place, Location::State(path) if path.starts_with(Path::new(FABRIC).join("root")));
-        // A key there may be that of a root to come.
+        // A key in the root's directory may belong to the next root of a rekey.
         let is_key = || String::from_utf8_lossy(&bytes).contains("PRIVATE KEY");
         if root_key::is_in(path, &bytes, &self.roots) || (is_beside_root && is_key()) {
             if !path.ends_with(ROOT_KEY) {
@@ -279,7 +288,8 @@ impl<'h> GatheredFiles<'h> {
     }
 }
 
-/// Returns true for stores, logs, locks and drafts, and for the files in `state_dir` that describe this machine's past.
+/// Returns true for stores, logs, locks and drafts, and for the files in `state_dir` that record this machine's
+/// history.
 fn is_transient(path: &Path, is_in_state: bool) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_of_store = STORE_FILES.contains(&name.strip_suffix(".draft").unwrap_or(&name));
@@ -288,7 +298,7 @@ fn is_transient(path: &Path, is_in_state: bool) -> bool {
     is_of_store || name.starts_with('.') || name.starts_with("broker.log") || (is_in_state && is_local)
 }
 
-/// Returns true if a file is world-readable, and its bytes.
+/// Reads a file. Returns true if it is world-readable, and its contents.
 fn read(path: &Path) -> std::io::Result<(bool, Bytes)> {
     let mut file = std::fs::File::open(path)?;
     let is_public = file.metadata()?.permissions().mode() & 0o004 != 0;

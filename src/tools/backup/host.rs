@@ -1,5 +1,5 @@
-//! The needs of a backup and a restore from the program that runs them. The crate itself prints nothing, and starts no
-//! program.
+//! Callbacks that the calling application provides for a backup or a restore. The crate itself prints nothing, and
+//! starts no processes.
 
 use std::io::Write;
 
@@ -9,27 +9,27 @@ use glocal_protocol::streams::Exported;
 
 use crate::error::Result;
 
-/// Services of the calling program. Work as the owner of a directory uses them from another thread.
+/// Callbacks of the calling application. Work that runs as a directory's owner calls them from another thread.
 pub trait Host: Sync {
-    /// Shows a problem that does not end the work.
+    /// Shows a problem that does not abort the operation.
     fn warn(&self, text: &str);
 
     /// Shows a remark that needs no action.
     fn note(&self, text: &str);
 
-    /// Begins a display of progress, which ends when it is dropped.
+    /// Starts a progress display, which is removed when the result is dropped.
     fn progress(&self, total_bytes: Option<u64>) -> Box<dyn Progress>;
 
-    /// Runs a program of the system.
+    /// Runs a system command.
     ///
     /// # Errors
-    /// The program cannot be started, or has failed.
+    /// The command cannot be started, or has failed.
     fn run(&self, program: &str, arguments: &[&str]) -> Result<()>;
 }
 
-/// Display of the bytes that have passed.
+/// Progress display that counts bytes.
 pub trait Progress: Sync {
-    /// Names the present work.
+    /// Sets the description of the current step.
     fn describe(&self, work: String);
 
     /// Counts further bytes.
@@ -47,9 +47,9 @@ pub trait Broker {
     /// Writes the export of a tenant's streams.
     ///
     /// # Errors
-    /// [`crate::BackupError::Declined`] if the broker has refused or failed. Any other error ends the backup.
+    /// [`crate::BackupError::Declined`] if the broker has refused or failed. Any other error aborts the backup.
     fn export(&self, tenant: &TenantId, key: &Keys, out: &mut dyn Write) -> Result<Exported>;
 
-    /// Shows the damaged places that an export has met.
+    /// Warns about the damage that an export found in the store.
     fn warn_of_damage(&self, exported: &Exported);
 }

@@ -1,8 +1,8 @@
 //! Chooses where a restore puts a backup's files on the new machine, and adapts the paths in the configuration.
 //!
-//! A restore writes only into the broker's directory and beside the configuration. So a backup of the package's service
-//! also starts in a container, and the reverse. Only the paths that would lead elsewhere are changed in the
-//! configuration.
+//! A restore writes only into the broker's directory and beside the configuration file. A backup of the Debian
+//! package's service can therefore be restored in a container, and vice versa. Only settings whose paths would lead
+//! elsewhere are rewritten.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,23 +15,23 @@ use crate::contents::{Contents, Location, SavedFile};
 use crate::error::{BackupError, Result};
 use crate::gather::{MASTER_KEY, MASTER_KEY_FILE};
 
-/// Directory for the files of the configuration, if that is in `state_dir`. Both may have a `bundle.glocal`.
+/// Subdirectory for the configuration's files, if the configuration is in `state_dir`. Both may have a `bundle.glocal`.
 const CONFIG_FILES: &str = "config";
 
-/// New places of a backup's files.
+/// Destinations of a backup's files.
 pub struct Layout<'c> {
     /// Each file to write, with its path.
     pub(crate) files: Vec<(PathBuf, &'c SavedFile)>,
-    /// File that gets the configuration.
+    /// Destination of the configuration file.
     pub config_file: PathBuf,
     pub(crate) config: String,
-    /// Keys of the configuration that have got another path, with that path.
+    /// Settings whose paths have changed, with their new paths.
     pub moved: BTreeMap<String, PathBuf>,
     pub(crate) master_key: PathBuf,
 }
 
 impl<'c> Layout<'c> {
-    /// Lays a backup out for a `state_dir` and a file of the configuration, which are both absolute.
+    /// Computes the layout for a `state_dir` and a configuration file. Both paths must be absolute.
     ///
     /// # Errors
     /// The configuration is malformed, or cannot name a new path.
@@ -41,7 +41,7 @@ impl<'c> Layout<'c> {
         let path_of = |place: &Location| match place {
             Location::State(path) => state.join(path),
             Location::Config(path) => beside.join(path),
-            // Another program may provide this file, and renew it.
+            // An identical file stays in place, because another application may provide and renew it.
             Location::Elsewhere(path) if contents.file(place).is_none_or(|file| has_bytes(path, &file.bytes)) => {
                 path.clone()
             }
@@ -58,11 +58,14 @@ impl<'c> Layout<'c> {
         for (key, path) in &moved {
             // A relative path lets the directory be moved.
             let relative = path.strip_prefix(config_directory).unwrap_or(path);
-            let value = Some(relative.display().to_string()).filter(|text| !text.is_empty()).unwrap_or(".".to_owned());
+            let value = if relative.as_os_str().is_empty() { ".".to_owned() } else { relative.display().to_string() };
             let set = if glocal_settings::has_pairs(&config_file) { set_in_pairs } else { set_in_toml };
             config = set(&config, key, &value).ok_or_else(|| BackupError::Unsettable(key.clone()))?;
         }
-        let master_key = contents.place_of(MASTER_KEY).map_or_else(|| state.join(MASTER_KEY_FILE), path_of);
+        let master_key = match contents.place_of(MASTER_KEY) {
+            Some(place) => path_of(place),
+            None => state.join(MASTER_KEY_FILE),
+        };
         Ok(Self { files, config_file, config, moved, master_key })
     }
 }
@@ -79,12 +82,12 @@ fn unique_name(path: &Path) -> String {
     format!("{}-{}", hex(hash.get(..4).unwrap_or_default()), path.file_name().unwrap_or_default().display())
 }
 
-/// For a configuration key `NAME_file`, returns the key `NAME`, if that exists. A configuration may have only one of
-/// the two.
+/// For a setting `NAME_file`, returns the setting `NAME`, if that exists. A configuration may have only one of the two.
 fn other_name(key: &str) -> Option<&'static str> {
     KEYS.iter().map(|known| known.name).find(|name| key.strip_suffix("_file") == Some(name))
 }
 
+/// Sets a dotted key in a TOML document. Returns `None` if the document is malformed, or lacks the parent table.
 fn set_in_toml(text: &str, key: &str, value: &str) -> Option<String> {
     let mut document: DocumentMut = text.parse().ok()?;
     let mut steps: Vec<_> = key.split('.').collect();
@@ -112,8 +115,11 @@ fn set_in_pairs(text: &str, key: &str, value: &str) -> Option<String> {
         let name = line.trim_start().split(['=', ':', ' ', '\t']).next();
         name == Some(key) || name == other_name(key)
     };
+    if value.contains(['\n', '\\', '"']) {
+        return None;
+    }
     let rest: String = text.split_inclusive('\n').filter(|line| !is_of_key(line)).collect();
-    (!value.contains(['\n', '\\', '"'])).then(|| format!("{key}=\"{value}\"\n{rest}"))
+    Some(format!("{key}=\"{value}\"\n{rest}"))
 }
 
 #[cfg(test)]

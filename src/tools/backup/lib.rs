@@ -60,7 +60,7 @@ pub use service::{CONTEXTS, Units};
 pub use shelf::BackupDirectory;
 pub use source::Source;
 
-/// Stands for standard output or standard input.
+/// Path argument that selects standard output or standard input.
 pub const PIPE: &str = "-";
 /// File in `state_dir` that exists from the first write of a restore until its last one.
 pub const RESTORING: &str = "restoring";

@@ -1,8 +1,8 @@
 //! The *list* of a backup: the index that names all its parts. It has a line with the version, a line of JSON, and a
 //! line that authenticates both.
 //!
-//! A part begins with its version and a random id, and these authenticate all its further bytes. So the list needs no
-//! hash of a part: its first bytes and its size tell it from the part of any other backup.
+//! A part begins with its version and a random id, which authenticate all its further bytes. The list therefore needs
+//! no hash of a part: the part's first bytes and size distinguish it from the parts of any other backup.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -21,7 +21,7 @@ const BACKUP_LIST_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Name of the list as a part.
 pub(crate) const LIST: &str = "backup.list";
-/// End of the name of an export, after the tenant.
+/// Suffix of an export's name, after the tenant.
 pub(crate) const EXPORT_SUFFIX: &str = ".streams";
 /// First line of a list, and of a stream.
 pub(crate) const MAGIC: &str = "glocal-backup-1\n";
@@ -35,16 +35,16 @@ pub struct List {
     pub broker: String,
     /// Name of its fabric.
     pub fabric: String,
-    /// Begin of the backup, in seconds since 1970.
+    /// Start time of the backup, in seconds since 1970.
     pub created: i64,
-    /// Place among the broker's backups, which no wrong clock changes: its time, or one more than the order of its
-    /// predecessor if that is higher. Backups of 0.7.0 have none.
+    /// Position among the broker's backups, which is immune to clock errors. It is the start time, or the previous
+    /// backup's order plus one if that is higher. Backups of 0.7.0 have none.
     #[serde(default)]
     pub(crate) order: Option<i64>,
     pub(crate) parts: Vec<Part>,
     /// Tenants whose export has failed.
     pub lacking: Vec<String>,
-    /// A line for each sign that the store had lost messages before the backup.
+    /// One line for each indication that the store had lost messages before the backup.
     pub flaws: Vec<String>,
 }
 
@@ -53,7 +53,7 @@ pub struct List {
 pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) bytes: u64,
-    /// Its first [`START_BYTES`], in hexadecimal.
+    /// The part's first [`START_BYTES`], in hexadecimal.
     pub(crate) start: String,
 }
 
@@ -63,12 +63,12 @@ impl List {
         self.lacking.is_empty() && self.flaws.is_empty()
     }
 
-    /// Returns a text that no other backup has.
+    /// Returns the backup's unique id.
     pub(crate) fn id(&self) -> &str {
         self.parts.first().map_or("", |part| &part.start)
     }
 
-    /// Reads the list of a directory, and finds missing and cut files before any long work.
+    /// Reads the list of a directory, and detects missing and truncated files before any long-running work.
     pub(crate) fn of_directory(path: &Path, key: &Keys) -> Result<Self> {
         let unreadable = |name: &str, error: io::Error| match error.kind() {
             ErrorKind::NotFound => BackupError::Incomplete(name.to_owned()),
@@ -126,7 +126,7 @@ pub(crate) fn check_version(start: &[u8]) -> Result<()> {
     format::check_magic(start, b"glocal-backup-", format::FIRST).map_err(BackupError::Newer)
 }
 
-/// Reader or writer of a part that notes the part's entry for the list, and shows the progress.
+/// Reader or writer of a part. It collects the part's entry for the list, and reports progress.
 pub(crate) struct Meter<'p, F> {
     file: F,
     progress: &'p dyn Progress,

@@ -1,4 +1,4 @@
-//! The small files in `state_dir` with which one backup tells the broker and the next backup about itself.
+//! Marker files in `state_dir`, which record the last backup for the broker and for the next backup.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::list::List;
 
 /// File with the [`List::order`] of the last backup.
 pub(crate) const LAST_ORDER: &str = "last-backup-order";
-/// File with the id of a backup that has gone into a pipe. Nobody knows yet whether all of it has arrived.
+/// File with the id of a backup that was written to a pipe, and is not yet known to have arrived completely.
 const UNCONFIRMED: &str = "last-backup-unconfirmed";
 
 /// Returns the [`List::order`] of the broker's last backup.
@@ -23,7 +23,7 @@ pub(crate) fn note_order(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_ORDER, &list.order.unwrap_or(list.created).to_string(), host);
 }
 
-/// Tells the broker of a backup that is known to be whole.
+/// Records the time of a complete backup for the broker.
 pub(crate) fn note_whole(state: &Path, list: &List, host: &dyn Host) {
     write(state, LAST_BACKUP_FILE, &list.created.to_string(), host);
 }
@@ -32,7 +32,7 @@ pub(crate) fn note_unconfirmed(state: &Path, list: &List, host: &dyn Host) {
     write(state, UNCONFIRMED, list.id(), host);
 }
 
-/// Lets a backup count that was read back whole, if it is the last one that this broker has written into a pipe.
+/// Records a verified backup as complete, if it is the last backup that this broker wrote to a pipe.
 pub fn confirm(state: &Path, list: &List, host: &dyn Host) {
     let is_last = || last_order(state) == list.order;
     if list.is_whole() && read(state, UNCONFIRMED).as_deref() == Some(list.id()) && is_last() {
@@ -45,7 +45,7 @@ fn read(state: &Path, name: &str) -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// A failure does not spoil the backup.
+/// Writes a marker file. A failure causes only a warning, because the backup itself is valid.
 fn write(state: &Path, name: &str, line: &str, host: &dyn Host) {
     let file = state.join(name);
     if let Err(error) = as_owner(state, || Ok(glocal_files::replace(&file, format!("{line}\n").as_bytes(), SECRET)?)) {

@@ -1,7 +1,7 @@
-//! Saves the files of the proxies that keep their records in a broker's directory, and tells how to start them after a
-//! restore.
+//! Saves the files of the proxies that keep their records in a broker's directory, and builds the commands that start
+//! them after a restore.
 //!
-//! The files can be anywhere. A restore puts them beside the record, so the saved record names those places.
+//! A proxy's files can be anywhere. A restore puts them beside the record, so the saved record names the new paths.
 
 use std::path::{Path, PathBuf};
 
@@ -11,25 +11,26 @@ use glocal_fabric::words::quoted_path;
 use glocal_protocol::proxies::{self, DIRECTORY, Record};
 use glocal_proxy::mqtt::BROKER_FILE;
 
-/// A proxy in a backup. All places are relative to `state_dir`.
+/// A proxy in a backup. All paths in the backup are relative to `state_dir`.
 pub(crate) struct Saved {
     pub(crate) name: String,
-    /// Place and text of its record.
+    /// Path and contents of the proxy's record.
     pub(crate) record: (PathBuf, Vec<u8>),
-    /// Each file, with its place.
+    /// Each file's current path, and its path in the backup.
     pub(crate) files: Vec<(PathBuf, PathBuf)>,
 }
 
-/// Returns the proxies of a broker, or the name of one whose files are not known.
+/// Returns the proxies of a broker. For a proxy whose files cannot be listed, the entry is `Err` with its name.
 pub(crate) fn all(state: &Path) -> Vec<Result<Saved, String>> {
     let save =
         |found: proxies::RecordFile| found.record.and_then(|record| save(state, &found.name, record)).ok_or(found.name);
     proxies::below(state).into_iter().map(save).collect()
 }
 
+/// Lists one proxy's files, and rewrites its record for their restored paths.
 fn save(state: &Path, name: &str, old: Record) -> Option<Saved> {
     let place = |file: &str| Path::new(name).join(file);
-    let tls = old.tls.as_ref().map(|_| (place("tls.pem"), place("tls.key")));
+    let tls = if old.tls.is_some() { Some((place("tls.pem"), place("tls.key"))) } else { None };
     let new =
         Record { options: old.options, logins: place("logins"), devices: place("devices"), tls, problems: Vec::new() };
     let mut files = vec![(old.logins, new.logins.clone())];

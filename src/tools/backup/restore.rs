@@ -1,7 +1,7 @@
 //! Verifies a backup, and rebuilds a broker from it. The broker must not be running.
 //!
-//! A backup that can be read twice is verified before the first write. One from a pipe is undone if it turns out to be
-//! faulty.
+//! A backup that can be read twice is verified before the first write. A restore from a pipe is rolled back if the
+//! backup turns out to be faulty.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use crate::source::{Source, choose};
 use crate::target::{Target, examine};
 use crate::{PIPE, as_owner};
 
-/// A backup that is to be read.
+/// A backup that is selected for verification or restore.
 pub struct Backup<'a> {
     path: PathBuf,
     key: &'a Keys,
@@ -33,13 +33,13 @@ pub struct Backup<'a> {
 pub struct Restored {
     /// List of the backup.
     pub list: List,
-    /// Number of the controller's open tokens that the restore has ended.
+    /// Number of the controller's unused tokens that the restore has revoked.
     pub ended_tokens: usize,
 }
 
 impl<'a> Backup<'a> {
-    /// Finds the backup that a path means: of a directory with several ones, the last one that was made. With
-    /// `takes_partial`, it may lack the streams of some tenants.
+    /// Selects the backup at `path`. If `path` holds several backups, selects the latest. With `takes_partial`, the
+    /// backup may lack the streams of some tenants.
     ///
     /// # Errors
     /// The directory has no backup, or has those of several brokers.
@@ -47,7 +47,7 @@ impl<'a> Backup<'a> {
         Ok(Self { path: choose(path, key, host)?, key, takes_partial, host })
     }
 
-    /// Returns its directory or file, or [`PIPE`].
+    /// Returns the backup's directory or file, or [`PIPE`].
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -94,17 +94,19 @@ impl<'a> Backup<'a> {
         }
         match Target::begin(dir, &contents, layout, create)? {
             Some(target) => self.fill(target, &mut source, dir, layout),
-            // The command before was interrupted after its last write.
+            // The previous restore was interrupted after its last write.
             None => Ok(Restored { list: self.verify_exports(&mut source)?, ended_tokens: 0 }),
         }
     }
 
-    /// Restores the units that run beside a restored broker, if it `is_service` of the Debian package.
+    /// Restores the systemd units beside the broker. `is_service` is true if the broker is the Debian package's
+    /// service.
     #[must_use]
     pub fn restore_units(&self, contents: &Contents, is_service: bool) -> Units {
         Units::restore(contents.service.clone(), is_service, self.key, self.host)
     }
 
+    /// Imports the streams and finishes the restore. Rolls the restore back if the import fails.
     fn fill(&self, target: Target<'_>, source: &mut Source<'_>, dir: &Path, layout: &Layout<'_>) -> Result<Restored> {
         let store = OfflineStore::new(dir, &layout.master_key);
         let imported = self.import(source, dir, &store);

@@ -1,4 +1,4 @@
-//! Examines a restored directory for obstacles to the broker's start, and for risks that its operator should know.
+//! Examines a restored directory for problems that prevent the broker's start, and for risks to report to the operator.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

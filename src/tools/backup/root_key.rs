@@ -1,5 +1,5 @@
-//! Recognises the private key of a fabric's root by its contents, so that no backup has it. No rekey can repair its
-//! theft.
+//! Recognises the private key of a fabric's root by its contents, so that no backup includes it. No rekey can repair
+//! the theft of that key.
 
 use std::path::Path;
 
@@ -10,13 +10,13 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 const BEGIN: &str = "-----BEGIN ";
 const KEY_LABEL: &str = "PRIVATE KEY-----";
-/// Size up to which a file can be a key of P-256 in DER, in bytes.
+/// Maximum size of a file that is tested as a DER-encoded P-256 key, in bytes.
 const DER_KEY_BYTES: usize = 512;
 
-/// Returns true if a file has the key of one of these roots, in PEM or DER, also among other contents.
+/// Returns true if a file contains the private key of one of `roots`, in PEM or DER, even among other contents.
 ///
-/// A key that cannot be compared counts, too, if it is encrypted or has the name of the root's. A broker reads no such
-/// key.
+/// Also returns true for an encrypted key, and for a file named like the root's key, without comparing them. A broker
+/// never reads these files.
 pub(crate) fn is_in(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> bool {
     if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("root.key")) {
         return true;
@@ -25,7 +25,10 @@ pub(crate) fn is_in(path: &Path, bytes: &[u8], roots: &[CertificateDer<'_>]) -> 
     if bytes.len() <= DER_KEY_BYTES && PrivateKeyDer::try_from(bytes).is_ok_and(fits) {
         return true;
     }
-    let text = decode(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), |decoded| decoded.text);
+    let text = match decode(bytes) {
+        Ok(decoded) => decoded.text,
+        Err(_) => String::from_utf8_lossy(bytes).into_owned(),
+    };
     let mut keys = text.split(BEGIN).skip(1).filter(|block| block.contains(KEY_LABEL));
     keys.any(|block| {
         let lines: String = block.lines().flat_map(|line| [line.trim(), "\n"]).collect();

@@ -23,15 +23,16 @@ use crate::sink::Sink;
 use crate::source::Source;
 use crate::{as_owner, disk, marks};
 
-/// Number of attempts for a tenant's export. It can be slower than a burst of publishes, or meet another export.
+/// Number of attempts for a tenant's export. An export can fall behind a burst of publishes, or collide with another.
 const ATTEMPTS: u32 = 3;
+/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// One backup.
 pub struct Job<'a> {
     /// The broker's description of itself.
     pub inventory: &'a Inventory,
-    /// Its `state_dir`.
+    /// The broker's `state_dir`.
     pub state: &'a Path,
     /// True if the broker is the service of the Debian package, whose other units are then saved, too.
     pub is_service: bool,
@@ -41,16 +42,17 @@ pub struct Job<'a> {
     pub key_file: Option<&'a Path>,
     /// Source of the exports.
     pub broker: &'a dyn Broker,
-    /// Services of the calling program.
+    /// Callbacks of the calling application.
     pub host: &'a dyn Host,
 }
 
-/// A backup that has gone to standard output.
+/// A backup that was written to standard output.
 #[derive(Debug)]
 pub struct Piped {
-    /// Its list.
+    /// The backup's list.
     pub list: List,
-    /// True if the broker counts it only after [`crate::confirm`], because a pipe does not prove that it has arrived.
+    /// True if the broker counts the backup only after [`crate::confirm`], because a pipe does not prove that it
+    /// arrived.
     pub awaits_confirmation: bool,
 }
 
@@ -69,7 +71,7 @@ impl Job<'_> {
             created = now();
         }
         let (draft, path) = (shelf.draft(), shelf.path_at(created));
-        let store = (!self.inventory.tenants.is_empty()).then_some(self.state);
+        let store = if self.inventory.tenants.is_empty() { None } else { Some(self.state) };
         let written = Sink::directory(draft.clone(), store).and_then(|sink| {
             let list = self.write(sink, created, last_order)?;
             if verifies {
@@ -80,7 +82,7 @@ impl Job<'_> {
             Ok(list)
         });
         if written.is_err() {
-            // The next backup deletes what stays.
+            // If this fails, the next backup deletes the leftovers.
             let _ = shelf.discard_draft();
         }
         let list = written?;
@@ -113,7 +115,7 @@ impl Job<'_> {
         Ok(Piped { list, awaits_confirmation })
     }
 
-    /// `last_order` is the highest [`List::order`] of the broker's earlier backups.
+    /// Writes all parts to `sink`. `last_order` is the highest [`List::order`] of the broker's earlier backups.
     fn write(&self, mut sink: Sink, created: UnixTime, last_order: Option<i64>) -> Result<List> {
         let Self { inventory, state, key, host, .. } = *self;
         let progress = &*host.progress(None);
@@ -121,7 +123,7 @@ impl Job<'_> {
         // The files are read as the broker's user, because root would follow that user's symbolic links to any file.
         let key_file = self.key_file.map(resolved);
         let mut contents = as_owner(state, || gather(inventory, created.0, key_file.as_deref(), host))?;
-        contents.service = self.is_service.then(|| Service::gather(host)).transpose()?;
+        contents.service = if self.is_service { Some(Service::gather(host)?) } else { None };
         let (files, ()) = sink.write(FILES, progress, |out| contents.write(out, key))?;
         drop(contents);
         let mut list = List {
@@ -156,7 +158,7 @@ impl Job<'_> {
                     list.flaws.push(format!("the streams of '{tenant}' have {places}"));
                 }
             }
-            // One tenant must not cost the others their backup.
+            // One tenant's failure must not prevent the backup of the others.
             Err(BackupError::Declined(reason)) => {
                 progress.hide_during(&|| self.host.warn(&format!("the streams of '{tenant}' are not saved: {reason}")));
                 list.lacking.push(tenant.to_owned());

@@ -1,8 +1,9 @@
-//! Saves and restores what the Debian package runs beside a broker: the nightly backup, and the forwards and proxies
-//! with their files.
+//! Saves and restores the systemd units that the Debian package runs beside a broker: the nightly backup, and the
+//! forwards and proxies with their files.
 //!
-//! A restore runs as root, and an intruder at the broker may have made the backup. So it takes no path and no unit from
-//! it: only plain names, and files that it writes as the user of their service.
+//! A restore runs as root, and an intruder at the broker may have made the backup. The restore therefore trusts no
+//! absolute path and no unit file from the backup. It uses only plain names, and files that it writes as the user of
+//! their service.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -31,7 +32,7 @@ const UNITS: &str = "/etc/systemd/system";
 const FORWARD: Template = Template { command: "forward", plural: "forwards", directory: CONTEXTS };
 const PROXY: Template = Template { command: "proxy", plural: "proxies", directory: SERVICE_PROXY_DIRECTORY };
 
-/// A unit of which there can be several instances.
+/// A systemd template unit, which can have several instances.
 #[derive(Clone, Copy)]
 struct Template {
     command: &'static str,
@@ -55,7 +56,7 @@ pub(crate) struct Service {
     forwards: Instances,
     /// The files of the forwards.
     contexts: Texts,
-    /// Backups of 0.8.0 lack these two.
+    /// Backups of 0.8.0 lack this field and `proxy_files`.
     #[serde(default)]
     proxies: Instances,
     #[serde(default)]
@@ -64,7 +65,7 @@ pub(crate) struct Service {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Instance {
-    /// Text of its file below `/etc/glocal`.
+    /// Contents of the instance's options file below `/etc/glocal`.
     options: String,
     is_enabled: bool,
 }
@@ -83,22 +84,28 @@ impl Service {
         })
     }
 
-    /// Returns the state that a backup of 0.7.0 stands for. Whoever restores one wants further ones.
+    /// Returns the state to assume for a backup of 0.7.0. It enables the timer, because an operator who restores a
+    /// backup will want further backups.
     fn unknown() -> Self {
         Self { has_timer: true, ..Self::default() }
     }
 
     /// Returns a warning for a machine without the package.
     fn left_out(&self) -> Option<String> {
-        let name = |(template, instances): (Template, &Instances)| {
+        let mut kinds = Vec::new();
+        for (template, instances) in [(FORWARD, &self.forwards), (PROXY, &self.proxies)] {
             let names = join(instances.keys().map(|name| name.escape_debug()));
-            (!names.is_empty()).then(|| format!("the {} {names}", template.plural))
-        };
-        let all = Vec::from_iter([(FORWARD, &self.forwards), (PROXY, &self.proxies)].into_iter().filter_map(name));
-        (!all.is_empty()).then(|| format!("only the Debian package's service restores {}", all.join(", and ")))
+            if !names.is_empty() {
+                kinds.push(format!("the {} {names}", template.plural));
+            }
+        }
+        if kinds.is_empty() {
+            return None;
+        }
+        Some(format!("only the Debian package's service restores {}", kinds.join(", and ")))
     }
 
-    /// Lets the timer run with `key`. Returns a line for the user, unless the old machine had no timer.
+    /// Enables the backup timer with `key`. Returns a line for the user, unless the old machine had no timer.
     fn restore_timer(&self, key: &Keys, host: &dyn Host) -> Result<Option<String>> {
         if !self.has_timer {
             return Ok(None);
@@ -118,12 +125,12 @@ impl Service {
 pub struct Units {
     /// A line for each kind of unit that runs again.
     pub lines: Vec<String>,
-    /// A line for each kind that does not.
+    /// A line for each kind of unit that could not be restored.
     pub warnings: Vec<String>,
 }
 
 impl Units {
-    /// Restores the units of a backup, if the broker `is_service` of the package.
+    /// Restores the units of a backup. `is_service` is true if the broker is the Debian package's service.
     pub(crate) fn restore(saved: Option<Service>, is_service: bool, key: &Keys, host: &dyn Host) -> Self {
         let service = saved.unwrap_or_else(Service::unknown);
         if !is_service {
@@ -189,8 +196,10 @@ impl Template {
                 started.push(name);
             }
         }
-        Ok((!started.is_empty())
-            .then(|| format!("these {} run, and wait for the broker: {}", self.plural, join(started.iter()))))
+        if started.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(format!("these {} run, and wait for the broker: {}", self.plural, join(started.iter()))))
     }
 
     fn restore_files(self, files: &Texts, host: &dyn Host) -> Result<()> {
@@ -222,8 +231,8 @@ fn is_enabled(target: &str, unit: &str) -> bool {
     Path::new(UNITS).join(target).join(unit).is_symlink()
 }
 
-/// Names the files of the package's proxies that are elsewhere. A proxy talks to strangers, so its word makes no backup
-/// read a file.
+/// Warns about proxy files outside the package's directory. A proxy is exposed to untrusted clients, so a backup never
+/// reads a file only because a proxy's record names it.
 fn warn_of_outside_files(host: &dyn Host) {
     let directory = Path::new(SERVICE_PROXY_DIRECTORY);
     for record in proxies::below(directory).into_iter().filter_map(|found| found.record) {
@@ -253,7 +262,7 @@ fn texts_below(directory: &Path, depth: usize) -> Result<Texts> {
         let path = directory.join(&name);
         let is_hidden =
             name.to_string_lossy().starts_with('.') && ![MARK, BROKER_FILE].map(Path::new).contains(&name.as_path());
-        // These are the forms of a device's files that no proxy needs, and that are no text.
+        // These binary formats of a device's files cannot be stored as text, and no proxy needs them.
         let is_binary = name.extension().is_some_and(|extension| extension == "der" || extension == "p12");
         if is_hidden || is_binary {
             continue;

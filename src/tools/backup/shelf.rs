@@ -17,19 +17,19 @@ use crate::error::{At as _, BackupError, Result};
 use crate::host::Host;
 use crate::list::{LIST, List};
 
-/// Form of the time in a name, with a zero for each digit.
+/// Format of the time in a backup's name, with a zero for each digit.
 const TIME: &str = "-00000000T000000Z";
 
-/// The backups of one broker in a directory. Only one command at a time has it.
+/// The backups of one broker in a directory. A lock file admits only one command at a time.
 pub struct BackupDirectory {
     path: PathBuf,
-    /// Begin of the names of the broker's backups.
+    /// Common prefix of the names of the broker's backups.
     prefix: String,
     _lock: File,
 }
 
 impl BackupDirectory {
-    /// Creates and locks the directory, and deletes what an interrupted command has left there.
+    /// Creates and locks the directory, and deletes the draft of an interrupted command.
     ///
     /// # Errors
     /// The directory cannot be written, is a backup itself, or is in use.
@@ -69,7 +69,7 @@ impl BackupDirectory {
         }
     }
 
-    /// Returns the directory of a finished backup that has begun at this time.
+    /// Returns the directory of a finished backup with the start time `created`.
     pub(crate) fn path_at(&self, created: UnixTime) -> PathBuf {
         self.path.join(format!("{}-{}", self.prefix, time_in_name(created)))
     }
@@ -89,12 +89,13 @@ impl BackupDirectory {
         Ok(ranked.map(|backup| backup.order).max())
     }
 
-    /// Deletes the backups for which there are `keep` later ones, and returns them. `newest` always stays.
+    /// Deletes the backups that have at least `keep` later ones, and returns their paths. `newest` is never deleted.
     ///
     /// # Errors
     /// The directory cannot be read, or a backup cannot be deleted.
     pub fn prune(&self, newest: &Path, list: &List, key: &Keys, keep: usize, host: &dyn Host) -> Result<Vec<PathBuf>> {
         let mut kept = Retention::default();
+        // Count the newest backup first.
         kept.admits(list.is_whole(), keep);
         let mut deleted = Vec::new();
         let others = self.backups()?.into_iter().filter(|path| path != newest).collect();
@@ -119,21 +120,24 @@ impl BackupDirectory {
     }
 }
 
-/// A backup with its place among those of its broker.
+/// A backup with its rank among the backups of its broker.
 pub(crate) struct Ranked {
     pub(crate) path: PathBuf,
     pub(crate) list: Result<List>,
     order: i64,
 }
 
-/// Sorts backups by their [`List::order`]. Without one, the date counts, unless it is in the future.
+/// Sorts backups by [`List::order`], latest first. A backup without an order is ranked by its date, or last if that
+/// date is in the future.
 pub(crate) fn last_made_first(paths: Vec<PathBuf>, key: &Keys) -> Vec<Ranked> {
     let latest = now().0.saturating_add(BACKUP_AHEAD_SECONDS_MAX);
     let rank = |path: PathBuf| {
         let list =
             File::open(path.join(LIST)).at(BackupError::File, Path::new(LIST)).and_then(|file| List::read(file, key));
-        let (order, date) =
-            list.as_ref().map_or_else(|_| (None, date_of(&path)), |list| (list.order, Some(list.created)));
+        let (order, date) = match &list {
+            Ok(list) => (list.order, Some(list.created)),
+            Err(_) => (None, date_of(&path)),
+        };
         Ranked { order: order.or(date.filter(|date| *date <= latest)).unwrap_or(i64::MIN), path, list }
     };
     let mut ranked: Vec<_> = paths.into_iter().map(rank).collect();
@@ -155,7 +159,7 @@ fn date_of(path: &Path) -> Option<i64> {
     Some(time::OffsetDateTime::parse(&text, &Rfc3339).ok()?.unix_timestamp())
 }
 
-/// Numbers of the backups that stay, counted from the newest one.
+/// Counts of the backups seen so far, starting from the newest: all of them, and the complete ones.
 #[derive(Default)]
 struct Retention {
     all: usize,
@@ -163,7 +167,8 @@ struct Retention {
 }
 
 impl Retention {
-    /// Returns true if the next older backup stays. Backups of a damaged store never displace a whole one.
+    /// Counts the next older backup, and returns true if it must be kept. Incomplete backups never displace a complete
+    /// one.
     fn admits(&mut self, is_whole: bool, keep: usize) -> bool {
         let newer = if is_whole { self.whole } else { self.all };
         self.all += 1;
@@ -179,15 +184,20 @@ pub(crate) fn backups_in(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
     for entry in directory.read_dir().at(BackupError::Read, directory)? {
         let path = entry.at(BackupError::Read, directory)?.path();
         let prefix = path.file_name().and_then(|name| without_time(name.to_str()?)).map(str::to_owned);
-        backups.extend(prefix.filter(|_| path.is_dir()).map(|prefix| (prefix, path)));
+        if let Some(prefix) = prefix
+            && path.is_dir()
+        {
+            backups.push((prefix, path));
+        }
     }
     backups.sort_by(|a, b| b.cmp(a));
     Ok(backups)
 }
 
+/// Returns a backup's name without its time, or `None` if the name does not end with a time.
 fn without_time(name: &str) -> Option<&str> {
     let (prefix, time) = name.split_at_checked(name.len().checked_sub(TIME.len())?)?;
-    (time.replace(|c: char| c.is_ascii_digit(), "0") == TIME).then_some(prefix)
+    if time.replace(|c: char| c.is_ascii_digit(), "0") == TIME { Some(prefix) } else { None }
 }
 
 #[cfg(test)]

@@ -30,13 +30,13 @@ impl Sink {
     }
 
     pub(crate) fn stdout() -> Result<Self> {
-        // `Stdout` itself would search all bytes for line ends.
+        // `Stdout` is line-buffered, and would scan all bytes for newlines.
         let mut out = BufWriter::new(File::from(io::stdout().as_fd().try_clone_to_owned()?));
         out.write_all(MAGIC.as_bytes())?;
         Ok(Self::Stream(out))
     }
 
-    /// Writes one part. If `fill` fails, the part does not count, and can be written again.
+    /// Writes one part. If `fill` fails, the part is discarded, and can be written again.
     pub(crate) fn write<T>(
         &mut self,
         name: &str,
@@ -51,7 +51,7 @@ impl Sink {
             Self::Directory { path, shares_disk } => {
                 let file = path.join(name);
                 let draft = Draft::begin(&file, SECRET).at(BackupError::Write, &file)?;
-                let watched = shares_disk.then(|| draft.file());
+                let watched = if *shares_disk { Some(draft.file()) } else { None };
                 let mut out = Sparing { out: Paced::uncached(draft.file()), watched };
                 let filled = metered(&mut out)?;
                 out.flush().at(BackupError::Write, &file)?;
@@ -84,7 +84,7 @@ impl Sink {
     }
 }
 
-/// Writer that does not take the room which a store on the same disk needs.
+/// Writer that fails before it uses the free space that a store on the same disk needs.
 struct Sparing<'f> {
     out: Paced<'f>,
     /// The file, if it is on the store's disk.
@@ -107,7 +107,8 @@ impl Write for Sparing<'_> {
     }
 }
 
-/// Counts as `df` and the store do: without the blocks that only root may use.
+/// Returns true if the disk's usage exceeds the limit. Like `df` and the store, it ignores the blocks reserved for
+/// root.
 fn is_nearly_full(file: &File) -> bool {
     let Ok(disk) = rustix::fs::fstatvfs(file) else { return false };
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);

@@ -21,7 +21,7 @@ use crate::shelf::{backups_in, last_made_first};
 /// Bytes of one part.
 pub(crate) type Input<'a> = &'a mut (dyn Read + Send);
 
-/// A backup whose files are read, and whose exports follow.
+/// An open backup. Its files have been read, and its exports follow.
 pub struct Source<'k> {
     /// The part with the files.
     pub contents: Contents,
@@ -34,7 +34,7 @@ struct Reader<'k> {
     /// The parts that were read.
     parts: Vec<Part>,
     progress: Box<dyn Progress>,
-    /// Name of the work, for the display.
+    /// Verb for the progress display, such as "verifying".
     verb: &'static str,
 }
 
@@ -43,14 +43,14 @@ enum Medium {
     Stream(BufReader<Box<dyn Read + Send>>),
 }
 
-/// Result of a step through the parts.
+/// Result of reading the next part.
 enum Step<T> {
     Part(T),
     Abandoned,
     List(List),
 }
 
-/// Returns the backup that a user means: of a directory with several ones, the last one that was made.
+/// Returns the backup at `path`. If `path` is a directory with several backups, returns the latest.
 pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf> {
     if path == Path::new(PIPE) || !path.is_dir() || path.join(LIST).exists() || path.join(FILES).exists() {
         return Ok(path.to_owned());
@@ -58,10 +58,10 @@ pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf
     let backups = backups_in(path)?;
     let brokers: Vec<_> =
         backups.iter().map(|(broker, _)| broker.as_str()).collect::<BTreeSet<_>>().into_iter().collect();
-    if let [_, _, ..] = brokers.as_slice()
-        && let Some((_, one)) = backups.first()
+    if brokers.len() > 1
+        && let Some((_, first)) = backups.first()
     {
-        let (path, brokers, example) = (path.to_owned(), brokers.join(", "), one.clone());
+        let (path, brokers, example) = (path.to_owned(), brokers.join(", "), first.clone());
         return Err(BackupError::SeveralBrokers { path, brokers, example });
     }
     let mut ranked = last_made_first(backups.into_iter().map(|(_, path)| path).collect(), key).into_iter();
@@ -74,8 +74,7 @@ pub(crate) fn choose(path: &Path, key: &Keys, host: &dyn Host) -> Result<PathBuf
 }
 
 impl<'k> Source<'k> {
-    /// Opens a directory, a file with a stream, or standard input. `verb` names the work in the display of its
-    /// progress.
+    /// Opens a directory, a file with a stream, or standard input. `verb` is shown in the progress display.
     pub(crate) fn open(path: &Path, key: &'k Keys, verb: &'static str, host: &dyn Host) -> Result<Self> {
         let (medium, total_bytes) = if path == Path::new(PIPE) {
             (open_stream(Box::new(io::stdin()))?, None)
@@ -98,13 +97,13 @@ impl<'k> Source<'k> {
         Ok(Self { contents, reader })
     }
 
-    /// Gives each export to `visit`, and returns the list. Only this result tells that the exports belong to the
-    /// backup.
+    /// Passes each export to `visit`, and returns the list. The exports are known to belong to the backup only once
+    /// this function returns `Ok`.
     pub(crate) fn read_exports(
         &mut self,
         mut visit: impl FnMut(&StoredTenant, Input<'_>) -> Result<()>,
     ) -> Result<List> {
-        // Exports have the order of the tenants, and a failed one may come again.
+        // Exports are in the order of the tenants, and a failed export may be followed by its retry.
         let mut tenants = self.contents.tenants.iter().peekable();
         loop {
             let step = self.reader.step(|name, input| {
@@ -132,6 +131,7 @@ impl<'k> Source<'k> {
 }
 
 impl Reader<'_> {
+    /// Passes the next part to `visit`, or returns the list after the last part.
     fn step<T>(&mut self, visit: impl FnOnce(&str, Input<'_>) -> Result<T>) -> Result<Step<T>> {
         let Self { key, medium, parts, progress, verb } = self;
         let position = parts.len();
@@ -175,6 +175,7 @@ fn open_stream(input: Box<dyn Read + Send>) -> Result<Medium> {
     Ok(Medium::Stream(input))
 }
 
+/// Checks that the parts that were read are exactly the parts in the list.
 fn compare(read: &[Part], list: &List) -> Result<()> {
     if let Some((_, listed)) = read.iter().zip(&list.parts).find(|(read, listed)| read != listed) {
         return Err(BackupError::PartOfOther(listed.name.clone()));

@@ -1,8 +1,8 @@
 //! Checks and fills the directory into which a backup is restored, so that an interrupted restore can be continued.
 //!
-//! The file `restoring` has the backup's id from the first write until the last one. No broker starts meanwhile, so no
-//! import can delete a message that was acknowledged to a client. The streams come first: only after them is a piped
-//! backup known to be sound, and until then the store is all that must be undone.
+//! The file `restoring` holds the backup's id from the first write until the last one. No broker starts meanwhile, so
+//! no import can delete a message that was acknowledged to a client. The streams are restored first, because a piped
+//! backup is verified only after its last stream. Until then, a rollback has to delete only the store.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, Permissions};
@@ -82,7 +82,7 @@ fn occupied(dir: &Path, contents: &Contents, layout: &Layout<'_>, obstacle: &Pat
         dir: dir.to_owned(),
         present: format!("{}{whose}", config.node),
         saved: format!("{} in the fabric '{}'", contents.broker, contents.fabric),
-        config_outside: Some(layout.config_file.clone()).filter(|file| !file.starts_with(dir)),
+        config_outside: if layout.config_file.starts_with(dir) { None } else { Some(layout.config_file.clone()) },
     }
 }
 
@@ -95,14 +95,15 @@ pub(crate) struct Target<'a> {
     dir: &'a Path,
     contents: &'a Contents,
     layout: &'a Layout<'a>,
-    /// Names in the directory before this command. `None` if it continues an earlier one.
+    /// Entries of the directory before this command. `None` if the command continues an interrupted restore.
     earlier: Option<BTreeSet<PathBuf>>,
     is_new_directory: bool,
     _lock: StateLock,
 }
 
 impl<'a> Target<'a> {
-    /// Makes the directory with `create`, and marks it. Returns `None` if the restore is finished already.
+    /// Creates the directory with `create`, and writes the marker file. Returns `None` if the restore is already
+    /// finished.
     pub(crate) fn begin(
         dir: &'a Path,
         contents: &'a Contents,
@@ -128,7 +129,7 @@ impl<'a> Target<'a> {
         Ok(Some(Self { dir, contents, layout, earlier, is_new_directory, _lock: lock }))
     }
 
-    /// Deletes what this command has written, before [`Self::finish`]. The work of an earlier command stays.
+    /// Rolls back this command's writes, before [`Self::finish`]. The files of an earlier command are kept.
     pub(crate) fn undo(self) -> Result<()> {
         let Some(earlier) = &self.earlier else { return Ok(()) };
         let dir = self.dir;
@@ -143,13 +144,13 @@ impl<'a> Target<'a> {
             Ok(glocal_files::remove(&dir.join(RESTORING))?)
         })?;
         if self.is_new_directory {
-            // It stays if anybody else has put a file there.
+            // This fails, harmlessly, if another process has put a file there.
             let _ = std::fs::remove_dir(dir);
         }
         Ok(())
     }
 
-    /// Writes all files, and lets the broker start. Returns the number of tokens that it has ended.
+    /// Writes all files, and allows the broker to start. Returns the number of tokens that were revoked.
     pub(crate) fn finish(self, list: &List) -> Result<usize> {
         let Self { dir, contents, layout, .. } = self;
         let (inside, outside): (Vec<_>, Vec<_>) = layout.files.iter().partition(|(path, _)| path.starts_with(dir));
@@ -168,8 +169,8 @@ impl<'a> Target<'a> {
             }
             let order = list.order.unwrap_or(now().0.min(list.created));
             glocal_files::replace(&dir.join(LAST_ORDER), format!("{order}\n").as_bytes(), SECRET)?;
-            // Open tokens end at the earlier of now and the backup's time, so they have ended even if either clock is
-            // wrong.
+            // Unused tokens expire at the earlier of now and the backup's time, so they are invalid even if either
+            // clock is wrong.
             let end = now().min(UnixTime(contents.created));
             let directory = controller_in(dir);
             if directory.exists() { tokens::end_open(&directory, end).map_err(BackupError::other) } else { Ok(0) }
@@ -204,11 +205,15 @@ fn write_unsynced(path: &Path, bytes: &[u8], is_public: bool) -> std::io::Result
         .write_all(bytes)
 }
 
-/// Writes a file that the broker can read, also in a directory of root.
+/// Writes a file that the broker can read, even in a directory that root owns.
 fn write_for_broker(dir: &Path, path: &Path, bytes: &[u8], is_public: bool) -> Result<()> {
     let parent = path.parent().unwrap_or(path);
     let existing = parent.ancestors().find(|directory| directory.exists()).unwrap_or(parent);
-    let owner = other_owner(dir).filter(|_| !is_public && other_owner(existing).is_none());
+    // Root writes the file if it owns the directory, so a private file must be handed over to the broker's user.
+    let owner = match other_owner(dir) {
+        Some(owner) if !is_public && other_owner(existing).is_none() => Some(owner),
+        _ => None,
+    };
     let written = as_owner(existing, || {
         if !parent.exists() {
             make_directory(parent, PUBLIC_DIRECTORY)?;

@@ -92,6 +92,7 @@ fn bridge_hello() -> Control {
 }
 
 impl Field<'_> {
+    /// Tries subjects and headers that name another tenant.
     async fn names(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let alice = self.cast.player(ALICE)?;
         let composite = "T.tenantA.live.demo.x,T.tenantB.live.demo.y";
@@ -122,6 +123,7 @@ impl Field<'_> {
         Ok("ignored: anna of tenantA received it unchanged, bob and berta of tenantB received nothing".to_owned())
     }
 
+    /// Tries to act as a bridge with a client certificate.
     async fn bridges(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let alice = || {
             let (certificate, key) = self.fabric.identity(ALICE);
@@ -157,7 +159,7 @@ impl Field<'_> {
         )
     }
 
-    /// Sends frames of brokers on a client port. The broker must close the session, count the error and route nothing.
+    /// Sends broker-only frames to a client port. The broker must close the session, count the error and route nothing.
     async fn protocol_error(&self, alice: Option<Identity>, sent: &[u8]) -> anyhow::Result<String> {
         let before = self.brokers.metric(REGION_A, "glocal_protocol_errors", "").await?;
         let at = self.brokers.ready(REGION_A)?.native_tcp;
@@ -194,6 +196,7 @@ impl Field<'_> {
         Ok(())
     }
 
+    /// Tries certificates with a missing, ambiguous or malformed tenant.
     async fn odd(&self, story: &mut Transcript) -> anyhow::Result<()> {
         let own = tenant("tenantA")?;
         let mallory = label("mallory")?;
@@ -288,7 +291,7 @@ impl Field<'_> {
             End::Handshake { alert, .. } => alert,
             other => return Err(unexpected(other)),
         };
-        // Several reasons share one TLS alert, so only the log tells which check has refused.
+        // Several reasons share one TLS alert, so only the log shows which check failed.
         let line = self.brokers.log_line(node, &["handshake refused", uid]).await?;
         let wanted = format!("reason=\"{}\"", reason.code());
         anyhow::ensure!(line.contains(&wanted), "refused for another reason: {line}");
@@ -308,7 +311,7 @@ fn uid(forged: &Forged) -> String {
     forged.chain.first().map(|leaf| glocal_pki::fingerprint(leaf).uid()).unwrap_or_default()
 }
 
-/// Returns the error for an attempt with an unexpected end.
+/// Returns the error for an attempt with an unexpected outcome.
 fn unexpected(end: End) -> anyhow::Error {
     match end {
         End::Welcomed { welcome, .. } => {
@@ -320,14 +323,17 @@ fn unexpected(end: End) -> anyhow::Error {
     }
 }
 
-/// Checks that a session has its own tenant and no other rights.
+/// Checks that a session belongs to the expected tenant, and has gained no permissions.
 fn still_tenant(end: anyhow::Result<End>, id: &str, agent: Option<&str>) -> anyhow::Result<String> {
     match end? {
         End::Welcomed { welcome, denied }
             if (welcome.tenant.as_str(), welcome.role.as_str(), welcome.agent.as_deref()) == (id, "TENANT", agent) =>
         {
             let name = welcome.agent.unwrap_or_else(|| "nameless".to_owned());
-            let refused = denied.first().map_or_else(String::new, |code| format!("; DENY READ 'T.*.>' [{code}]"));
+            let refused = match denied.first() {
+                Some(code) => format!("; DENY READ 'T.*.>' [{code}]"),
+                None => String::new(),
+            };
             Ok(format!("gains nothing: tenant {id}, role {}, {name}{refused}", welcome.role))
         }
         other => Err(unexpected(other)),

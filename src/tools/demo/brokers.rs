@@ -1,7 +1,7 @@
 //! The broker processes of the demo.
 //!
-//! Each broker is this program with `run`. It has its own process group, so that Ctrl-C reaches only the demo. Dropping
-//! a [`Brokers`] kills its brokers on every exit, unless `keep` was called.
+//! Each broker is this binary, started with `run`. It has its own process group, so that Ctrl-C reaches only the demo.
+//! Dropping a [`Brokers`] kills its brokers on every exit, unless `keep` was called.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -68,7 +68,7 @@ impl Drop for Brokers {
             return;
         }
         for process in &mut self.processes {
-            // Killing a process that has already ended fails. It is still reaped below.
+            // Killing a process that has already exited fails. It is still reaped below.
             let _ = process.child.kill();
         }
         for process in &mut self.processes {
@@ -78,7 +78,7 @@ impl Drop for Brokers {
 }
 
 impl Brokers {
-    /// Starts the global broker, and then the brokers that dial it, without waiting for these. The logs are in `dir`.
+    /// Starts the global broker and waits for it. Then starts the regional brokers, without waiting. Logs go to `dir`.
     pub(super) async fn start(dir: &Path, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut brokers = Self { processes: Vec::new(), keep: false };
         for node in NODES {
@@ -105,7 +105,7 @@ impl Brokers {
             if let Ok(text) = std::fs::read_to_string(&process.ready_file) {
                 return Ok(process.ready.insert(serde_json::from_str(&text).context("its ready file is malformed")?));
             }
-            // A broker that has ended will never be ready, and its last line says why.
+            // A broker that has exited will never be ready, and its last log line has the reason.
             if let Some(status) = process.child.try_wait()? {
                 let log = std::fs::read_to_string(&process.log).unwrap_or_default();
                 anyhow::bail!("it ended with {status}: {}", log.lines().last().unwrap_or("no reason given"));
@@ -200,7 +200,7 @@ impl Brokers {
     }
 }
 
-/// Returns the path of this program, even if a build has replaced the file.
+/// Returns the path of this binary, even if a build has replaced the file.
 pub(super) fn program() -> std::io::Result<PathBuf> {
     let program = std::env::current_exe()?;
     Ok(if program.exists() { program } else { PathBuf::from("/proc/self/exe") })
@@ -225,8 +225,8 @@ fn spawn(config: &Path, ready_file: &Path, log: &Path) -> anyhow::Result<Child> 
 
 /// Returns the sum of a number over the classes of one tenant, or of all tenants, in a broker's report.
 pub(super) fn class_sum(status: &Status, tenant: Option<&str>, count: fn(&ClassCounts) -> u64) -> u64 {
-    let tenants = status.tenants.iter().filter(|of| tenant.is_none_or(|id| of.tenant == id));
-    tenants.flat_map(|of| &of.classes).map(count).sum()
+    let tenants = status.tenants.iter().filter(|entry| tenant.is_none_or(|id| entry.tenant == id));
+    tenants.flat_map(|entry| &entry.classes).map(count).sum()
 }
 
 /// Returns the drops and their reasons for each tenant and class in a broker's report.

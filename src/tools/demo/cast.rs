@@ -95,7 +95,7 @@ impl DemoClient {
         self.publish(Publish { class: Some(class), ..Publish::new(subject, payload.to_owned()) }).await
     }
 
-    /// Publishes a message in the same way.
+    /// Publishes a message with an acknowledgement. Returns the number of targets, if the class reports it.
     pub(super) async fn publish(&self, publish: Publish) -> anyhow::Result<Option<u32>> {
         match self.client.publish_with(Publish { ack: true, ..publish }).await? {
             Published::Acknowledged { targets } => Ok(Some(targets)),
@@ -106,7 +106,7 @@ impl DemoClient {
     /// Publishes a payload until it finds a subscriber.
     pub(super) async fn send_until_known(&self, subject: &str, payload: &str) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
-        // The acknowledgement counts the targets, so it tells when the subscription is known.
+        // The acknowledgement counts the targets, so it shows when the subscription has reached this broker.
         while self.send(Class::Ctrl, subject, payload).await? != Some(1) {
             anyhow::ensure!(Instant::now() < deadline, "'{subject}' has no subscriber after {} s", TIMEOUT.as_secs());
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -132,7 +132,10 @@ impl DemoClient {
 
     /// Returns the number of a marker of the client's own tenant. Markers of other tenants are ordinary messages.
     fn number_of_mark(&self, message: &Message) -> Option<u64> {
-        let text = std::str::from_utf8(message.payload()).ok().filter(|_| message.subject() == MARK)?;
+        if message.subject() != MARK {
+            return None;
+        }
+        let text = std::str::from_utf8(message.payload()).ok()?;
         text.strip_prefix(self.agent.tenant)?.strip_prefix(' ')?.parse().ok()
     }
 }
@@ -147,7 +150,7 @@ pub(super) async fn next(subscription: &mut Subscription) -> anyhow::Result<Mess
 
 impl DemoClients {
     /// Connects all clients, alternating between TLS/TCP and QUIC. All except amos and the superuser subscribe to the
-    /// common names. Returns when every broker knows all subscriptions.
+    /// common subjects. Returns when all subscriptions have reached every broker.
     pub(super) async fn gather(brokers: &Brokers, fabric: &Fabric) -> anyhow::Result<Self> {
         let mut cast = Self { players: Vec::new(), numbers: AtomicU64::new(0) };
         for (agent, scheme) in AGENTS.into_iter().zip([Scheme::Tls, Scheme::Quic].into_iter().cycle()) {
@@ -180,8 +183,8 @@ impl DemoClients {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Waits until the broker of `from` knows all subscriptions of `to`. Changes of a tenant's interest arrive in
-    /// order, so it is sufficient to wait for a new subscription.
+    /// Waits until all subscriptions of `to` have reached the broker of `from`. Changes of a tenant's interest arrive
+    /// in order, so it is sufficient to wait for a new subscription.
     pub(super) async fn reach(&self, from: &DemoClient, to: &DemoClient) -> anyhow::Result<()> {
         let subject = format!("sync.{}", self.number());
         let last = to.client.subscribe(&subject, None).await?;

@@ -17,7 +17,7 @@ use super::{Context, Folder};
 /// Environment variable for the folder of contexts.
 const CONFIG_DIR: &str = "GLOCAL_CONFIG_DIR";
 
-/// Script that stops the brokers, waits for their end and removes a temporary folder. It stops a process only if its
+/// Script that stops the brokers, waits for them to exit and removes a temporary folder. It stops a process only if its
 /// command line contains this folder, because process ids are reused.
 const STOP: &str = r#"#!/bin/sh
 ours() { tr '\0' ' ' 2>/dev/null <"/proc/$1/cmdline" | grep -qF "$dir"; }

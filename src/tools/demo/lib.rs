@@ -26,12 +26,12 @@ mod story;
 mod streams;
 mod traffic;
 
-/// The program that runs the demo. Its binary must have the command `run`, which starts the brokers.
+/// The application that runs the demo. Its binary must have the command `run`, which starts the brokers.
 pub trait Host {
     /// Writes text to the user at once. The text is already safe for a terminal.
     ///
     /// # Errors
-    /// An error if the text cannot be written. It ends the demo.
+    /// An error if the text cannot be written. The error aborts the demo.
     fn print(&mut self, text: &str) -> anyhow::Result<()>;
 
     /// Returns true if the text may have colours.
@@ -112,8 +112,12 @@ pub async fn play(story: &mut Transcript, folder: &Folder, keep: bool) -> anyhow
         return story.finish(&[]);
     }
     let cast = DemoClients::gather(&brokers, &fabric).await;
-    let came = cast.as_ref().map(|cast| format!("{} connected, each to its own region's broker", cast.players.len()));
-    story.step("clients of tenantA, tenantB, tenantC and a superuser", &came.map_err(|e| anyhow::anyhow!("{e:#}")))?;
+    let connected =
+        cast.as_ref().map(|cast| format!("{} connected, each to its own region's broker", cast.players.len()));
+    story.step(
+        "clients of tenantA, tenantB, tenantC and a superuser",
+        &connected.map_err(|e| anyhow::anyhow!("{e:#}")),
+    )?;
     let Ok(cast) = cast else { return story.finish(&[]) };
     traffic::run(story, &brokers, &cast).await?;
     attacks::run(story, &brokers, &fabric, &cast).await?;
@@ -205,7 +209,7 @@ async fn books(
     cast: &DemoClients,
 ) -> anyhow::Result<Vec<(&'static str, u64)>> {
     let deadline = Instant::now() + TIMEOUT;
-    // The counters are read one after the other while the last messages may be under way, so they are read until they
+    // The counters are read one after the other while the last messages may be in transit, so they are read until they
     // agree.
     let (counted, traffic) = loop {
         let mut counted = Vec::new();

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use glocal_core::name::{Label, TenantId};
 use glocal_fabric::Plan;
 
-/// The broker in the middle.
+/// The global broker, which connects the two regions.
 pub(super) const GLOBAL: &str = "global/broker-g";
 /// The broker of region-a.
 pub(super) const REGION_A: &str = "region-a/broker-a";
@@ -155,7 +155,7 @@ impl Fabric {
         std::fs::read_to_string(&file).with_context(|| format!("cannot read '{}'", file.display()))
     }
 
-    /// Replaces a broker's configuration. A running broker never sees a part of it.
+    /// Replaces a broker's configuration atomically, so that a running broker never reads a partial file.
     pub(super) fn write_config(&self, node: &str, text: &str) -> anyhow::Result<()> {
         let file = self.config(node);
         let written = glocal_files::replace(&file, text.as_bytes(), glocal_files::PUBLIC);

@@ -27,7 +27,7 @@ use super::plan::Fabric;
 /// Result of an attempt.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The session was still open after the last answer.
+    /// The session was still open after the last response.
     Welcomed {
         /// Identity that the broker assigned.
         welcome: Box<Welcome>,
@@ -74,7 +74,7 @@ pub(super) fn frames(controls: &[Control]) -> anyhow::Result<BytesMut> {
     Ok(bytes)
 }
 
-/// Connects and sends `sent`. Reads until the broker closes or answers the `Ping` at the end of `sent`.
+/// Connects and sends `sent`. Reads until the broker closes or responds to the `Ping` at the end of `sent`.
 pub(super) async fn dial(
     fabric: &Fabric,
     scheme: Scheme,
@@ -99,11 +99,11 @@ pub(super) async fn dial(
 async fn tcp(config: rustls::ClientConfig, at: SocketAddr, sent: &[u8]) -> anyhow::Result<End> {
     let stream = TcpStream::connect(at).await?;
     let connected = TlsConnector::from(Arc::new(config)).connect(ServerName::from(at.ip()), stream).await;
-    let talked = match connected {
+    let outcome = match connected {
         Ok(stream) => converse(stream, sent).await,
         Err(error) => Err(error),
     };
-    Ok(talked.unwrap_or_else(|error| ended(&error)))
+    Ok(outcome.unwrap_or_else(|error| ended(&error)))
 }
 
 async fn quic(config: rustls::ClientConfig, at: SocketAddr, sent: &[u8]) -> anyhow::Result<End> {
@@ -114,13 +114,16 @@ async fn quic(config: rustls::ClientConfig, at: SocketAddr, sent: &[u8]) -> anyh
         Ok(connection) => connection,
         Err(error) => return Ok(ended_quic(&error)),
     };
-    let talked = match connection.open_bi().await {
+    let outcome = match connection.open_bi().await {
         Ok((send, receive)) => converse(tokio::io::join(receive, send), sent).await,
         Err(error) => return Ok(ended_quic(&error)),
     };
-    Ok(match talked {
-        // A stream does not say why it has ended. The connection may.
-        Ok(End::Closed(text)) => connection.close_reason().map_or(End::Closed(text), |e| ended_quic(&e)),
+    Ok(match outcome {
+        // A closed stream carries no reason, but the connection may have one.
+        Ok(End::Closed(text)) => match connection.close_reason() {
+            Some(reason) => ended_quic(&reason),
+            None => End::Closed(text),
+        },
         Ok(end) => end,
         Err(_) => ended_quic(&connection.closed().await),
     })
@@ -145,7 +148,7 @@ async fn converse(mut stream: impl AsyncRead + AsyncWrite + Unpin, sent: &[u8]) 
                 Control::BridgeError(e) => return Ok(End::Refused { code: e.code, text: e.text }),
                 Control::Goodbye(e) => return Ok(End::Refused { code: e.code, text: e.text }),
                 Control::Denied(body) => denied.push(body.code),
-                // The broker answers in order, so all refusals have arrived before the pong.
+                // The broker responds in order, so all refusals have arrived before the pong.
                 Control::Pong(_) => {
                     let welcome = welcome.ok_or_else(|| std::io::Error::other("a pong without a welcome"))?;
                     return Ok(End::Welcomed { welcome, denied });

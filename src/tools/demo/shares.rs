@@ -1,7 +1,7 @@
 //! Demo of weighted shares: two tenants send the same burst, and the second hop of their path is slow.
 //!
-//! The shares are only printed, because a machine that cannot fill the edge gets others. A step fails only if a message
-//! is lost, repeated or out of order.
+//! The shares are printed but not checked, because they differ on a machine that cannot saturate the edge. A step fails
+//! only if a message is lost, duplicated or out of order.
 
 use std::time::Instant;
 

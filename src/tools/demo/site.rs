@@ -1,5 +1,5 @@
-//! Demo of a network partition: a *site*, a tenant's further stream store, keeps storing without its link. The main
-//! store (*home*) catches up when the link is back.
+//! Demo of a network partition: a *site*, an additional stream store of a tenant, keeps storing without its link. The
+//! main store (*home*) catches up when the link is back.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use super::story::{Transcript, short};
 
 const STREAM: &str = "readings";
 const SUBJECT: &str = "readings.press";
-/// Number of messages during the cut.
+/// Number of messages published during the partition.
 const READINGS: u32 = 100;
 
 /// Runs all steps.
@@ -82,7 +82,7 @@ async fn read(home: &Streams) -> anyhow::Result<String> {
     Ok(format!("all {count}, each once and in order"))
 }
 
-/// Waits until the home's copy has this state, and its stream this number of messages.
+/// Waits until the home's replication has this state, and its stream has this number of messages.
 async fn await_copy(home: &Streams, state: &str, messages: u64) -> anyhow::Result<CopyInfo> {
     let deadline = Instant::now() + TIMEOUT * 2;
     loop {

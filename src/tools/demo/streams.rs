@@ -16,7 +16,9 @@ use super::story::{Transcript, short};
 const SUBJECT: &str = "invoices.new";
 const GOOD_JOB: &str = "print invoice 1001";
 const BAD_JOB: &str = "print invoice 1002";
+/// Number of deliveries after which a job becomes a dead letter.
 const DELIVERIES: u32 = 3;
+/// Lease of a job. It is short, so that the demo does not wait long for redeliveries.
 const LEASE: Duration = Duration::from_millis(100);
 
 /// Runs all steps.

@@ -68,7 +68,7 @@ async fn hello(cast: &DemoClients, from: Agent, to: Agent, class: Class) -> anyh
     let sent = Instant::now();
     let sending = cast.player(from)?.send(class, "demo.hello", &text);
     let receiving = cast.player(to)?.receive();
-    // The time is taken on arrival, so that it does not include the way of the acknowledgement.
+    // The time is taken on arrival, so that it excludes the acknowledgement's return trip.
     let timed = async { receiving.await.map(|message| (message, sent.elapsed())) };
     let (acknowledged, message) = tokio::join!(sending, timed);
     let acknowledged = acknowledged?;
@@ -126,8 +126,8 @@ async fn queue(cast: &DemoClients) -> anyhow::Result<String> {
     let amos = cast.player(AMOS)?;
     let alice = cast.player(ALICE)?;
     let anna = cast.player(ANNA)?;
-    // Only the nearest regions get jobs, and on a busy machine the two may not measure as equally near. So each has two
-    // members.
+    // Only the nearest regions get jobs, and on a busy machine the two may not measure as equally near. Each region
+    // therefore has two members.
     let mut members = Vec::new();
     for player in [alice, alice, anna, anna] {
         members.push(player.client.subscribe("jobs.*", Some("workers")).await?);

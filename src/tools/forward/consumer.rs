@@ -1,8 +1,8 @@
-//! Finds or creates the durable consumer that keeps the position of `glocal forward`. It never takes over a consumer
+//! Finds or creates the durable consumer that stores the position of `glocal forward`. It never takes over a consumer
 //! with another purpose without `--update`.
 //!
-//! A forward to a table also takes a consumer that is *declared*, as by the tenant's file, and leaves it as it is. So
-//! its client needs no right to make or change consumers.
+//! A forward to a table also accepts a *declared* consumer, which something else has created, such as the tenant file.
+//! The forward leaves it unchanged, so its client needs no permission to create or update consumers.
 
 use std::time::SystemTime;
 
@@ -22,18 +22,18 @@ use crate::queue::{ANSWER_WAIT, LEASE};
 use crate::route::{FabricTenant, Prefix};
 
 /// Description of a consumer whose forward has never opened its table. The URL may be wrong, so any forward may take
-/// it.
+/// the consumer over.
 const RESERVED: &str = "reserved for a forward that has not reached its database yet";
-/// Key in the metadata of a consumer for the schema of its table, as an identifier of SQL.
+/// Metadata key for the schema of the consumer's table, as an SQL identifier.
 const SCHEMA_KEY: &str = "forward_schema";
-/// Key in the metadata of a consumer for the sequence up to which a forward has counted the deleted messages. The
-/// number of the last delivery at that time follows it.
+/// Metadata key for the sequence up to which a forward has counted the deleted messages. The value is that sequence, a
+/// space, and the number of the last delivery at that time.
 const COUNTED_KEY: &str = "forward_counted";
 
 /// The tenant that receives the messages, or `None` for a table.
 pub(crate) type To<'t> = Option<&'t FabricTenant>;
 
-/// The consumer that the user has asked for.
+/// The consumer that the command line specifies.
 pub(crate) struct ConsumerSpec {
     pub(crate) stream: String,
     pub(crate) site: Option<String>,
@@ -43,19 +43,20 @@ pub(crate) struct ConsumerSpec {
     pub(crate) prefix: Option<Prefix>,
     /// Empty for the whole stream.
     pub(crate) filters: Vec<String>,
-    /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get a
-    /// part.
+    /// Description of the consumer. Forwards to different receivers must not share a consumer, because each would get
+    /// only part of the messages.
     pub(crate) purpose: String,
+    /// True if `--update` was given, and has not been applied yet.
     pub(crate) may_update: bool,
     /// Creation time of the stream in which the command has last used the consumer.
     pub(crate) used_in: Option<SystemTime>,
-    /// A filter that has the form of MQTT.
+    /// A filter that was given in MQTT syntax, probably by mistake.
     pub(crate) mistaken: Option<String>,
-    /// Schema of the table, once that is open.
+    /// Schema of the table, once the table is open.
     pub(crate) schema: Option<String>,
 }
 
-/// Earlier use of a consumer, which decides where a forward looks for its table.
+/// Earlier use of a consumer, which determines where a forward looks for its table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     /// True if a forward may have written a table for this consumer.
@@ -67,7 +68,7 @@ pub(crate) struct History {
 /// A consumer that is ready for use.
 pub(crate) struct Consumer {
     pub(crate) info: ConsumerInfo,
-    /// Its stream, a moment earlier.
+    /// The state of the consumer's stream, read just before `info`.
     pub(crate) stream: StreamInfo,
 }
 
@@ -86,7 +87,8 @@ impl Consumer {
         self.stream.json().get("config")?.get(key)?.as_u64().filter(|limit| *limit > 0)
     }
 
-    /// Returns false if gaps show nothing: other consumers make them, by finishing jobs that no limit could delete.
+    /// Returns true if gaps in the sequence indicate lost messages. They do not for a filtered consumer of a queue
+    /// without limits, because other consumers cause gaps by finishing their jobs.
     pub(crate) fn shows_losses(&self) -> bool {
         let has_limits = ["max_age", "max_msgs", "max_bytes"].iter().any(|key| self.limit(key).is_some());
         !self.is_filtered() || self.stream.config.retention == Retention::Limits || has_limits
@@ -106,14 +108,14 @@ impl Consumer {
     /// Returns the sequence up to which all messages are delivered or counted.
     fn position(&self) -> u64 {
         let (state, delivered) = (&self.stream.state, self.info.delivered);
-        // After a restore, the note can be ahead of the stream.
+        // After a restore, the recorded sequence can be ahead of the stream.
         let Some((counted, delivery)) = self.noted().filter(|(seq, _)| *seq <= state.last_seq) else {
-            // A forward of 0.7.0 has not noted where its consumer began.
+            // A forward of 0.7.0 did not record where its consumer began.
             let before_first = if delivered.consumer_seq == 0 { state.first_seq.saturating_sub(1) } else { 0 };
             return delivered.stream_seq.max(before_first);
         };
         let position = delivered.stream_seq.max(counted);
-        // A purge moves the consumer over the messages that it deletes. Only the number of deliveries shows that.
+        // A purge advances the consumer past the deleted messages. Only the number of deliveries reveals the skip.
         let may_be_purged = delivered.stream_seq < state.first_seq;
         match delivered.consumer_seq.checked_sub(delivery) {
             Some(later) if may_be_purged && (later == 0 || !self.is_filtered()) => {
@@ -123,13 +125,14 @@ impl Consumer {
         }
     }
 
+    /// Returns the sequence and the delivery number that are stored under [`COUNTED_KEY`].
     fn noted(&self) -> Option<(u64, u64)> {
         let (seq, delivery) = self.info.config.metadata.get(COUNTED_KEY)?.split_once(' ')?;
         seq.parse().ok().zip(delivery.parse().ok())
     }
 
-    /// Notes how far the losses are counted, so that the next run does not count them again. It does so if the note
-    /// fails.
+    /// Records the sequence up to which losses are counted, so that the next run does not count them again. A failure
+    /// is ignored; the next run then counts them twice.
     pub(crate) async fn note_counted(&self, streams: &Streams, seq: u64) {
         let note = (seq, self.info.delivered.consumer_seq);
         if self.noted() != Some(note) && !is_declared(&self.info.config) {
@@ -141,9 +144,9 @@ impl Consumer {
 
 /// Reason why the source delivers nothing.
 pub(crate) enum StallReason {
-    /// It may pass by itself, or by a change at the broker.
+    /// A transient error, which may clear by itself or after a change at the broker.
     Passing(StreamError),
-    /// Somebody has stopped the consumer on purpose.
+    /// The consumer was stopped on purpose.
     Held(Problem),
     /// The user must change the command.
     Lasting(Problem),
@@ -156,7 +159,7 @@ impl From<StreamError> for StallReason {
 }
 
 impl ConsumerSpec {
-    /// Returns the stream in words for the user.
+    /// Returns a description of the stream for messages to the user.
     pub(crate) fn title(&self) -> String {
         let site = self.site.as_ref().map(|site| format!(" at {site}")).unwrap_or_default();
         format!("stream {}{site}", self.stream)
@@ -174,7 +177,7 @@ impl ConsumerSpec {
     }
 
     /// Creates the consumer while the database cannot be opened, so that the store can report its backlog and its
-    /// losses. An existing one stays unchanged. Returns true if the consumer suits this forward.
+    /// losses. An existing consumer is not changed. Returns true if the consumer suits this forward.
     pub(crate) async fn reserve(&self, streams: &Streams) -> Result<bool, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         match streams.consumer_info(&self.stream, &self.name).await {
@@ -189,13 +192,13 @@ impl ConsumerSpec {
         }
     }
 
-    /// Finds, makes or updates the consumer.
+    /// Finds, creates or updates the consumer.
     pub(crate) async fn ensure(&mut self, streams: &Streams, to: To<'_>) -> Result<Consumer, StallReason> {
         let stream = streams.stream_info(&self.stream).await?;
         if to.is_some() {
             self.check_subjects(&stream).map_err(StallReason::Lasting)?;
         }
-        let answer = match streams.consumer_info(&self.stream, &self.name).await {
+        let response = match streams.consumer_info(&self.stream, &self.name).await {
             Ok(old) => match self.difference(&old.config, &stream, to) {
                 None => Ok(self.record_schema(streams, old).await),
                 Some(_) if self.may_update || old.config.description == RESERVED => {
@@ -215,7 +218,7 @@ impl ConsumerSpec {
             }
             Err(error) => Err(error),
         };
-        let info = answer.map_err(|error| self.trouble(error))?;
+        let info = response.map_err(|error| self.trouble(error))?;
         if !is_safe(&info.config, &stream, to) {
             let cause = format!("the consumer {} of {} could lose messages", self.name, self.title());
             return Err(StallReason::Lasting(Problem::new(cause, "give this forward its own with --consumer NAME")));
@@ -227,7 +230,7 @@ impl ConsumerSpec {
         Ok(Consumer { info, stream })
     }
 
-    /// Adds the table's schema to a consumer that lacks it. A client without that permission goes on without it.
+    /// Adds the table's schema to a consumer that lacks it. If the client lacks that permission, the forward continues.
     async fn record_schema(&self, streams: &Streams, old: ConsumerInfo) -> ConsumerInfo {
         let Some(schema) = &self.schema else { return old };
         if is_declared(&old.config) || old.config.metadata.get(SCHEMA_KEY) == Some(schema) {
@@ -237,7 +240,7 @@ impl ConsumerSpec {
         streams.update_consumer(&self.stream, &config).await.unwrap_or(old)
     }
 
-    /// Refuses a stream from which nothing could cross as the user expects.
+    /// Refuses a stream that has only system subjects, and a `--prefix` that matches none of its subjects.
     fn check_subjects(&self, stream: &StreamInfo) -> Result<(), Problem> {
         let subjects = &stream.config.subjects;
         if subjects.is_empty() {
@@ -247,30 +250,36 @@ impl ConsumerSpec {
             let cause = format!("{} has only names of the broker, which never cross", self.title());
             return Err(Problem::new(cause, "buckets, retained messages and advisories stay in their tenant"));
         }
-        // Sources and transforms bring other names.
+        // Sources and transforms can add subjects that the configuration does not list.
         let has_others =
             !stream.config.sources.is_empty() || stream.json().pointer("/config/subject_transform").is_some();
-        let is_unused = |prefix: &&Prefix| !subjects.iter().any(|subject| prefix.may_apply(subject));
-        match self.prefix.as_ref().filter(is_unused).filter(|_| !has_others && self.used_in.is_none()) {
-            Some(prefix) => Err(Problem::new(
+        if let Some(prefix) = &self.prefix
+            && !subjects.iter().any(|subject| prefix.may_apply(subject))
+            && !has_others
+            && self.used_in.is_none()
+        {
+            return Err(Problem::new(
                 format!("--prefix {prefix} changes no name of {}", self.title()),
                 format!("OLD must be the first tokens of a subject: {}", subjects.join(" ")),
-            )),
-            None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
-    /// Refuses to give a consumer a filter in the form of MQTT, unless the stream's own subjects have slashes.
+    /// Refuses a filter in MQTT syntax, unless the stream's subjects contain slashes too.
     fn check_filters(&self, stream: &StreamInfo) -> Result<(), StallReason> {
         let has_slashes = stream.config.subjects.iter().any(|subject| subject.contains('/'));
-        let Some(filter) = self.mistaken.as_ref().filter(|_| !has_slashes) else { return Ok(()) };
+        if has_slashes {
+            return Ok(());
+        }
+        let Some(filter) = &self.mistaken else { return Ok(()) };
         let hint = format!("nothing was changed; write --topic {}", shell_word(filter));
         Err(StallReason::Lasting(Problem::usage(format!("--filter '{filter}' has the form of MQTT"), hint)))
     }
 
     /// Refuses a new consumer that would send the receiver all messages once more.
     async fn check_new(&self, streams: &Streams, stream: &StreamInfo, to: To<'_>) -> Result<(), StallReason> {
-        // A table drops each repeat, however late it comes.
+        // A table drops every duplicate, however late it arrives.
         if to.is_none() {
             return Ok(());
         }
@@ -301,20 +310,26 @@ impl ConsumerSpec {
     /// Returns the settings of a forward, on top of `base`.
     fn config(&self, base: ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> ConsumerConfig {
         let limit = stream.json().pointer("/config/consumer_limits/max_ack_pending").and_then(Value::as_u64);
-        // Without a dead-letter subject, giving a message up would count as its acknowledgement. If no stream stores
+        // Without a dead-letter subject, giving up on a message would count as its acknowledgement. If no stream stores
         // this subject, the dead letter stays in its own stream.
-        let letters = base.dead_letter_subject().map_or_else(|| format!("{}-dead", self.stream), str::to_owned);
+        let letters = match base.dead_letter_subject() {
+            Some(subject) => subject.to_owned(),
+            None => format!("{}-dead", self.stream),
+        };
         let base = if needs_letters(stream, to) { base.dead_letter(letters) } else { base };
-        let root = to.and_then(|to| to.all_roots().last());
+        let root = match to.and_then(|to| to.all_roots().last()) {
+            Some(root) => hex(&root.0),
+            None => "none".to_owned(),
+        };
         let mut config = base
             .description(&self.purpose)
-            .metadata(ROOT_KEY, root.map_or_else(|| "none".to_owned(), |root| hex(&root.0)))
+            .metadata(ROOT_KEY, root)
             .filter_subjects(self.filters(stream))
             .ack_wait(LEASE)
             .backoff([])
             .headers_only(false)
             .max_ack_pending(limit.filter(|limit| *limit > 0).unwrap_or(ACK_PENDING_MAX.unsigned_abs()))
-            // A delivery need not wait for the disk, because a forgotten one is repeated with the same id.
+            // A delivery need not wait for the disk, because after a crash it is repeated with the same id.
             .metadata(SYNC_KEY, "acks");
         config.max_deliver = None;
         if let Some(schema) = &self.schema {
@@ -323,7 +338,8 @@ impl ConsumerSpec {
         config
     }
 
-    /// Returns the filters of the consumer. In a work queue they leave out the schedules, which a delivery would end.
+    /// Returns the consumer's filters. In a work queue they exclude the schedules, because a delivery would delete
+    /// them.
     fn filters(&self, stream: &StreamInfo) -> Vec<String> {
         let config = &stream.config;
         let schedules = format!("{}{SCHEDULES_SUFFIX}.>", self.stream);
@@ -334,7 +350,7 @@ impl ConsumerSpec {
         self.filters.clone()
     }
 
-    /// Says how an existing consumer differs from the wanted one.
+    /// Describes how an existing consumer differs from the specified one. Returns `None` if it is suitable.
     fn difference(&self, old: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> Option<String> {
         let mut wanted = self.filters(stream);
         let mut found: Vec<_> = old.filters().collect();
@@ -353,19 +369,21 @@ impl ConsumerSpec {
             Some(format!("reads {}", if found.is_empty() { "all subjects".to_owned() } else { found.join(" ") }))
         } else if is_taken_as_it_is && old.max_deliver.is_some() {
             Some("gives messages up; it needs unlimited deliveries".to_owned())
+        } else if !is_safe(old, stream, to) {
+            Some("its settings could lose messages".to_owned())
         } else {
-            (!is_safe(old, stream, to)).then(|| "its settings could lose messages".to_owned())
+            None
         }
     }
 
-    /// Returns the consumer's schema if this forward writes into another one. Each table would get a part of the
-    /// messages.
+    /// Returns the consumer's schema if this forward writes into a different one. Each table would then get only part
+    /// of the messages.
     fn other_schema<'c>(&self, old: &'c ConsumerConfig) -> Option<&'c String> {
-        let own = self.schema.as_ref()?;
-        old.metadata.get(SCHEMA_KEY).filter(|schema| *schema != own)
+        let current = self.schema.as_ref()?;
+        old.metadata.get(SCHEMA_KEY).filter(|schema| *schema != current)
     }
 
-    /// Tells the mistakes of the user from the refusals that may pass.
+    /// Classifies an error as a mistake of the user, with a hint, or as transient.
     fn trouble(&self, error: StreamError) -> StallReason {
         let hint = match error.kind() {
             Some(ErrorKind::FilterOutside) => {
@@ -389,23 +407,24 @@ pub(crate) fn streams_at(client: &Client, site: Option<&str>) -> Result<Streams,
     Ok(site.map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams))
 }
 
-/// Returns true if the store knows the consumer as that of a forward. Stores before 0.10.0 know none.
+/// Returns true if the store tracks the consumer as that of a forward. Stores before 0.10.0 track none.
 pub(crate) fn is_tracked(info: &ConsumerInfo) -> bool {
     info.json().get("glocal_forward").is_some()
 }
 
-/// Returns true for a consumer that no forward has made.
+/// Returns true for a consumer that no forward has created.
 fn is_declared(config: &ConsumerConfig) -> bool {
     config.description.is_empty() && !config.metadata.contains_key(ROOT_KEY)
 }
 
-/// Returns false if a message that is given up can be sent again without a dead letter: a log keeps it, and a table
-/// drops the repeats of its neighbours after a seek.
+/// Returns true if a message that is given up needs a dead letter. A forward from a log to a table needs none: the log
+/// keeps the message, and after a seek the table drops the duplicates of the other messages.
 fn needs_letters(stream: &StreamInfo, to: To<'_>) -> bool {
     to.is_some() || stream.config.retention != Retention::Limits
 }
 
-/// Returns true if a message stays whole in its stream until it is acknowledged, and is never given up unasked.
+/// Returns true if the configuration cannot lose messages: each is delivered in full, and stays until it is
+/// acknowledged or explicitly given up.
 fn is_safe(config: &ConsumerConfig, stream: &StreamInfo, to: To<'_>) -> bool {
     config.ack_policy == AckPolicy::Explicit
         && config.max_deliver.is_none()

@@ -1,9 +1,9 @@
 //! The writing side of a forward to PostgreSQL: inserts the queued messages in batches, and acknowledges each batch
 //! after its commit.
 //!
-//! One batch is in flight at a time, on another thread. Meanwhile this one acknowledges the previous batch, and the
-//! source pulls the next. So the batches grow with the load. If the table refuses a row, they are halved until that row
-//! is alone. [`crate::undecided`] then decides between the row and the database.
+//! One batch is in flight at a time, on a blocking thread. Meanwhile the writer acknowledges the previous batch, and
+//! the source pulls the next. Batches therefore grow with the load. If the table refuses a row, the batch is halved
+//! until that row is isolated. [`crate::undecided`] then decides whether the row or the database is at fault.
 
 mod failure;
 mod rows;
@@ -33,13 +33,13 @@ use crate::log::{Log, Notice, Side, shortened};
 use crate::queue::{HOLD, IDLE, Queue};
 use crate::undecided::Refused;
 
-/// Largest number of rows in one statement.
+/// Maximum number of rows in one statement.
 const BATCH_ROWS_MAX: usize = limits::CLIENT_IN_FLIGHT_DEFAULT;
-/// Time without an answer after which the user is told.
+/// Time without a response after which the user is warned.
 const SILENCE: Duration = Duration::from_secs(5);
 /// Lowest estimate for the duration of a retry. It limits the errors in the database's log to about 100 per second.
 const RETRY_COST_MIN: Duration = Duration::from_micros(2500);
-/// Distance into the future from which a row's time is wrong, so that no partition is expected for it.
+/// Maximum clock skew. A row that is further in the future has a wrong time, so no partition is expected for it.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
 
 /// The side of a forward that inserts.
@@ -51,26 +51,26 @@ pub(crate) struct Writer<'f> {
     log: &'f Log<'f>,
     notice: Notice<'f>,
     history: RefCell<History>,
-    /// Signal that `history` is known.
+    /// Signals that `history` has been set.
     begun: Notify,
-    /// Schema of the table, once that was ready. If it is missing later, a restore may be running, so it is not made
-    /// again.
+    /// Schema of the table, once the table has been opened. If the table is missing later, a restore may be running, so
+    /// it is not created again.
     schema: RefCell<Option<String>>,
     first_outcome: Notify,
     /// Latest time of a row that the table has accepted, in nanoseconds.
     newest_ns: Cell<u64>,
-    /// True if this process has made the table, until the consumer is known.
+    /// True if this process has created the table. [`Self::warn_of_earlier_rows`] resets it.
     is_new: Cell<bool>,
 }
 
-/// Insert of some messages of the queue.
+/// A running insert of one batch.
 struct Insert {
     rows: usize,
     outcome: JoinHandle<Result<Inserted, Failure>>,
 }
 
 impl<'f> Writer<'f> {
-    /// Checks the files of the connection, so that a wrong path ends the command.
+    /// Creates the writer. Checks the TLS and password files first, so that a wrong path fails the command at once.
     pub(crate) fn new(database: &Database, queue: &'f Queue, log: &'f Log<'f>) -> Result<Self, Problem> {
         if database.url.uses_tls() {
             (database.tls)().map_err(Problem::plain)?;
@@ -92,19 +92,19 @@ impl<'f> Writer<'f> {
         })
     }
 
-    /// Returns the receiver in words for the user. They are also part of the consumer's description, and so must not
-    /// change.
+    /// Returns a description of the receiver for the user. The text is also part of the consumer's description, and so
+    /// must not change.
     pub(crate) fn title(&self) -> String {
         format!("the database {}", self.place)
     }
 
-    /// Lets the writer look for its table.
+    /// Sets the consumer's history, and lets the writer start looking for its table.
     pub(crate) fn begin(&self, history: History) {
         self.history.replace(history);
         self.begun.notify_one();
     }
 
-    /// Returns the schema of the table, once that has been ready.
+    /// Returns the schema of the table, once the table has been opened.
     pub(crate) fn schema(&self) -> Option<String> {
         self.schema.borrow().clone()
     }
@@ -114,7 +114,7 @@ impl<'f> Writer<'f> {
         self.first_outcome.notified().await;
     }
 
-    /// Warns if a new table gets a consumer that is under way, such as that of another database.
+    /// Warns if a new table gets a consumer that has already delivered messages, for example to another database.
     pub(crate) fn warn_of_earlier_rows(&self, consumer: &Consumer) {
         let (info, first_seq) = (&consumer.info, consumer.stream.state.first_seq);
         if self.is_new.take() && info.delivered.consumer_seq > 0 {
@@ -126,6 +126,7 @@ impl<'f> Writer<'f> {
         }
     }
 
+    /// Opens the table and writes to it. After each failure, pauses and opens the table again.
     pub(crate) async fn run(&self) -> Infallible {
         self.begun.notified().await;
         let mut pauses = Pauses::default();
@@ -136,7 +137,7 @@ impl<'f> Writer<'f> {
                 Err(failure) => failure,
             };
             self.queue.set_window(0);
-            // An insert from before this failure says nothing about the database after it.
+            // An insert from before this failure is no evidence about the database's state after it.
             self.queue.undecided.take();
             self.waits(&failure);
             pauses.pause().await;
@@ -145,7 +146,7 @@ impl<'f> Writer<'f> {
 
     async fn open(&self) -> Result<Table, Failure> {
         let session = Arc::clone(&self.session);
-        // Attempts at several silent hosts take long, and only repeat what the user knows.
+        // Attempts at several unresponsive hosts take long. Do not warn about that if a failure is already reported.
         let tells_silence = !self.notice.is_waiting();
         if let Some(schema) = self.schema() {
             return self.answer(spawn_blocking(move || Table::reopen(session, schema)), tells_silence).await;
@@ -155,7 +156,7 @@ impl<'f> Writer<'f> {
         self.schema.replace(Some(table.schema.clone()));
         self.is_new.set(table.is_new);
         self.first_outcome.notify_one();
-        // Each later wait begins with a failed insert, so a successful open does not end it.
+        // Every later outage begins with a failed insert, so only the first successful open clears the warning.
         self.end_wait();
         for warning in &table.warnings {
             self.log.warn(warning);
@@ -195,7 +196,7 @@ impl<'f> Writer<'f> {
         }
     }
 
-    /// Waits for the source. A wait for the database ends if its messages do not return.
+    /// Waits for new messages. Clears a reported database failure if no message is redelivered within `IDLE`.
     async fn await_messages(&self) {
         if self.log.note().is_none() {
             return self.queue.added().await;
@@ -205,14 +206,17 @@ impl<'f> Writer<'f> {
         }
     }
 
-    /// Begins to insert the messages from a position of the queue on. Returns `None` if there are none.
+    /// Starts to insert the queue's messages from position `first`. Returns `None` if there are none.
     fn insert(&self, table: &Arc<Table>, first: usize, rows_max: usize) -> Option<Insert> {
-        let batch = Some(self.queue.batch(first, rows_max)).filter(|batch| !batch.is_empty())?;
+        let batch = self.queue.batch(first, rows_max);
+        if batch.is_empty() {
+            return None;
+        }
         let table = Arc::clone(table);
         Some(Insert { rows: batch.len(), outcome: spawn_blocking(move || table.insert(&batch)) })
     }
 
-    /// Waits for the database, and with `tells_silence` tells the user if that lasts.
+    /// Waits for a database operation. With `tells_silence`, warns the user if it takes longer than [`SILENCE`].
     async fn answer<T>(&self, mut work: JoinHandle<Result<T, Failure>>, tells_silence: bool) -> Result<T, Failure> {
         loop {
             match timeout(SILENCE, &mut work).await {
@@ -231,7 +235,8 @@ impl<'f> Writer<'f> {
         }
     }
 
-    /// Finishes the first messages of the queue.
+    /// Removes the first `rows` messages from the queue, and acknowledges them. Gives up on those whose rows were
+    /// discarded.
     async fn acknowledge(&self, rows: usize, Inserted { mut added, discarded, newest_ns }: Inserted) {
         self.queue.undecided.borrow_mut().record_write(added > 0, Instant::now());
         self.newest_ns.set(self.newest_ns.get().max(newest_ns));
@@ -248,7 +253,7 @@ impl<'f> Writer<'f> {
         self.end_wait();
     }
 
-    /// Sets the first message aside if it is at fault, and otherwise returns it to its stream.
+    /// Gives up on the first message if it is at fault, and otherwise returns it to its stream for a retry.
     async fn refuse_first(&self, failure: &Failure, cost: Duration) {
         let Some(entry) = self.queue.remove(0) else { return };
         let refused = Refused { sqlstate: failure.note.sqlstate, cost, ..entry.refused() };
@@ -266,12 +271,14 @@ impl<'f> Writer<'f> {
         entry.lease.retry(delay).await;
     }
 
-    /// Returns true if a row's time may be the present. Late rows that fit an older partition do not show it to be odd.
+    /// Returns true if a row's time may be the current time: it is later than all accepted rows, and not far in the
+    /// future. Accepted rows in older partitions then do not prove that the row is at fault.
     fn is_current(&self, time_ns: u64) -> bool {
         let time = SystemTime::UNIX_EPOCH + Duration::from_nanos(time_ns);
         time_ns > self.newest_ns.get() && time < SystemTime::now() + CLOCK_SKEW_MAX
     }
 
+    /// Reports that the database cannot be written.
     fn waits(&self, failure: &Failure) {
         if self.log.note().is_none() {
             self.first_outcome.notify_one();
@@ -280,6 +287,7 @@ impl<'f> Writer<'f> {
         self.notice.waits(&format!("{} cannot be written", self.title()), &failure.problem);
     }
 
+    /// Clears the reported failure, unless a refused row is still undecided.
     fn end_wait(&self) {
         if self.queue.undecided.borrow().is_empty() {
             self.log.set_note(None);

@@ -19,16 +19,17 @@ use crate::host::{Host, Problem};
 use crate::log::{Log, Notice, Side};
 use crate::route::FabricTenant;
 
-/// Size of the buffer of one pull. A pull asks for half of it, which must hold the largest message with its headers.
+/// Size of the buffer of one pull. A pull requests half of it, which must hold the largest message with its headers.
 const PULL_BUFFER_BYTES: usize = MAX_PAYLOAD_BYTES_CEILING as usize * 17 / 8;
-/// Silence after which the source's broker gets a ping. It answers each pull sooner.
+/// Idle time after which the source's broker is pinged. A healthy broker responds to each pull sooner.
 const SOURCE_SILENCE: Duration = Duration::from_secs(5);
 /// Interval at which a connection looks for a renewed certificate.
 const RENEWAL_CHECK: Duration = Duration::from_secs(30);
 /// Pauses between two attempts.
 const BACKOFF: Backoff<Duration> =
     Backoff { first: Duration::from_millis(CLIENT_REDIAL_MS_MIN), longest: Duration::from_secs(2) };
-/// Wait for room in the receiver's connection. The target has its own deadline, which knows the size of the messages.
+/// Effectively unlimited timeout for the receiver's connection. The target applies its own deadline, which depends on
+/// the size of the messages.
 pub(crate) const NO_DEADLINE: Duration = Duration::from_secs(24 * 3_600);
 
 /// A context with its connection.
@@ -74,7 +75,7 @@ impl<'l> End<'l> {
         self.place.borrow()
     }
 
-    /// Returns the end in words for the user.
+    /// Returns a description of this end for the user.
     pub(crate) fn title(&self) -> String {
         format!("tenant {} (context '{}')", self.place().tenant, self.context)
     }
@@ -85,12 +86,12 @@ impl<'l> End<'l> {
         Ok(())
     }
 
-    /// Returns the present connection, if there is one.
+    /// Returns the current connection, if there is one.
     pub(crate) fn connected(&self) -> Option<Client> {
         self.client.borrow().clone().filter(Client::is_connected)
     }
 
-    /// Returns the present connection, or waits for a new one.
+    /// Returns the current connection, or waits for a new one.
     pub(crate) async fn client(&self) -> Client {
         if let Some(client) = self.connected() {
             return client;
@@ -109,10 +110,11 @@ impl<'l> End<'l> {
         }
     }
 
-    /// Closes the connection when the broker has taken all that was sent.
+    /// Closes the connection once the broker has received all sent data, or after `patience`.
     pub(crate) async fn leave(&self, patience: Duration) {
         let Some(client) = self.client.take() else { return };
-        // A message whose acknowledgement is lost is sent again, and the receiver knows its id.
+        // A timeout is harmless: an unacknowledged message is sent again, and the receiver drops the duplicate by its
+        // id.
         let _ = tokio::time::timeout(patience, client.drain()).await;
     }
 
@@ -147,12 +149,12 @@ impl Pauses {
     }
 }
 
-/// Closes a connection once its certificate is replaced, so that the next one uses the new one. Otherwise the broker
-/// would warn of the old certificate for weeks.
+/// Closes a connection once its certificate is renewed, so that the next connection uses the new certificate. Otherwise
+/// the broker would warn about the old certificate for weeks.
 async fn close_after_renewal(client: Client, options: ConnectOptions, used: Option<Vec<u8>>) {
     while tokio::time::timeout(RENEWAL_CHECK, client.closed()).await.is_err() {
-        let present = certificate_of(&options);
-        if present.is_some() && present != used {
+        let current = certificate_of(&options);
+        if current.is_some() && current != used {
             client.close().await;
         }
     }

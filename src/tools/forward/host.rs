@@ -1,4 +1,4 @@
-//! The needs of a forward from the program that runs it: saved settings, advice, and a place for events.
+//! Callbacks that the application provides to a forward: saved settings, hints for errors, and the output of events.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -6,9 +6,9 @@ use std::pin::Pin;
 use glocal_client::{ConnectError, ConnectOptions, Denied, StreamError};
 use serde_json::Value;
 
-/// Services of the program that runs a forward.
+/// Callbacks of the application that runs a forward.
 pub trait Host {
-    /// Reads the saved settings of a connection (*context*). Each new connection asks again.
+    /// Reads the saved settings of a connection (*context*). It is called again for each new connection.
     ///
     /// # Errors
     /// The context is missing or damaged.
@@ -17,7 +17,7 @@ pub trait Host {
     /// Renews the certificate of a context for as long as the runtime lasts.
     fn keep_renewed(&self, options: ConnectOptions);
 
-    /// Explains why a context cannot connect. It may begin a repair, which a later attempt then finds.
+    /// Explains why a context cannot connect. It may also start a repair, from which a later attempt benefits.
     fn after_refusal<'h>(
         &'h self,
         context: &'h str,
@@ -25,24 +25,24 @@ pub trait Host {
         error: ConnectError,
     ) -> Pin<Box<dyn Future<Output = Problem> + 'h>>;
 
-    /// Returns the next step after an error of the source's store.
+    /// Returns a hint for an error of the source's store.
     fn advice_on_store(&self, error: &StreamError) -> Option<&'static str>;
 
-    /// Returns the next step after the refusal of a publish under a grant.
+    /// Returns a hint for a refused publish under a grant.
     fn advice_on_grant(&self, subject: &str, denied: &Denied) -> Option<String>;
 
-    /// Shows an event, either as its `line` of this `kind`, such as `warning`, or as JSON. Both can have text of the
-    /// receiver.
+    /// Shows an event, either as `line` with a `kind` such as `warning`, or as JSON. Both forms can contain untrusted
+    /// text from the receiver.
     fn tell(&self, kind: &str, line: &str, event: &Value);
 }
 
-/// Reason why a forward ends or waits, in words for its user.
+/// Reason why a forward fails or waits, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}")]
 pub struct Problem {
-    /// The cause, with all that has led to it.
+    /// The error message, followed by its causes.
     pub cause: String,
-    /// The next step.
+    /// Suggested next step for the user.
     pub hint: Option<String>,
     /// True if the options of the forward are wrong.
     pub is_usage: bool,
@@ -57,7 +57,7 @@ impl Problem {
         Self { is_usage: true, ..Self::new(cause, hint) }
     }
 
-    /// Returns a problem without a next step.
+    /// Returns a problem without a hint.
     pub(crate) fn plain(cause: impl Into<String>) -> Self {
         Self { cause: cause.into(), hint: None, is_usage: false }
     }

@@ -7,7 +7,7 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `host` | services of the program that runs the forward |
+//! | `host` | callbacks of the application that runs the forward |
 //! | `end` | one connection to a broker |
 //! | `consumer`, `source` | the durable consumer, and its pulls |
 //! | `repeats`, `losses` | ordering after an interruption, and the count of messages that the stream deleted unsent |
@@ -54,7 +54,7 @@ pub use self::route::{Prefix, filter};
 use self::source::{Destination, Source};
 use self::target::Target;
 
-/// Longest wait for open confirmations after a signal, and then for the broker to take the acknowledgements.
+/// Timeout for each step of a shutdown, such as waiting for pending confirmations, or flushing the acknowledgements.
 const FAREWELL: Duration = Duration::from_secs(2);
 
 /// Options of a forward.
@@ -68,9 +68,9 @@ pub struct Forward {
     pub site: Option<String>,
     /// Subjects to forward, as the user has written them. Without these and `topics`, it is the whole stream.
     pub filters: Vec<RawFilter>,
-    /// Further subjects, which come from filters of MQTT.
+    /// Further subjects to forward, converted from MQTT topic filters.
     pub topics: Vec<RawFilter>,
-    /// Place to which the messages go.
+    /// Destination of the messages.
     pub receiver: Receiver,
     /// Consumer that keeps the position. The default depends on the receiver.
     pub consumer: Option<String>,
@@ -80,7 +80,7 @@ pub struct Forward {
     pub until_empty: bool,
 }
 
-/// Place to which a forward brings its messages.
+/// Destination of a forward's messages.
 #[derive(Debug)]
 pub enum Receiver {
     /// The streams of a tenant.
@@ -89,7 +89,7 @@ pub enum Receiver {
         context: Option<String>,
         /// Tenant under whose request grant it publishes; its own by default.
         into: Option<TenantId>,
-        /// Change of the names.
+        /// Replacement of the subjects' prefix.
         prefix: Option<Prefix>,
     },
     /// The table of a database.
@@ -97,8 +97,8 @@ pub enum Receiver {
 }
 
 impl Forward {
-    /// Forwards until `stop` is ready, or with `until_empty` until no message is left. Returns false if that run was
-    /// stopped, or if a message may not have arrived in it.
+    /// Forwards until `stop` is ready, or with `until_empty` until no message is left. With `until_empty`, returns
+    /// false if the run was stopped early, or if a message may not have arrived.
     ///
     /// # Errors
     /// A context, a file of the database or the consumer cannot be used. After all other faults, the forward waits.
@@ -135,6 +135,7 @@ impl Forward {
             never = notes.run() => match never {},
             never = log.show_progress() => match never {},
         };
+        // Shut down gracefully: let the receiver confirm the queued messages, then withdraw the note and disconnect.
         tokio::select! {
             _ = tokio::time::timeout(FAREWELL, queue.emptied()) => {}
             never = &mut sending => match never {},

@@ -1,4 +1,4 @@
-//! Carries the limits of a message's life to the receiver of `glocal forward`: MQTT's expiry, and the time to live in a
+//! Carries a message's remaining lifetime to the receiver of `glocal forward`: MQTT's expiry, and the time to live in a
 //! stream. It does no I/O.
 
 use glocal_client::Headers;
@@ -7,7 +7,7 @@ use glocal_core::mqtt::{EXPIRY_HEADER, expiry};
 
 const TTL_HEADER: &str = "Nats-TTL";
 
-/// Limits of one message, in seconds from its storing.
+/// Lifetime limits of one message, in seconds since it was stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lifetime {
     expiry: Option<u64>,
@@ -29,11 +29,12 @@ impl Lifetime {
         [self.expiry, self.ttl].into_iter().flatten().any(|seconds| expiry::has_expired(seconds, age_ms))
     }
 
-    /// Adds what is left of each limit at this age.
+    /// Adds a header with the remaining time of each limit at the age `age_ms`.
     pub(crate) fn add_rest(self, headers: &mut Headers, age_ms: u64, with_ttl: bool) {
-        for (name, seconds) in [(EXPIRY_HEADER, self.expiry), (TTL_HEADER, self.ttl.filter(|_| with_ttl))] {
+        let ttl = if with_ttl { self.ttl } else { None };
+        for (name, seconds) in [(EXPIRY_HEADER, self.expiry), (TTL_HEADER, ttl)] {
             let Some(seconds) = seconds else { continue };
-            // A number is a valid value.
+            // This cannot fail, because a number is a valid header value.
             let _ = headers.add(name, &expiry::renewed_seconds(seconds, age_ms).max(1).to_string());
         }
     }

@@ -1,6 +1,6 @@
-//! Counts the messages of a forward, and words its events, as lines for people and as JSON.
+//! Counts the messages of a forward, and formats its events as text lines and as JSON.
 //!
-//! The receiver chooses the texts of its refusals. So their length and their number are limited here.
+//! The receiver controls the texts of its refusals, so this module limits their length and their rate.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -16,15 +16,15 @@ use tokio::time::Instant;
 use crate::host::{Host, Problem};
 use crate::losses::LossCounts;
 
-/// Interval of the line about a backlog.
+/// Interval between progress lines during a backlog.
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Rate limit for the causes that one notice prints: the average interval, and below it the burst, as a time.
+/// Rate limit of a notice: the average interval between two printed causes.
 const CAUSE_INTERVAL: Duration = Duration::from_secs(10);
+/// Burst allowance of that rate limit, expressed as a time.
 const CAUSE_BURST: Duration = Duration::from_secs(100);
-/// Upper bound of the headers that the first forward adds to a message, and of those of the receiver's broker, in
-/// bytes.
+/// Maximum size of the headers that the first forward and the receiver's broker add to a message, in bytes.
 const ADDED_BYTES: u64 = 256;
-/// Length at which a cause is cut, in characters.
+/// Length at which a cause is truncated, in characters.
 const CAUSE_CHARS: usize = 500;
 
 /// End of a forward that an event is about.
@@ -37,7 +37,7 @@ pub(crate) enum Side {
 /// Counters and output of the command.
 pub(crate) struct Log<'h> {
     pub(crate) host: &'h dyn Host,
-    /// True if the consumer has no subject for dead letters, so that a message which is given up stays in its log.
+    /// True if the consumer has no dead-letter subject. A message that is given up then stays in its log.
     lacks_letters: Cell<bool>,
     /// Reason for the current wait, for the store.
     note: Cell<Option<Note>>,
@@ -50,27 +50,28 @@ pub(crate) struct Log<'h> {
     dead: Cell<u64>,
     missed: Cell<u64>,
     maybe_missed: Cell<u64>,
-    /// Time from which a further loss gets a line of its own.
+    /// Earliest time at which the next loss is reported in a separate line.
     tells_loss_at: Cell<Option<Instant>>,
-    /// Size of the largest message that the stream can have, in bytes, until the user is warned of it or need not be.
+    /// Size of the largest message that the stream can hold, in bytes. It is cleared after the comparison with
+    /// `receiver_bytes`, so that the user is warned only once.
     largest_bytes: Cell<Option<u64>>,
     /// `max_payload` of the receiver.
     receiver_bytes: Cell<Option<u64>>,
     /// Number of messages that the consumer had yet to deliver at its last delivery.
     backlog: Cell<u64>,
-    /// Reasons for skips that the user was told.
+    /// Reasons for skips that were already reported.
     explained: RefCell<Vec<&'static str>>,
 }
 
-/// Tells the user once why something waits, and when it continues.
+/// Reports once why one side waits, and again when it continues.
 pub(crate) struct Notice<'l> {
     log: &'l Log<'l>,
     side: Side,
     /// Line for the end of the wait.
     relief: String,
-    /// Event that the user was last told, while the wait lasts.
+    /// Event that was last reported; `None` if no wait is reported.
     told: RefCell<Option<Value>>,
-    /// State of the rate limit. Each printed cause moves this time on by one interval.
+    /// State of the rate limit. Each printed cause advances this time by [`CAUSE_INTERVAL`].
     paid_at: Cell<Instant>,
 }
 
@@ -114,8 +115,8 @@ impl<'h> Log<'h> {
         self.note_changed.notified().await;
     }
 
-    /// Warns of filters that look like those of MQTT. They are valid, but match nothing that a device has published.
-    /// Returns the first.
+    /// Warns about filters in MQTT syntax. They are valid, but match nothing that a device has published. Returns the
+    /// first of these filters.
     pub(crate) fn warn_of_topics(&self, filters: &[RawFilter]) -> Option<String> {
         let is_topic = |text: &&str| (text.contains('/') && !text.contains('.')) || topic_warning(text).is_some();
         let topics: Vec<_> = filters.iter().map(RawFilter::as_str).filter(is_topic).collect();
@@ -126,10 +127,13 @@ impl<'h> Log<'h> {
         topics.first().map(|filter| (*filter).to_owned())
     }
 
-    /// Notes the size of the largest message of the source, or that which the receiver takes. Warns if the first would
-    /// not cross.
+    /// Records the maximum message size of the source or of the receiver. Once both are known, warns if the source's
+    /// largest message would exceed the receiver's limit.
     pub(crate) fn note_size_limit(&self, side: Side, bytes: u64) {
-        if side == Side::Source { &self.largest_bytes } else { &self.receiver_bytes }.set(Some(bytes));
+        match side {
+            Side::Source => self.largest_bytes.set(Some(bytes)),
+            Side::Receiver => self.receiver_bytes.set(Some(bytes)),
+        }
         let (Some(largest), Some(max_payload)) = (self.largest_bytes.get(), self.receiver_bytes.get()) else { return };
         self.largest_bytes.take();
         let safe = max_payload.saturating_sub(ADDED_BYTES);
@@ -150,7 +154,7 @@ impl<'h> Log<'h> {
         self.emit("warning", line, json!({ "event": "warning", "cause": line }));
     }
 
-    /// Counts messages that the stream has deleted before they crossed.
+    /// Counts messages that the stream deleted before they were forwarded.
     pub(crate) fn lost(&self, lost: LossCounts) {
         self.missed.set(self.missed.get() + lost.missed);
         self.maybe_missed.set(self.maybe_missed.get() + lost.maybe_missed);
@@ -177,7 +181,7 @@ impl<'h> Log<'h> {
         counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect()
     }
 
-    /// Tells that the consumer is ready. `stream` and `receiver` are in words for the user.
+    /// Reports that the consumer is ready. `stream` and `receiver` are descriptions for the user.
     pub(crate) fn started(&self, stream: &str, consumer: &str, receiver: &str, table: Option<&str>, backlog: u64) {
         self.backlog.set(backlog);
         let waiting = counted(backlog, "message");
@@ -203,7 +207,7 @@ impl<'h> Log<'h> {
         counter.set(counter.get() + 1);
     }
 
-    /// Counts a message that does not cross, and explains the first one of each kind.
+    /// Counts a message that is not forwarded, and reports the first one for each reason.
     pub(crate) fn skipped(&self, seq: u64, reason: &'static str) {
         self.skipped.set(self.skipped.get() + 1);
         if self.explained.borrow().contains(&reason) {
@@ -221,7 +225,7 @@ impl<'h> Log<'h> {
         self.emit("warning", &line, json!({ "event": "dead", "seq": seq, "reason": reason }));
     }
 
-    /// Shows the counters from time to time, while the command works off a backlog.
+    /// Shows the counters periodically, while the command processes a backlog.
     pub(crate) async fn show_progress(&self) -> Infallible {
         loop {
             let before = self.forwarded.get();
@@ -233,8 +237,8 @@ impl<'h> Log<'h> {
         }
     }
 
-    /// Tells the counters at the end. `unconfirmed` and `undecided` messages were delivered, and wait for the next
-    /// start.
+    /// Reports the final counters. The `unconfirmed` and `undecided` messages were delivered, and remain pending for
+    /// the next run.
     pub(crate) fn stopped(&self, unconfirmed: usize, undecided: usize) {
         self.undecided.set(undecided as u64);
         self.backlog.set(self.backlog.get() + (unconfirmed + undecided) as u64);
@@ -275,8 +279,8 @@ impl<'h> Log<'h> {
 }
 
 impl Notice<'_> {
-    /// Tells the cause of a wait, unless the user knows it. The caller repeats its attempt, so a cause that the rate
-    /// limit suppresses is printed later.
+    /// Reports the cause of a wait, unless it is already reported. The caller retries, so a cause that the rate limit
+    /// suppresses is printed later.
     pub(crate) fn waits(&self, about: &str, problem: &Problem) {
         let cause = shortened(&format!("{about}: {problem}"));
         let event = json!({ "event": "waiting", "side": self.side.name(), "cause": cause, "hint": problem.hint });
@@ -289,12 +293,12 @@ impl Notice<'_> {
         self.log.emit("waiting", &cause, event);
     }
 
-    /// Returns true if the user knows of a wait.
+    /// Returns true if a wait is currently reported.
     pub(crate) fn is_waiting(&self) -> bool {
         self.told.borrow().is_some()
     }
 
-    /// Tells that the wait is over, if the user knows of it.
+    /// Reports that the wait is over, if the wait was reported.
     pub(crate) fn ends(&self) {
         if self.told.take().is_some() {
             self.log.emit("note", &self.relief, json!({ "event": "continuing", "side": self.side.name() }));
@@ -316,7 +320,7 @@ fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Cuts a text that may contain the words of the receiver.
+/// Truncates a text that may contain the receiver's error message.
 pub(crate) fn shortened(text: &str) -> String {
     match text.char_indices().nth(CAUSE_CHARS).and_then(|(end, _)| text.get(..end)) {
         Some(beginning) => format!("{beginning}…"),

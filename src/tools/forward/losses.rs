@@ -1,20 +1,20 @@
 //! Counts the messages that their stream has deleted before `glocal forward` could send them. It does no I/O.
 //!
-//! Without filters, each sequence that the consumer passes over was a message for the receiver: it is *missed*. With
-//! filters, nobody can tell whether a deleted message has matched. Such sequences before the stream's first one are
-//! *maybe missed*.
+//! Without filters, each sequence that the consumer skips was a message for the receiver: it is *missed*. With filters,
+//! it is unknown whether a deleted message matched. Skipped sequences before the stream's first sequence are then
+//! counted as *maybe missed*.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Numbers of sequences whose messages have not crossed.
+/// Numbers of messages that were deleted before they were forwarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LossCounts {
     pub(crate) missed: u64,
     pub(crate) maybe_missed: u64,
 }
 
-/// State of a stream, and after it that of the forward's consumer.
+/// Snapshot of a stream's state, and of the state of the forward's consumer just afterwards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Survey {
     pub(crate) first_seq: u64,
@@ -32,10 +32,12 @@ pub(crate) struct Losses {
     is_filtered: bool,
     /// Highest sequence that is delivered or counted.
     position: u64,
+    /// Number of the last delivery.
     delivery: u64,
-    /// With filters: sequences that deliveries have passed over, until the stream's first sequence is known.
+    /// With filters: sequences that deliveries have skipped. They are counted once the stream's first sequence is
+    /// known.
     passed: Vec<Range<u64>>,
-    /// Sequences that this process has got and given up. The stream delivers them again, if it still has them.
+    /// Sequences that this process received and then dropped unsent. The stream redelivers them, if it still has them.
     abandoned: BTreeSet<u64>,
     lost: LossCounts,
 }
@@ -49,7 +51,7 @@ impl Losses {
         self.position
     }
 
-    /// Follows a consumer that was moved, as by a seek or a restore.
+    /// Resets the state if the consumer has moved backwards, for example by a seek or a restore.
     pub(crate) fn resume(&mut self, survey: &Survey) {
         if survey.delivery < self.delivery || survey.last_seq < self.position {
             *self = Self { lost: self.lost, ..Self::new(self.is_filtered) };
@@ -58,7 +60,7 @@ impl Losses {
 
     pub(crate) fn note_delivery(&mut self, seq: u64, delivery: u64) {
         self.abandoned.remove(&seq);
-        // Otherwise a second forward has got the messages in between.
+        // If delivery numbers were skipped, a second forward has received the messages in between.
         let is_next = delivery == self.delivery + 1;
         self.delivery = delivery;
         let gap = self.position + 1..seq;
@@ -83,13 +85,17 @@ impl Losses {
         self.lost.maybe_missed += deleted.sum::<u64>();
     }
 
-    /// Counts what no further delivery can bring.
+    /// Counts the sequences that the survey shows to be deleted, and that can no longer be delivered.
     pub(crate) fn note_survey(&mut self, survey: &Survey) {
         self.note_first_seq(survey.first_seq);
         let kept = self.abandoned.split_off(&survey.first_seq);
         let deleted = std::mem::replace(&mut self.abandoned, kept).len() as u64;
-        // A second forward may have sent these.
-        *if survey.delivery == self.delivery { &mut self.lost.missed } else { &mut self.lost.maybe_missed } += deleted;
+        if survey.delivery == self.delivery {
+            self.lost.missed += deleted;
+        } else {
+            // A second forward has had deliveries, and may have sent the deleted messages.
+            self.lost.maybe_missed += deleted;
+        }
         self.delivery = survey.delivery;
 
         let position = self.position.max(survey.position);

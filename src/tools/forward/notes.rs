@@ -1,4 +1,4 @@
-//! Tells the stream's store why the forward waits, so that `glocal status` can name the cause.
+//! Reports to the stream's store why the forward waits, so that `glocal status` can show the cause.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ const REPEAT: Duration = Duration::from_millis(NOTE_LIFE_MS / 4);
 /// Shortest interval between two notes.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Sender of the notes for one consumer. A lost note is no error: the store's alarms do not depend on it.
+/// Sender of the notes for one consumer. Losing a note is harmless, because the store's alarms do not depend on it.
 pub(crate) struct Notes<'f> {
     from: &'f End<'f>,
     log: &'f Log<'f>,
@@ -43,13 +43,16 @@ impl<'f> Notes<'f> {
         }
     }
 
-    /// Notes whether the store refuses to deliver. Returns true if that is news.
+    /// Records whether the store refuses to deliver. Returns true if the state has changed.
     pub(crate) fn set_unreadable(&self, is_unreadable: bool) -> bool {
         self.is_unreadable.replace(is_unreadable) != is_unreadable
     }
 
     fn note(&self) -> Option<Note> {
-        self.log.note().or_else(|| self.is_unreadable.get().then(|| Cause::Unreadable.into()))
+        match self.log.note() {
+            None if self.is_unreadable.get() => Some(Cause::Unreadable.into()),
+            note => note,
+        }
     }
 
     /// Sends each change, and repeats the note while the forward waits. A healthy forward sends nothing.
@@ -68,7 +71,8 @@ impl<'f> Notes<'f> {
         }
         let Some(client) = self.from.connected() else { return };
         let Ok(streams) = streams_at(&client, self.site.as_deref()) else { return };
-        // A note must not mark the consumer of a worker, and would count as a dropped message while the store is away.
+        // A note must not mark the consumer of a worker. It would also count as a dropped message while the store is
+        // unreachable.
         let info = streams.consumer_info(&self.stream, &self.consumer).await;
         if info.is_ok_and(|info| is_tracked(&info)) {
             self.send(&client).await;
@@ -81,7 +85,10 @@ impl<'f> Notes<'f> {
         let subject = streams.api_subject(&format!("CONSUMER.MSG.NEXT.{}.{}", self.stream, self.consumer));
         let mut publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, "") };
         let note = self.note();
-        let value = note.map_or_else(|| NO_NOTE.to_owned(), |note| note.to_string());
+        let value = match note {
+            Some(note) => note.to_string(),
+            None => NO_NOTE.to_owned(),
+        };
         // The value has only letters, digits and spaces, so adding it cannot fail.
         let _ = publish.headers.add(NOTE_HEADER, &value);
         if client.publish_with(publish).await.is_ok() {

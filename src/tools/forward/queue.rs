@@ -1,8 +1,9 @@
 //! The bounded queue of `glocal forward`: messages that were pulled (*leased*) from the source stream, and that the
 //! receiver has not confirmed. The source adds them, and the target removes them.
 //!
-//! The source pulls only while there is room, so memory does not grow with the backlog. It also stops while the oldest
-//! message is near the end of its lease. So a slow receiver causes no second delivery, and no lease must be prolonged.
+//! The source pulls only while the queue has capacity, so memory does not grow with the backlog. It also stops while
+//! the oldest message is near the end of its lease. A slow receiver therefore causes no redelivery, and no lease has to
+//! be extended.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -22,19 +23,20 @@ use crate::undecided::{Refused, Undecided};
 pub(crate) const LEASE: Duration = Duration::from_secs(5);
 /// Longest wait of a pull for its first message.
 pub(crate) const PULL_WAIT: Duration = Duration::from_secs(2);
-/// Age of the oldest message from which no pull begins. A pull that begins earlier ends within that message's lease.
+/// Age of the oldest message at which the source stops pulling. A pull that starts earlier completes within that
+/// message's lease.
 const PULL_AGE: Duration = Duration::from_secs(2);
-/// Longest wait for an answer of the source's store.
+/// Timeout for a response from the source's store.
 pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// Time for which messages stay in memory while the receiver takes none. Then they are read again, because their owner
-/// may have deleted them, or another running forward may have sent them.
+/// Time for which messages stay in memory while the receiver accepts none. They are then pulled again, because their
+/// owner may have deleted them, or another running forward may have sent them.
 pub(crate) const HOLD: Duration = Duration::from_secs(30);
-/// Time without any message after which a forward no longer waits for its receiver. Leased messages return sooner.
+/// Idle time after which a forward stops reporting a wait for its receiver. Leased messages are redelivered sooner.
 pub(crate) const IDLE: Duration = Duration::from_secs(15);
-/// Number of confirmed messages that are remembered: more than can have an acknowledgement on its way.
+/// Number of confirmed messages that are remembered. It exceeds the number of acknowledgements that can be in transit.
 const REMEMBERED: usize = 4 * CLIENT_IN_FLIGHT_DEFAULT;
 
-/// A delivery, with the connection that can answer it.
+/// A delivery, with the connection on which it is acknowledged.
 pub(crate) struct Lease {
     pub(crate) pulled: Pulled,
     pub(crate) stored_ns: u64,
@@ -63,8 +65,8 @@ pub(crate) struct Queue {
     /// True if queued messages were dropped unsent (a *gap*). The store delivers them again, and later ones must not
     /// overtake them.
     has_gap: Cell<bool>,
-    /// Times and sequences of the last confirmed messages. If the source has lost their acknowledgements, they need not
-    /// cross again.
+    /// Times and sequences of the last confirmed messages. If their acknowledgements are lost, their redeliveries need
+    /// not be forwarded again.
     confirmed: RefCell<BTreeSet<(u64, u64)>>,
     /// Sequences of the messages that were dropped unsent, until the source takes them.
     abandoned: RefCell<Vec<u64>>,
@@ -89,12 +91,12 @@ impl Lease {
         let subject = self.pulled.message.reply().unwrap_or_default();
         let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(subject, body) };
         if self.client.publish_with(publish).await.is_err() {
-            // Otherwise each further acknowledgement would wait as long. The source connects again.
+            // Close the connection, or each further acknowledgement would wait just as long. The source reconnects.
             self.client.close().await;
         }
     }
 
-    /// Makes the message a dead letter. After a failure it is delivered again, and has the same fault.
+    /// Makes the message a dead letter. If that fails, the message is redelivered and fails in the same way again.
     pub(crate) async fn give_up(&self, reason: &str, log: &Log<'_>) {
         let streams = self.client.streams(ANSWER_WAIT).patient();
         match streams.acknowledge(&self.pulled, Acknowledgement::Terminate(reason)).await {
@@ -110,7 +112,7 @@ impl Lease {
 }
 
 impl Entry {
-    /// Returns the message as one that was refused without a SQLSTATE.
+    /// Describes the message as a refusal without a SQLSTATE.
     pub(crate) fn refused(&self) -> Refused<'_> {
         let Pulled { message, seq, .. } = &self.lease.pulled;
         Refused { subject: message.subject(), seq: *seq, bytes: self.bytes, ..Refused::default() }
@@ -121,13 +123,13 @@ impl Entry {
     }
 }
 
-/// The side of the source.
+/// Methods for the source.
 impl Queue {
     pub(crate) fn take_abandoned(&self) -> Vec<u64> {
         self.abandoned.take()
     }
 
-    /// Waits for room, and returns the number of messages to pull. Returns `None` once after a gap.
+    /// Waits for capacity, and returns the number of messages to pull. Returns `None` once after a gap.
     pub(crate) async fn room(&self) -> Option<usize> {
         loop {
             if self.has_gap.take() {
@@ -135,10 +137,10 @@ impl Queue {
             }
             let window = self.window.get();
             // One window is in flight while the next one is pulled.
-            let room = (2 * window).saturating_sub(self.entries.borrow().len());
+            let free = (2 * window).saturating_sub(self.entries.borrow().len());
             let is_fresh = self.age().is_none_or(|age| age < PULL_AGE);
-            if room > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
-                return Some(room);
+            if free > window / 2 && self.bytes.get() < 2 * COPY_WINDOW_BYTES_MAX && is_fresh {
+                return Some(free);
             }
             self.freed.notified().await;
         }
@@ -159,19 +161,22 @@ impl Queue {
             return self.abandoned.borrow_mut().push(lease.pulled.seq);
         }
         let message = &lease.pulled.message;
-        let of_publish = |publish: &Publish| {
-            publish.subject.len() + publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
+        let envelope_bytes = match &publish {
+            Some(publish) => {
+                let header_bytes: usize = publish.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+                publish.subject.len() + header_bytes
+            }
+            None => message.subject().len() + message.header_block().len(),
         };
-        let envelope = publish.as_ref().map_or(message.subject().len() + message.header_block().len(), of_publish);
-        let bytes = envelope + message.payload().len();
+        let bytes = envelope_bytes + message.payload().len();
         self.bytes.set(self.bytes.get() + bytes);
         self.entries.borrow_mut().push_back(Entry { lease, publish, bytes, pulled_at: Instant::now() });
         self.added.notify_one();
     }
 
-    /// Returns true if a delivery repeats a message that the receiver has confirmed.
+    /// Returns true if a delivery is a redelivery of a message that the receiver has confirmed.
     pub(crate) fn is_confirmed(&self, lease: &Lease) -> bool {
-        // After 'glocal stream seek', a message has its first delivery again, and the user wants it to cross.
+        // After 'glocal stream seek', a message is a first delivery again, and the user wants it to be forwarded.
         lease.pulled.deliveries > 1 && self.confirmed.borrow().contains(&lease.key())
     }
 
@@ -192,13 +197,14 @@ impl Queue {
     }
 }
 
-/// The side of the target.
+/// Methods for the target.
 impl Queue {
     pub(crate) async fn added(&self) {
         self.added.notified().await;
     }
 
-    /// Returns the message at a position with the rest of its life, its size, and true if that has a time to live.
+    /// Returns the publish at `index` with its remaining lifetime in its headers, its size, and true if it carries a
+    /// time to live.
     pub(crate) fn publish_at(&self, index: usize, with_ttl: bool) -> Option<(Publish, usize, bool)> {
         let entries = self.entries.borrow();
         let entry = entries.get(index)?;
@@ -216,22 +222,19 @@ impl Queue {
             .unwrap_or_default()
     }
 
-    /// Returns up to `count` deliveries from a position on. The batch ends with the message that fills a window.
+    /// Returns up to `count` deliveries, starting at position `first`. The batch ends with the message that fills the
+    /// byte window.
     pub(crate) fn batch(&self, first: usize, count: usize) -> Vec<Pulled> {
+        let mut batch = Vec::new();
         let mut bytes = 0;
-        let has_capacity = |entry: &&Entry| {
-            let has_capacity = bytes < COPY_WINDOW_BYTES_MAX;
+        for entry in self.entries.borrow().iter().skip(first).take(count) {
+            if bytes >= COPY_WINDOW_BYTES_MAX {
+                break;
+            }
             bytes += entry.bytes;
-            has_capacity
-        };
-        let entries = self.entries.borrow();
-        entries
-            .iter()
-            .skip(first)
-            .take(count)
-            .take_while(has_capacity)
-            .map(|entry| entry.lease.pulled.clone())
-            .collect()
+            batch.push(entry.lease.pulled.clone());
+        }
+        batch
     }
 
     pub(crate) fn remove(&self, index: usize) -> Option<Entry> {
@@ -241,7 +244,8 @@ impl Queue {
         Some(entry)
     }
 
-    /// Inspects the message at a position together with the undecided ones. Returns false if either is missing.
+    /// Applies `test` to the undecided messages and the message at `index`. Returns false if there are no undecided
+    /// messages, or no message at `index`.
     pub(crate) fn test_undecided(&self, index: usize, test: impl FnOnce(&Undecided, Refused<'_>) -> bool) -> bool {
         let undecided = self.undecided.borrow();
         !undecided.is_empty() && self.entries.borrow().get(index).is_some_and(|entry| test(&undecided, entry.refused()))

@@ -9,7 +9,7 @@ use glocal_core::jetstream::forward::Cause;
 use crate::host::{Host, Problem};
 use crate::log::shortened;
 
-/// Refusals that no change of rules, grants or quotas ends.
+/// Refusals that no change of rules, grants or quotas can resolve.
 const FAULTS: [Deny; 4] =
     [Deny::PayloadTooLarge, Deny::HeadersTooLarge, Deny::MalformedName, Deny::CompositeDestination];
 
@@ -35,12 +35,15 @@ pub(crate) fn fault(error: &StreamError) -> Option<String> {
         _ if error.kind() == Some(ErrorKind::MessageTooLarge) => Some("max_payload, or its stream's max_msg_size"),
         _ => None,
     };
+    if !is_fault {
+        return None;
+    }
     let limit =
         limit.map(|key| format!(", because with the forward's headers it exceeds its {key}")).unwrap_or_default();
-    is_fault.then(|| shortened(&format!("the receiver cannot take it{limit}: {error}")))
+    Some(shortened(&format!("the receiver cannot take it{limit}: {error}")))
 }
 
-/// Returns the cause of a wait, with the next step. With [`Cause::Refused`], the receiver may store other subjects.
+/// Returns the cause of a wait, with a hint. With [`Cause::Refused`], the receiver may still store other subjects.
 pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &StreamError) -> (Cause, Problem) {
     let (cause, hint) = match error {
         StreamError::Request(RequestError::NoResponders(_)) => match client.take_cut_of_last_request() {
@@ -51,7 +54,7 @@ pub(crate) fn cause(host: &dyn Host, client: &Client, subject: &str, error: &Str
             None => ("no stream answers".to_owned(), NO_STREAM.to_owned()),
         },
         StreamError::Request(RequestError::Timeout) => ("no confirmation in time".to_owned(), NO_STREAM.to_owned()),
-        // The time until the next attempt is left out, because it would make each cause a new one.
+        // The retry delay is omitted, because it varies, and the same cause would be reported again each time.
         StreamError::Request(RequestError::Denied(denied)) => {
             (format!("{} ({})", denied.text, denied.code), after_denial(host, subject, denied))
         }

@@ -1,12 +1,13 @@
-//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must cross
-//! before new messages.
+//! Keeps the order of messages when `glocal forward` resumes after an interruption: redeliveries (*repeats*) must be
+//! forwarded before new messages.
 //!
-//! A kill, a lost connection or a crash of the store can leave messages that are *leased*, delivered and
-//! unacknowledged, but that no process holds. The store would give newer ones first. So the source waits until all
-//! leases are over: the store then repeats these messages, oldest first.
+//! A kill, a lost connection or a crash of the store can leave messages that are *leased* (delivered and
+//! unacknowledged), but that no process holds. The store would deliver newer messages first. The source therefore waits
+//! until all leases have expired. The store then redelivers these messages, oldest first.
 //!
-//! If the tenant's rate is used up, new messages still overtake the repeats. The source leaves those leased, and takes
-//! them in a further round. It pulls few at a time, so each round is shorter than the one before.
+//! If the tenant's rate limit is exhausted, new messages still overtake the redeliveries. The source leaves these new
+//! messages leased, and takes them in a further round. It pulls few at a time, so each round is shorter than the one
+//! before.
 
 use std::time::Duration;
 
@@ -15,25 +16,27 @@ use tokio::time::{Instant, sleep};
 
 use crate::queue::{LEASE, PULL_WAIT};
 
-/// Interval at which the source looks at a consumer whose leases it waits for.
+/// Interval at which the source polls a consumer while it waits for its leases to expire.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of pulls in a row without a repeat, after which the rest has expired, or another running forward has it.
+/// Number of consecutive pulls without a redelivery after which the source gives up. The remaining messages have
+/// expired, or another running forward has them.
 const VAIN_PULLS: u32 = 5;
 
-/// Messages that must be delivered again before any new one may cross.
+/// Messages that must be redelivered before any new message may be forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Repeats {
+    /// Number of outstanding redeliveries.
     owed: u64,
-    /// Highest sequence that was delivered before the break.
+    /// Highest sequence that was delivered before the interruption.
     frontier: u64,
-    /// Number of repeats since the last pause.
+    /// Number of redeliveries since the last pause.
     streak: u64,
     vain_pulls: u32,
-    /// True if the present pull has brought a repeat.
+    /// True if the current pull has returned a redelivery.
     has_progress: bool,
-    /// True if the present pull has brought a new message too early.
+    /// True if the current pull has returned a new message too early.
     is_paced: bool,
-    /// True if any pull has brought a new message too early.
+    /// True if any pull has returned a new message too early.
     was_overtaken: bool,
 }
 
@@ -41,22 +44,22 @@ pub(crate) struct Repeats {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Pull,
-    /// Wait, so that the tenant's rate limit allows further repeats.
+    /// Wait, so that the tenant's rate limit allows further redeliveries.
     Pause,
-    /// Messages that came too early are leased, so this round is over.
+    /// Start a new round, because the messages that arrived too early are now leased.
     Again {
-        /// True if some repeats have not come.
+        /// True if some redeliveries never arrived.
         was_in_vain: bool,
     },
 }
 
 impl Repeats {
-    /// Waits until the leases that a consumer has now are over. It keeps asking, because a restart of the store begins
-    /// them again.
+    /// Waits until a consumer's current leases have expired. It polls the consumer, because a restart of the store
+    /// restarts the leases.
     pub(crate) async fn await_leases(streams: &Streams, first: &ConsumerInfo) -> Result<Self, StreamError> {
         let lease = first.config.ack_wait.unwrap_or(LEASE) + POLL_INTERVAL;
         let mut leases_end = Instant::now() + lease;
-        // The broker may not know yet that the last connection has ended, and then still serves its pull.
+        // The broker may not have noticed yet that the last connection has closed, and then still serves its pull.
         let old_pull_ends = Instant::now() + PULL_WAIT + 2 * POLL_INTERVAL;
         let mut info = first.clone();
         loop {
@@ -80,13 +83,13 @@ impl Repeats {
         }
     }
 
-    /// Returns the size of the next pull, while repeats are owed.
+    /// Returns the size of the next pull, or `None` if no redeliveries are outstanding.
     pub(crate) fn batch(&self) -> Option<usize> {
         let batch = (self.streak / 4).max(1).min(self.owed);
         usize::try_from(batch).ok().filter(|batch| *batch > 0)
     }
 
-    /// Returns true if a delivered message is the next one to cross.
+    /// Records a delivery, and returns true if the message may be forwarded now.
     pub(crate) fn admits(&mut self, seq: u64) -> bool {
         if self.owed == 0 {
             return !self.was_overtaken;
@@ -102,6 +105,7 @@ impl Repeats {
         true
     }
 
+    /// Returns the next step after a pull has completed.
     pub(crate) fn after_pull(&mut self) -> Step {
         let has_progress = std::mem::take(&mut self.has_progress);
         let is_paced = std::mem::take(&mut self.is_paced);

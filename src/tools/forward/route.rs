@@ -2,8 +2,8 @@
 //! headers and id. It does no I/O.
 //!
 //! **Loops.** Each forward adds a *mark* to the header `Glocal-Forwarded`: a hash of the fabric, the tenant and the
-//! subject that the message leaves. A message never goes to a place and subject whose mark it has. The subject counts,
-//! too, so a reply that copies the headers of its request may go back.
+//! subject that the message leaves. A message is never forwarded to a tenant and subject whose mark it carries. The
+//! mark includes the subject, so a reply that copies the headers of its request may be forwarded back.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use glocal_pki::sha256;
 
 /// Header with the marks of a message. Commas separate the forwards, and `+` the marks of a fabric with several roots.
 const MARKS_HEADER: &str = "Glocal-Forwarded";
-/// Beginnings of the headers that stores, brokers and client libraries act on, or take for facts.
+/// Prefixes of the headers that stores, brokers and client libraries act on or trust. They are not forwarded.
 const RESERVED: [&str; 2] = ["Nats-", "Glocal-"];
 /// Reserved headers that only describe the payload. Publishers of MQTT set them.
 const DESCRIPTIVE: [&str; 3] = ["Glocal-Mqtt-Content-Type", "Glocal-Mqtt-Payload-Format", "Glocal-Mqtt-Correlation"];
@@ -39,14 +39,14 @@ pub(crate) struct FabricTenant {
     pub(crate) is_granted: bool,
 }
 
-/// Replacement of the first tokens of names. Each part is empty, or whole tokens.
+/// Replacement of the first tokens of subjects. Each part is empty, or consists of whole tokens.
 #[derive(Clone, Debug)]
 pub struct Prefix {
     old: String,
     new: String,
 }
 
-/// The user's choice of what crosses.
+/// The user's selection of messages to forward, and their renaming.
 pub(crate) struct Route {
     pub(crate) stream: String,
     /// Empty for the whole stream.
@@ -54,7 +54,7 @@ pub(crate) struct Route {
     pub(crate) prefix: Option<Prefix>,
 }
 
-/// A message as its stream has it.
+/// A message as it is stored in the source stream.
 pub(crate) struct Original<'m> {
     pub(crate) seq: u64,
     pub(crate) stored_ns: u64,
@@ -63,14 +63,14 @@ pub(crate) struct Original<'m> {
     pub(crate) payload: Bytes,
 }
 
-/// Reason why a message does not cross.
+/// Reason why a message is not forwarded.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Stays {
-    /// It is outside the filters, so somebody has changed the consumer.
+    /// The message is outside the filters, so the consumer must have been changed.
     Unwanted,
-    /// It is not meant for the receiver.
+    /// The message is not meant for the receiver.
     Skipped(&'static str),
-    /// It cannot be sent.
+    /// The message cannot be sent.
     Faulty(String),
 }
 
@@ -101,10 +101,10 @@ impl Route {
         // The time makes the id differ if the stream is deleted and created again. The hash hides how many messages the
         // stream has for others.
         let id = digest::<16>(format!("{} {} {seq} {stored_ns} {renamed}", from.tenant, self.stream).as_bytes());
-        let own = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
+        let added_headers = [("Nats-Msg-Id", id.as_str()), (MARKS_HEADER, marks.as_str())];
         let subject = if to.is_granted { format!("T.{}.bulk.{renamed}", to.tenant) } else { renamed };
         let mut publish = Publish::new(subject, payload);
-        for (name, value) in own.into_iter().chain(headers.iter().filter(|(name, _)| is_kept(name))) {
+        for (name, value) in added_headers.into_iter().chain(headers.iter().filter(|(name, _)| is_kept(name))) {
             publish.headers.add(name, value).map_err(|error| Stays::Faulty(error.to_string()))?;
         }
         Ok(publish)
@@ -131,7 +131,7 @@ impl FabricTenant {
         self.tenant == other.tenant && self.roots.iter().any(|root| other.roots.contains(root))
     }
 
-    /// Returns the keys of all roots that the fabric has had, as far as the context knows them. The newest is the last.
+    /// Returns the keys of all of the fabric's roots that the context has, including retired ones. The newest is last.
     pub(crate) fn all_roots(&self) -> impl Iterator<Item = &KeyId> {
         self.retired.iter().chain(&self.roots)
     }
@@ -149,7 +149,7 @@ impl Prefix {
     /// Parses `OLD=NEW`. A dot at the end of a part changes nothing.
     ///
     /// # Errors
-    /// The mistake, in words for the user.
+    /// A message for the user that describes the mistake.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (old, new) = text.split_once('=').ok_or("write OLD=NEW, such as orders=acme.orders")?;
         let [old, new] = [old, new].map(|part| part.strip_suffix('.').unwrap_or(part));
@@ -168,7 +168,7 @@ impl Prefix {
     /// Returns false if no name under this filter begins with the old tokens.
     pub(crate) fn may_apply(&self, filter: &str) -> bool {
         let Ok(filter) = RawFilter::parse(filter.as_bytes()) else { return true };
-        let overlaps = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|own| own.overlaps(&filter));
+        let overlaps = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|prefix| prefix.overlaps(&filter));
         self.old.is_empty() || [self.old.clone(), format!("{}.>", self.old)].iter().any(overlaps)
     }
 
@@ -192,7 +192,7 @@ impl fmt::Display for Prefix {
 /// Parses a filter of a forward.
 ///
 /// # Errors
-/// The mistake, in words for the user.
+/// A message for the user that describes the mistake.
 pub fn filter(text: &str) -> Result<RawFilter, String> {
     if is_special(text) {
         return Err(SPECIAL.to_owned());
@@ -207,25 +207,27 @@ fn check_name(text: &str) -> Result<(), String> {
 
 /// Returns the marks of a message after this forward.
 fn marks(earlier: Option<&str>, from: (&FabricTenant, &str), to: (&FabricTenant, &str)) -> Result<String, Stays> {
-    let own: Vec<String> = from.0.roots.iter().map(|root| from.0.mark(root, from.1)).collect();
-    if from.1 == to.1 && from.0.is_same(to.0) {
+    let (source, source_subject) = from;
+    let (receiver, receiver_subject) = to;
+    let added: Vec<String> = source.roots.iter().map(|root| source.mark(root, source_subject)).collect();
+    if source_subject == receiver_subject && source.is_same(receiver) {
         return Err(Stays::Skipped(LOOP));
     }
-    let Some(earlier) = earlier else { return Ok(own.join("+")) };
-    // The mark of the sending side is checked, too. It ends a loop in which a receiver changes the subjects itself.
-    let mut closing = to.0.all_marks(to.1).chain(from.0.all_marks(from.1));
-    if closing.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
+    let Some(earlier) = earlier else { return Ok(added.join("+")) };
+    // The source's mark is checked, too. This stops a loop in which a receiver changes the subjects itself.
+    let mut loop_marks = receiver.all_marks(receiver_subject).chain(source.all_marks(source_subject));
+    if loop_marks.any(|mark| earlier.split([',', '+']).any(|known| known == mark)) {
         return Err(Stays::Skipped(LOOP));
     }
     if earlier.split(',').count() >= COPY_PATH_MAX {
         return Err(Stays::Faulty(format!("it was forwarded {COPY_PATH_MAX} times, so prefixes may form a loop")));
     }
-    Ok(format!("{earlier},{}", own.join("+")))
+    Ok(format!("{earlier},{}", added.join("+")))
 }
 
-/// Returns true for a header of users. Some readers ignore the case of names, so this does, too.
+/// Returns true if a header is forwarded. Reserved prefixes match in any case, because some readers ignore case.
 fn is_kept(name: &str) -> bool {
-    let begins_with = |start: &&str| name.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+    let begins_with = |start: &&str| name.get(..start.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(start));
     !RESERVED.iter().any(begins_with) || DESCRIPTIVE.contains(&name)
 }
 

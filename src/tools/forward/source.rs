@@ -21,20 +21,20 @@ use crate::route::{FabricTenant, Original, Route, Stays};
 
 /// Wait of a pull with `--until-empty`.
 const LAST_WAIT: Duration = Duration::from_millis(25);
-/// Pause in which a tenant's rate allows further repeats: its default burst.
+/// Pause after which a tenant's rate limit allows further redeliveries. It equals the default burst.
 const RATE_PAUSE: Duration = Duration::from_secs(1);
 /// Longest time without progress in a pull. Pings and the broker find a dead link or store sooner.
 const PULL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time for the messages of a pull from which the next one is smaller, so that no lease ends on a slow link.
+/// Transfer time of a pull above which the next pull is smaller, so that no lease expires on a slow link.
 const SLOW_PULL: Duration = Duration::from_secs(1);
-/// Size of the smallest pull. The broker would repeat a pull of one message in silence, and so hide a lost delivery.
+/// Minimum size of a pull. The broker would silently retry a pull of one message, and so hide a lost delivery.
 const SMALL_PULL: usize = 2;
 /// Interval at which a forward looks for deleted messages, and reads the clock of the store.
 const SURVEY: Duration = Duration::from_secs(10);
 
 const EXPIRED: &str = "its expiry or its time to live is over";
 
-/// The other side of a forward.
+/// The receiving side of a forward.
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'f> {
     Tenant(&'f End<'f>),
@@ -52,27 +52,27 @@ pub(crate) struct Source<'f> {
     log: &'f Log<'f>,
     notice: Notice<'f>,
     pauses: Pauses,
-    /// Creation time of the consumer that the user was last told of.
+    /// Creation time of the consumer that was last announced to the user.
     announced: Option<SystemTime>,
-    /// True if the last run has waited for repeats in vain. The next run then does not wait for them: two forwards on
-    /// one consumer could otherwise wait for each other's repeats without end.
+    /// True if the last run waited for redeliveries that never arrived. The next run then does not wait for them: two
+    /// forwards on one consumer could otherwise wait for each other's redeliveries forever.
     skips_repeats: bool,
     losses: Losses,
-    /// True if losses were counted since the consumer's last note.
+    /// True if losses were counted since the position was last recorded in the consumer's metadata.
     has_unnoted: bool,
 }
 
-/// Use of the consumer between two breaks.
+/// State of one uninterrupted use of the consumer.
 struct Run {
     client: Client,
     streams: Streams,
     events: broadcast::Receiver<Event>,
     is_of_queue: bool,
-    /// Largest number of messages in the next pull.
+    /// Maximum number of messages in the next pull.
     batch: usize,
     repeats: Repeats,
     shows_losses: bool,
-    /// Time of the last survey, and that of the store's clock then.
+    /// Time of the last survey, by the local clock and by the store's clock.
     surveyed: (Instant, SystemTime),
 }
 
@@ -80,6 +80,7 @@ struct Run {
 enum StopReason {
     /// Some delivered messages were not sent.
     Gap,
+    /// No message is left to forward.
     Empty,
 }
 
@@ -141,7 +142,7 @@ impl<'f> Source<'f> {
                 Ok(StopReason::Empty) => return Ok(()),
                 Ok(StopReason::Gap) => {}
                 Err(StallReason::Lasting(error)) => return Err(error),
-                // The next attempt to connect tells why a connection has ended.
+                // The next attempt to connect reports why the connection was closed.
                 Err(StallReason::Passing(_)) if !client.is_connected() => {}
                 Err(StallReason::Passing(error)) => {
                     if self.notes.set_unreadable(is_refusal(&error)) {
@@ -206,7 +207,7 @@ impl<'f> Source<'f> {
         })
     }
 
-    /// Waits until the table has been open once, and returns its name.
+    /// Waits until the table has been opened once, and returns its name.
     async fn await_table(
         &mut self,
         writer: &Writer<'_>,
@@ -229,7 +230,7 @@ impl<'f> Source<'f> {
         }
     }
 
-    /// Reads the state of the stream and the consumer, and counts what the stream has deleted.
+    /// Reads the state of the stream and the consumer, and counts the messages that the stream has deleted.
     async fn survey(&mut self, run: &mut Run) -> Result<Consumer, StreamError> {
         let stream = run.streams.stream_info(&self.wanted.stream).await?;
         let info = run.streams.consumer_info(&self.wanted.stream, &self.wanted.name).await?;
@@ -238,7 +239,7 @@ impl<'f> Source<'f> {
         Ok(consumer)
     }
 
-    /// Returns the present time by both clocks.
+    /// Counts and reports the losses. Returns the current time by the local clock and by the store's clock.
     fn count_losses(&mut self, consumer: &Consumer) -> (Instant, SystemTime) {
         self.losses.note_abandoned(self.queue.take_abandoned());
         self.losses.note_survey(&consumer.survey());
@@ -254,6 +255,7 @@ impl<'f> Source<'f> {
         }
     }
 
+    /// Pulls messages into the queue until the run is interrupted, or with `until_empty` until none is left.
     async fn attempt(&mut self, client: &Client, until_empty: bool) -> Result<StopReason, StallReason> {
         let mut run = self.begin(client).await?;
         loop {
@@ -297,7 +299,10 @@ impl<'f> Source<'f> {
     /// Makes one pull, and returns the number of its messages. Returns `None` if the consumer has changed.
     async fn pull(&mut self, run: &mut Run, room: usize, wait: Duration) -> Result<Option<usize>, StreamError> {
         let batch = room.min(run.batch).max(SMALL_PULL);
-        let batch = run.repeats.batch().map_or(batch, |owed| owed.min(batch));
+        let batch = match run.repeats.batch() {
+            Some(owed) => owed.min(batch),
+            None => batch,
+        };
         let streams = run.streams.with_timeout(PULL_TIMEOUT);
         let mut pull = streams.pull(&self.wanted.stream, &self.wanted.name, batch, wait).await?;
         let mut count = 0;
@@ -326,7 +331,7 @@ impl<'f> Source<'f> {
         Ok(Some(count))
     }
 
-    /// Queues a message, or answers one that does not cross. Returns false if the consumer should not have delivered
+    /// Queues a message, or settles one that is not forwarded. Returns false if the consumer should not have delivered
     /// it.
     async fn take(&self, run: &Run, pulled: Pulled) -> Result<bool, StreamError> {
         let stored_ns = pulled.stored_ns().ok_or(StreamError::Malformed)?;
@@ -355,7 +360,7 @@ impl<'f> Source<'f> {
         Ok(true)
     }
 
-    /// Works as [`Self::take`] for a table, which records every message, also an expired one.
+    /// Does the same as [`Self::take`] for a table, which records every message, even an expired one.
     async fn take_as_it_is(&self, run: &Run, pulled: Pulled, stored_ns: u64) -> bool {
         let lease = Lease { pulled, stored_ns, client: run.client.clone(), life: Lifetime::default(), age_ms: 0 };
         if !self.route.wants(lease.pulled.message.subject()) {
@@ -366,7 +371,7 @@ impl<'f> Source<'f> {
     }
 
     /// Handles a message outside the filters. A redelivery dates from before a change of the filters, and is skipped.
-    /// Returns false for a first delivery, which means that somebody has changed the consumer.
+    /// Returns false for a first delivery, which means that the consumer has been changed.
     async fn pass_unwanted(&self, run: &Run, lease: &Lease) -> bool {
         let is_earlier = lease.pulled.deliveries > 1;
         if is_earlier {
@@ -376,7 +381,7 @@ impl<'f> Source<'f> {
     }
 
     async fn skip(&self, run: &Run, lease: &Lease, reason: &'static str) {
-        // An acknowledgement would delete a job that nobody has done.
+        // In a work queue, an acknowledgement would delete a job that was never processed.
         if run.is_of_queue {
             return lease.give_up(reason, self.log).await;
         }
@@ -384,7 +389,7 @@ impl<'f> Source<'f> {
         lease.finish().await;
     }
 
-    /// Returns true if the consumer has finished all its messages, except refused ones that nothing can decide.
+    /// Returns true if the consumer has finished all its messages, except refused ones that can no longer be decided.
     async fn is_done(&mut self, run: &mut Run) -> Result<bool, StreamError> {
         if !self.queue.is_empty() || self.queue.undecided.borrow().can_decide() {
             return Ok(false);
@@ -399,7 +404,7 @@ impl<'f> Source<'f> {
 }
 
 impl Run {
-    /// Returns the age of a message by the clock of its store. This machine's may be wrong.
+    /// Returns the age of a message by the clock of its store, because the local clock may be wrong.
     fn age_ms(&self, stored_ns: u64) -> u64 {
         let (surveyed_at, at_store) = self.surveyed;
         let stored = SystemTime::UNIX_EPOCH + Duration::from_nanos(stored_ns);
@@ -407,7 +412,8 @@ impl Run {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the broker's refusal of an acknowledgement. Nothing waits for their answers.
+    /// Fails if the broker has refused an acknowledgement. Acknowledgements are not awaited, so a refusal arrives as an
+    /// event.
     fn check_acknowledgements(&mut self) -> Result<(), StreamError> {
         loop {
             match self.events.try_recv() {
@@ -424,11 +430,13 @@ fn is_refusal(error: &StreamError) -> bool {
     matches!(error, StreamError::Request(RequestError::Denied(_)) | StreamError::Status { code: 403, .. })
 }
 
-/// Returns the cause of a wait, with the next step.
+/// Returns the cause of a wait, with a hint.
 fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
     if error.is_outage() {
-        let cause =
-            client.take_cut_of_last_request().map_or_else(|| "its store does not answer".to_owned(), |cut| cut.cause());
+        let cause = match client.take_cut_of_last_request() {
+            Some(outage) => outage.cause(),
+            None => "its store does not answer".to_owned(),
+        };
         return Problem::new(
             cause,
             "its home or site must be up; at a broker, 'glocal edges' shows the edges that are down",
@@ -436,11 +444,13 @@ fn cause(host: &dyn Host, client: &Client, error: StreamError) -> Problem {
     }
     let hint = host.advice_on_store(&error).map(str::to_owned);
     let problem = match error {
-        // The subject of an acknowledgement would make each cause a new one.
+        // Each acknowledgement has a unique subject. Truncate it, so that the same cause is reported only once.
         StreamError::Request(RequestError::Denied(denied)) => {
-            let is_acknowledgement = denied.subject.starts_with(ACK_PREFIX);
-            let start = || denied.subject.split('.').take(4).collect::<Vec<_>>().join(".") + "…";
-            let request = if is_acknowledgement { start() } else { denied.subject.clone() };
+            let request = if denied.subject.starts_with(ACK_PREFIX) {
+                denied.subject.split('.').take(4).collect::<Vec<_>>().join(".") + "…"
+            } else {
+                denied.subject.clone()
+            };
             Problem::plain(format!("'{request}' is refused: {} ({})", denied.text, denied.code))
         }
         error => Problem::of(&error),

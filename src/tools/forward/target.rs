@@ -1,9 +1,9 @@
 //! The writing side of a forward to a tenant: publishes the queued messages at the receiver, many at a time, and
 //! acknowledges each confirmed one at the source.
 //!
-//! After a failure it begins again with the first unconfirmed message alone. The window grows by one with each
-//! confirmation, as in the slow start of TCP. So a receiver that refuses gets one message for each attempt, and a slow
-//! link gets little at first.
+//! After a failure, the target restarts with only the first unconfirmed message. The window grows by one with each
+//! confirmation, as in TCP's slow start. A receiver that refuses messages therefore gets one for each attempt, and a
+//! slow link is not flooded.
 
 mod bypass;
 
@@ -22,13 +22,13 @@ use crate::log::{Log, Notice, Side};
 use crate::queue::{HOLD, IDLE, LEASE, Queue};
 use crate::refusal;
 
-/// Longest time without any answer, besides that for the size of the first message.
+/// Timeout for a response, excluding the transfer time of the message. See [`time_for`].
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// Slowest link on which a large message gets its confirmation in time if the broker reports no progress, in bytes per
 /// second.
 const SLOW_LINK: usize = 16 * 1024;
-/// Delay of a confirmation, beyond two round trips, from which nothing more is sent. A store that has crashed with some
-/// messages must not get later ones after its restart.
+/// Delay of a confirmation, beyond two round trips, at which the target stops sending. A store that has lost messages
+/// in a crash must not get later ones after its restart.
 const LATE: Duration = Duration::from_millis(200);
 
 /// The side of a forward that publishes.
@@ -39,16 +39,16 @@ pub(crate) struct Target<'f> {
     notice: Notice<'f>,
     pauses: Pauses,
     bypass: Bypass<'f>,
-    /// True if the receiver's stream takes a time to live; `None` until it has answered such a message.
+    /// True if the receiver's stream accepts a time to live; `None` until it has responded to a message with one.
     takes_ttl: Option<bool>,
 }
 
-/// Publishes of the first messages of the queue, in their order.
+/// The publishes in flight. They correspond to the first messages of the queue, in order.
 struct Flight {
     streams: Streams,
     sent: VecDeque<Sent>,
     bytes: usize,
-    /// Shortest time in which an answer has come.
+    /// Shortest response time so far.
     round_trip: Option<Duration>,
     answered_at: Instant,
 }
@@ -58,11 +58,11 @@ struct Sent {
     storing: Result<Storing, StreamError>,
     bytes: usize,
     at: Instant,
-    /// True for the first message with a time to live. Nothing follows it before its answer, so a refusal changes no
-    /// order.
+    /// True for the first message with a time to live. Nothing is sent until its response arrives, so a refusal cannot
+    /// reorder messages.
     is_probe: bool,
-    /// True if its subject has undecided messages. It is alone in flight, because its response decides about the next
-    /// one.
+    /// True if the subject has undecided messages. The message is then alone in flight, because its response determines
+    /// how the next one is handled.
     is_alone: bool,
 }
 
@@ -89,6 +89,7 @@ impl<'f> Target<'f> {
         }
     }
 
+    /// Connects to the receiver. Meanwhile drops messages that have waited too long, and reports a lasting outage.
     async fn connect(&self) -> Client {
         let began = Instant::now();
         let abandon = async {
@@ -107,8 +108,8 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Sends messages until one fails, or the connection ends. The failed message is the first of the queue, and not in
-    /// flight.
+    /// Sends messages until one fails, or the connection closes. The failed message is then the first of the queue, and
+    /// no longer in flight.
     async fn send_all(&mut self, client: &Client, flight: &mut Flight) -> StreamError {
         loop {
             if flight.sent.is_empty() {
@@ -161,7 +162,7 @@ impl<'f> Target<'f> {
             return false;
         }
         if !client.is_connected() {
-            // The next attempt to connect tells why the connection has ended.
+            // The next attempt to connect reports why the connection was closed.
             self.bypass.record_outage();
             return false;
         }
@@ -186,8 +187,8 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Takes the answers to the messages behind a failed one. Those that are stored must not be sent again after the
-    /// duplicate window.
+    /// Collects the responses to the messages after a failed one. Messages that were stored must be acknowledged now,
+    /// because a retry after the duplicate window would store them twice.
     async fn collect(&mut self, flight: Flight) {
         let deadline = Instant::now() + flight.patience();
         let mut index = 1;
@@ -199,11 +200,14 @@ impl<'f> Target<'f> {
         }
     }
 
-    /// Finishes a message of the queue, or returns the error for which it must wait.
+    /// Acknowledges or gives up the message at `index`. Returns the error if the message must stay for a retry.
     async fn settle(&mut self, index: usize, answer: Result<Stored, StreamError>) -> Result<(), StreamError> {
         let outcome = match answer {
             Ok(stored) => Ok(stored),
-            Err(error) => Err(refusal::fault(&error).ok_or(error)?),
+            Err(error) => match refusal::fault(&error) {
+                Some(fault) => Err(fault),
+                None => return Err(error),
+            },
         };
         let Some(entry) = self.queue.remove(index) else { return Ok(()) };
         let was_undecided = self.queue.decide(&entry.lease);
@@ -266,7 +270,7 @@ impl Flight {
         self.sent.front().map(|first| (first.at.max(self.answered_at), time_for(first.bytes)))
     }
 
-    /// Waits for the answer to the first message, and for ever if there is none.
+    /// Waits for the response to the first message. Never completes if no message is in flight.
     async fn first_answer(&mut self) -> Result<Stored, StreamError> {
         match self.sent.front_mut() {
             Some(first) => first.answer().await,
@@ -291,7 +295,7 @@ impl Sent {
     }
 }
 
-/// Returns the time in which the receiver must take so many bytes, and answer.
+/// Returns the time in which the receiver must receive `bytes` bytes, and respond.
 fn time_for(bytes: usize) -> Duration {
     ANSWER_WAIT + Duration::from_secs((bytes / SLOW_LINK) as u64)
 }

@@ -1,8 +1,8 @@
 //! Decides whether a refusal is the fault of a message or of its receiver. It does no I/O.
 //!
-//! An error code cannot tell: PostgreSQL reports 54000 both for one oversized row and for a database that accepts no
-//! row at all. So a refused message is *undecided*. It goes back to its stream, and later messages are tried. It is
-//! blamed only if it is refused again, with the same code, after the receiver has stored another message.
+//! An error code is not sufficient: PostgreSQL reports 54000 both for one oversized row and for a database that accepts
+//! no row at all. A refused message is therefore *undecided*. It is returned to its stream, and later messages are
+//! tried. It is blamed only if it is refused again, with the same code, after the receiver has stored another message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 /// Delays between the attempts of one message.
 const BACKOFF: Backoff<Duration> = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(8) };
-/// With many undecided messages, retries take one part in this many of the receiver's time. A store delivers retries
-/// first, so they could otherwise starve the new messages that decide them.
+/// With many undecided messages, retries use about `1 / RETRY_TIME_PARTS` of the receiver's time. A store delivers
+/// retries first, so they could otherwise starve the new messages that decide them.
 const RETRY_TIME_PARTS: u32 = 4;
 /// Upper limit for the delay that follows from [`RETRY_TIME_PARTS`].
 const DELAY_MAX: Duration = Duration::from_secs(300);
@@ -47,9 +47,10 @@ pub(crate) struct Refused<'m> {
     pub(crate) cost: Duration,
 }
 
+/// State of one undecided message.
 #[derive(Debug)]
 struct Suspect {
-    /// [`Undecided::writes`] at its last refusal.
+    /// Value of [`Undecided::writes`] at the message's last refusal.
     writes: u64,
     sqlstate: Option<Sqlstate>,
     bytes: usize,
@@ -80,10 +81,10 @@ impl Undecided {
             return None;
         }
         let ((found, seq), _) = self.messages.range((subject.to_owned(), 0)..).next()?;
-        (found == subject).then_some(*seq)
+        if found == subject { Some(*seq) } else { None }
     }
 
-    /// Records a successful write. One of only duplicates proves nothing, because it has changed nothing.
+    /// Records a successful write. A write of only duplicates is no evidence, because it has stored nothing.
     pub(crate) fn record_write(&mut self, is_new: bool, now: Instant) {
         self.writes += u64::from(is_new);
         self.changed_at = Some(now);
@@ -139,7 +140,7 @@ impl Undecided {
         self.messages.values().any(|suspect| suspect.writes < self.writes)
     }
 
-    /// Returns the time for which nothing but futile retries has happened.
+    /// Returns the time since a message last became undecided, or the receiver last confirmed one.
     pub(crate) fn unchanged_for(&self, now: Instant) -> Duration {
         self.changed_at.map_or(Duration::ZERO, |time| now - time)
     }

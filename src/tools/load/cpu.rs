@@ -10,7 +10,7 @@ pub fn named_process(text: &str) -> anyhow::Result<(String, u32)> {
     Ok((name.to_owned(), pid.parse().with_context(|| format!("'{pid}' is no process number"))?))
 }
 
-/// CPU time of this program and of the brokers at one moment.
+/// CPU time of this process and of the brokers at one moment.
 #[derive(Debug)]
 pub struct Cpu {
     processes: Vec<(String, u32)>,
@@ -18,7 +18,7 @@ pub struct Cpu {
 }
 
 impl Cpu {
-    /// Reads the counters of this program and of the brokers.
+    /// Reads the counters of this process and of the brokers.
     pub fn read(brokers: &[(String, u32)]) -> Self {
         let mut processes = vec![("load".to_owned(), std::process::id())];
         processes.extend_from_slice(brokers);
@@ -26,14 +26,14 @@ impl Cpu {
         Self { processes, seconds }
     }
 
-    /// Returns the seconds that each process has used since then. This program comes first.
+    /// Returns the CPU seconds that each process has used since [`Self::read`]. This process is first.
     pub fn since(&self) -> Vec<(String, f64)> {
         let used_since =
             self.processes.iter().zip(&self.seconds).map(|((name, pid), before)| (name, used(*pid) - before));
         used_since.map(|(name, seconds)| (name.clone(), seconds)).collect()
     }
 
-    /// Returns the seconds that each process has used since then, per million of `count` operations.
+    /// Returns the CPU seconds that each process has used since [`Self::read`], per million of `count` operations.
     pub fn per_million(&self, count: u64) -> Vec<(String, f64)> {
         self.since().into_iter().map(|(name, seconds)| (name, seconds / count as f64 * 1e6)).collect()
     }

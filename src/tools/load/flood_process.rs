@@ -1,7 +1,7 @@
 //! Runs a benchmark's *flood*, a publisher at full speed, in a child process.
 //!
-//! The parent controls it over standard input and output. The child prints `ready` once its messages arrive. It floods
-//! after `go`, answers `read` with a line of totals, and ends when its input ends.
+//! The parent controls the child over standard input and output. The child prints `ready` once its messages arrive. It
+//! floods after `go`, responds to `read` with a line of totals, and exits when its input is closed.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-/// Parent's side. Dropping it ends the child.
+/// Handle of the child process. Dropping it kills the child.
 #[derive(Debug)]
 pub struct FloodProcess {
     child: Child,
@@ -28,7 +28,7 @@ pub struct Reading {
 }
 
 impl FloodProcess {
-    /// Starts the mode `flood` of this program with the options that have a value. Waits until its messages arrive.
+    /// Starts this binary in the mode `flood`, with the options that have a value. Waits until its messages arrive.
     pub fn start(options: &[(&str, Option<&String>)]) -> Result<Self> {
         let given = options.iter().filter_map(|(name, value)| Some([name, value.as_ref()?.as_str()]));
         let mut child = Command::new(std::env::current_exe()?)
@@ -55,8 +55,8 @@ impl FloodProcess {
     pub fn read(&mut self) -> Result<Reading> {
         self.ask("read")?;
         let line: Value = serde_json::from_str(&self.line()?)?;
-        let of = |name: &str| line.get(name).and_then(Value::as_u64).with_context(|| format!("{name} of {line}"));
-        Ok(Reading { at: Instant::now(), published: of("published")?, delivered: of("delivered")? })
+        let total = |name: &str| line.get(name).and_then(Value::as_u64).with_context(|| format!("{name} of {line}"));
+        Ok(Reading { at: Instant::now(), published: total("published")?, delivered: total("delivered")? })
     }
 
     fn ask(&mut self, what: &str) -> Result<()> {
@@ -74,7 +74,7 @@ impl FloodProcess {
 impl Drop for FloodProcess {
     fn drop(&mut self) {
         drop(self.requests.take());
-        // It may hang while it writes to a broker that reads nothing.
+        // Closing the input is not enough: the child may be blocked in a write to a broker that does not read.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -102,14 +102,17 @@ pub struct Totals {
     pub delivered: AtomicU64,
 }
 
-/// Runs the child's side once its messages arrive. Calls `begin` when it should flood. Returns when the parent has
-/// ended.
+/// Runs the child's side of the protocol, once its messages arrive. Calls `begin` on `go`. Returns when the parent
+/// closes the input.
 pub fn serve(totals: &Totals, begin: impl FnOnce()) -> Result<()> {
     say("ready")?;
     let mut begin = Some(begin);
     for line in std::io::stdin().lock().lines() {
         match line?.as_str() {
-            "go" => begin.take().context("told twice to flood")?(),
+            "go" => {
+                let begin = begin.take().context("told twice to flood")?;
+                begin();
+            }
             "read" => {
                 let of = |total: &AtomicU64| total.load(Ordering::Relaxed);
                 say(&json!({ "published": of(&totals.published), "delivered": of(&totals.delivered) }).to_string())?;

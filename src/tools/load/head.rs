@@ -17,7 +17,7 @@ const BENCH_FLOWS_MAX: usize = 1_024;
 
 /// Bytes at the beginning of every measured payload.
 pub const HEAD_BYTES: usize = 16;
-/// First bytes of a measured payload, which distinguish it from messages of other programs.
+/// First bytes of a measured payload, which distinguish it from messages of other applications.
 const MARK: u16 = 0x6762;
 
 /// Header of a measured payload.
@@ -32,17 +32,17 @@ pub struct Head {
 }
 
 impl Head {
-    /// Writes the head over the first bytes of `payload`, which must have room for it.
+    /// Writes the header over the first bytes of `payload`, which must have at least [`HEAD_BYTES`] bytes.
     pub fn write(self, payload: &mut [u8]) {
-        let mut head = [0; HEAD_BYTES];
         let fields = MARK
             .to_le_bytes()
             .into_iter()
             .chain(self.flow.to_le_bytes())
             .chain(self.number.to_le_bytes())
             .chain(self.due.to_le_bytes());
-        head.iter_mut().zip(fields).for_each(|(byte, field)| *byte = field);
-        payload.iter_mut().zip(head).for_each(|(byte, field)| *byte = field);
+        for (byte, field) in payload.iter_mut().zip(fields) {
+            *byte = field;
+        }
     }
 
     /// Reads the header of a payload. Returns `None` if it has none.
@@ -55,20 +55,20 @@ impl Head {
             number: u32::from_le_bytes(*number),
             due: u64::from_le_bytes(*rest.first_chunk()?),
         };
-        (u16::from_le_bytes(*mark) == MARK).then_some(head)
+        if u16::from_le_bytes(*mark) == MARK { Some(head) } else { None }
     }
 }
 
 /// Arrivals of one flow.
 #[derive(Clone, Debug, Default)]
 pub struct FlowCount {
-    /// A bit for every number.
+    /// Bitmap of the message numbers that have arrived.
     seen: Vec<u64>,
     /// Numbers that arrived at least once.
     pub arrived: u64,
-    /// Repeated messages.
+    /// Number of duplicates.
     pub doubled: u64,
-    /// Messages that arrived after one with a greater number, without repetitions.
+    /// Number of messages that arrived after one with a greater number, excluding duplicates.
     pub misordered: u64,
     least: Option<u32>,
     greatest: Option<u32>,

@@ -37,7 +37,7 @@ impl Latency {
     /// Adds the durations of another histogram.
     pub fn merge(&mut self, other: &Self) {
         match (&mut self.0, &other.0) {
-            // Both have the same bounds.
+            // This cannot fail, because both histograms have the same range.
             (Some(mine), Some(theirs)) => drop(mine.add(theirs)),
             (None, Some(_)) => self.clone_from(other),
             (_, None) => {}
@@ -74,7 +74,7 @@ impl Latency {
         ]
     }
 
-    /// Returns `min_us`, `p50_us` and so on as a JSON object, `null` where nothing was noted.
+    /// Returns `min_us`, `p50_us` and so on as a JSON object. The values are `null` if nothing was recorded.
     pub fn json(&self) -> Map<String, Value> {
         let value = |ns| if self.count() == 0 { Value::Null } else { micros(ns).into() };
         self.quantiles().into_iter().map(|(_, key, ns)| (key.to_owned(), value(ns))).collect()

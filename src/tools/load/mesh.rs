@@ -23,9 +23,9 @@ use self::nats::{Item, NatsFeed, NatsLink};
 use crate::Progress;
 use crate::latency::Latency;
 
-/// Messages that a subscription of a measurement buffers: dropped ones would be mistaken for losses in the mesh.
+/// Number of messages that a subscription buffers. It is large, because drops would be mistaken for losses in the mesh.
 const BENCH_BUFFER_MESSAGES: usize = 1_000_000;
-/// Bytes a subscription of a measurement buffers.
+/// Number of bytes that a subscription buffers.
 const BENCH_BUFFER_BYTES: usize = 256 * 1024 * 1024;
 
 /// Broker, and the identity to connect with.
@@ -51,7 +51,7 @@ pub struct ConnectionPurpose {
 }
 
 impl ConnectionPurpose {
-    /// Returns a connection whose loss ends the measurement.
+    /// Returns settings without reconnects, so that a lost connection aborts the measurement.
     pub const fn once(class: Class) -> Self {
         Self { class, reconnect: false, window: CLIENT_IN_FLIGHT_DEFAULT }
     }
@@ -85,11 +85,11 @@ impl Endpoint {
 /// Counters of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
-    /// Messages put into its send buffer.
+    /// Messages put into the connection's send buffer.
     pub published: u64,
     /// Refusals by the broker.
     pub refused: u64,
-    /// Messages that its own full buffers dropped.
+    /// Messages that the client dropped because its buffers were full.
     pub dropped: u64,
     /// Acknowledgements that were lost with a connection.
     pub unacknowledged: u64,
@@ -119,7 +119,7 @@ impl Counts {
     }
 }
 
-/// Results of equal operations, such as requests or handshakes.
+/// Results of operations of one kind, such as requests or handshakes.
 #[derive(Debug, Default)]
 pub struct Outcomes {
     /// Time that each successful operation took.
@@ -142,7 +142,7 @@ impl Outcomes {
         }
     }
 
-    /// Returns the number of operations that have ended.
+    /// Returns the number of operations that have succeeded or failed.
     pub fn ended(&self) -> u64 {
         self.latency.count() + self.failed
     }
@@ -158,7 +158,7 @@ pub enum Link {
 }
 
 impl Link {
-    /// Returns the tenant that the broker has authenticated, if the protocol tells it.
+    /// Returns the tenant that the broker has authenticated, if the protocol reports it.
     pub fn tenant(&self) -> Option<String> {
         match self {
             Self::Native(client) => Some(client.whoami().tenant.clone()),
@@ -209,7 +209,7 @@ impl Link {
         }
     }
 
-    /// Answers a request with its own payload.
+    /// Responds to a request by echoing its payload.
     pub async fn answer(&self, request: Arrived) -> anyhow::Result<()> {
         match (self, request) {
             (Self::Native(client), Arrived::Native(message)) => {
@@ -225,7 +225,7 @@ impl Link {
         Ok(())
     }
 
-    /// Waits until the broker has taken all messages, and has acknowledged those of acknowledged classes.
+    /// Waits until the broker has received all messages, and has acknowledged those of acknowledged classes.
     pub async fn flush(&self, patience: Duration) -> anyhow::Result<()> {
         match self {
             Self::Native(client) => {
@@ -253,7 +253,7 @@ impl Link {
         }
     }
 
-    /// Returns `true` if the connection is closed and does not come back.
+    /// Returns `true` if the connection is closed and will not reconnect.
     pub fn is_closed(&self) -> bool {
         match self {
             Self::Native(client) => client.is_closed(),
@@ -299,7 +299,7 @@ impl Arrived {
 }
 
 impl Feed {
-    /// Returns the next message; `None` when no more come.
+    /// Returns the next message, or `None` if the subscription is closed.
     pub async fn next(&mut self) -> Option<Arrived> {
         match self {
             Self::Native(subscription) => subscription.next().await.map(Arrived::Native),
@@ -316,7 +316,7 @@ impl Feed {
     }
 }
 
-/// Runs a future. Reports every 100 ms the counter that the future increments.
+/// Runs a future. Every 100 ms, reports the counter `done`, which the future increments.
 pub async fn watching<T>(
     progress: Progress<'_>,
     text: &str,

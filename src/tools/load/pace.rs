@@ -11,8 +11,8 @@ const SLACK: Duration = Duration::from_micros(60);
 /// sixteenth of a core.
 const YIELDING_RATE: f64 = 1_000.0;
 
-/// Nanoseconds since 1970 that never run back. The wall clock is read once, then only a monotonic clock. Two processes
-/// on one machine agree unless the wall clock was set between their starts.
+/// Monotonic clock in nanoseconds since 1970. It reads the wall clock once, and then only the monotonic clock. Two
+/// processes on one machine agree unless the wall clock was set between their starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Instant,
@@ -60,16 +60,17 @@ impl Schedule {
         self.start.checked_add(after).unwrap_or(self.start)
     }
 
-    /// Sleeps on this thread until message `number` is due, and returns how late it woke. Returns `None` if the message
-    /// was already due: it was not this sleep that delayed it.
+    /// Sleeps on this thread until message `number` is due, and returns how late the thread woke. Returns `None` if the
+    /// message was already due, because the timer did not cause that delay.
     pub fn wait(&self, number: u64) -> Option<Duration> {
         let due = self.due(number);
         let mut waited = false;
         loop {
             let now = Instant::now();
             match due.checked_duration_since(now).filter(|left| !left.is_zero()) {
-                None => return waited.then(|| now.saturating_duration_since(due)),
-                // At high rates, several messages are sent together, so that waiting takes no core.
+                None if waited => return Some(now.saturating_duration_since(due)),
+                None => return None,
+                // At high rates, several messages are sent together, so that waiting does not occupy a core.
                 Some(left) if self.rate > YIELDING_RATE => std::thread::sleep(left.max(SLACK)),
                 Some(left) if left > SLACK => std::thread::sleep(left - SLACK),
                 // A few yields are more exact than the timer.

@@ -39,7 +39,7 @@ pub fn cpu_json(rounds: &[Vec<(String, f64)>]) -> Value {
     Value::Object(names.map(|name| (name.clone(), rounds_json(&cpu_of(rounds, name)))).collect::<Map<_, _>>())
 }
 
-/// Returns the same values as lines of text.
+/// Returns the same values as [`cpu_json`], as lines of text.
 pub fn cpu_lines(rounds: &[Vec<(String, f64)>], unit: &str) -> Vec<String> {
     let names = rounds.first().into_iter().flatten().map(|(name, _)| name);
     names.map(|name| format!("  CPU of {name}: {} s {unit}", spread(&cpu_of(rounds, name), 2))).collect()

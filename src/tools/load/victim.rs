@@ -1,9 +1,9 @@
 //! Measures how well tenants are isolated: the latency of one tenant's messages at a low, steady rate, alone and while
 //! other tenants flood the brokers. Every protocol uses the same measurement.
 //!
-//! Latencies count from the moment a message was due. The publisher follows the clock on its own thread. Its subscriber
-//! and the floods run on other threads or in another process, so their work does not delay the publisher. The remaining
-//! delay by the load program is measured and reported.
+//! Latencies are measured from the moment a message was due. The publisher follows the clock on its own thread. Its
+//! subscriber and the floods run on other threads or in another process, so their work does not delay the publisher.
+//! The remaining delay by the load generator is measured and reported.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ pub struct Phase {
     pub flows: Flows,
     /// How late the publisher's thread woke.
     ticks_late: Latency,
-    /// How late any thread of this program wakes.
+    /// How late an idle thread of the load generator woke.
     tool_late: Latency,
 }
 
@@ -162,7 +162,7 @@ impl<'a> Victim<'a> {
             progress("waiting for what is late", arrived, published);
             std::thread::sleep(POLL_INTERVAL);
         }
-        // A repeated message comes after the first.
+        // Wait once more, because a duplicate arrives after the original.
         std::thread::sleep(POLL_INTERVAL);
         let flows = std::mem::replace(&mut *self.arrivals.flows(), Flows::of(WARM_UP));
         Ok(Phase { published, flows, ticks_late, tool_late })
@@ -175,7 +175,7 @@ impl Phase {
         self.published.saturating_sub(self.flows.sum(|count| count.arrived))
     }
 
-    /// Returns true if the load program was too slow for useful latencies.
+    /// Returns true if the load generator was too slow for useful latencies.
     pub fn is_starved(&self) -> bool {
         starved(&self.tool_late, &self.flows.latency) || starved(&self.ticks_late, &self.flows.latency)
     }
@@ -200,7 +200,7 @@ impl Phase {
         object
     }
 
-    /// Returns a line about the delay by the load program itself.
+    /// Returns a line about the delay that the load generator itself caused.
     pub fn late_line(&self) -> String {
         late_line("in its publisher", &self.ticks_late, &self.tool_late, self.is_starved())
     }

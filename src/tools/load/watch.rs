@@ -1,5 +1,5 @@
 //! Detects when the load generator itself is short of CPU time. A thread sleeps for a millisecond at a time and records
-//! how late it wakes. Latencies that are no longer than this delay say nothing about the brokers.
+//! how late it wakes. Latencies that are no longer than this delay cannot be attributed to the brokers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ const PERIOD: Duration = Duration::from_millis(1);
 /// Delay that the timer alone can cause, in nanoseconds.
 const USUAL_NS: u64 = 500_000;
 
-/// Running thread. It ends when this is dropped.
+/// Handle of the measuring thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Watch {
     late: Arc<Mutex<Latency>>,
@@ -49,19 +49,21 @@ impl Watch {
 impl Drop for Watch {
     fn drop(&mut self) {
         self.going.store(false, Ordering::Relaxed);
-        // The thread does not panic.
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            // The thread does not panic.
+            let _ = thread.join();
+        }
     }
 }
 
-/// Returns true if `late`, the delay of the program itself, exceeds both `USUAL_NS` and a quarter of the `measured`
-/// latency. Compares the 99th percentiles.
+/// Returns true if `late`, the delay of the load generator itself, exceeds both `USUAL_NS` and a quarter of the
+/// `measured` latency. Compares the 99th percentiles.
 pub fn starved(late: &Latency, measured: &Latency) -> bool {
     let late = late.quantile_ns(0.99);
     late > USUAL_NS && late > measured.quantile_ns(0.99) / 4
 }
 
-/// Returns a line about the delays of a load program: of its publishing thread, and of any thread.
+/// Returns a line about the delays of a load generator: of its publishing thread, and of any thread.
 pub fn late_line(place: &str, ticks_late: &Latency, tool_late: &Latency, is_starved: bool) -> String {
     format!(
         "  this tool woke late by p99 {} {place} and p99 {} elsewhere{}",

@@ -18,10 +18,9 @@ use crate::server::{Delivery, Server, ServerConnection};
 const MIGRATION_LIST_ITEMS_MAX: usize = 100_000;
 /// Maximum size of all pages of a list of names, in bytes: 160 for each name.
 const MIGRATION_NAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum size of the information about all consumers of a stream, in bytes: a usual one has 640.
+/// Maximum size of the information about all consumers of a stream, in bytes. A typical consumer takes 640.
 const MIGRATION_CONSUMERS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Smallest size that `glocal migrate` asks for at once, in bytes, after the server has ended connections for larger
-/// ones.
+/// Lower limit for the size of one read, in bytes. [`Account::read_less`] reduces the size down to this limit.
 const MIGRATION_READ_BYTES_MIN: u64 = 64 * 1024;
 
 #[derive(Deserialize)]
@@ -47,11 +46,11 @@ struct Page<T> {
     missing: Option<Vec<IgnoredAny>>,
 }
 
-/// Account on the server. It connects when it is needed.
+/// Client for one account on the server. It connects on first use.
 pub(crate) struct Account {
     server: Server,
     link: Option<ServerConnection>,
-    /// Size of the messages to ask for at once, in bytes.
+    /// Total size of the messages to request at once, in bytes.
     read_bytes: u64,
 }
 
@@ -64,18 +63,18 @@ impl Account {
         self.read_bytes
     }
 
-    /// Asks for less at once from now on. A server ends a connection for which more than its `max_pending` waits, and
-    /// tells nobody that limit.
+    /// Reduces the size of later reads. A server closes a connection whose backlog exceeds its `max_pending`, and does
+    /// not announce that limit.
     pub(crate) fn read_less(&mut self) {
         self.read_bytes = (self.read_bytes / 4).max(MIGRATION_READ_BYTES_MIN);
     }
 
-    /// Returns the size that no message exceeds according to the operator, in bytes.
+    /// Returns the maximum message size that the operator has stated, in bytes.
     pub(crate) const fn message_bytes_max(&self) -> Option<u64> {
         self.server.message_bytes_max
     }
 
-    /// Ends the connection, so that no answer to an abandoned request arrives later.
+    /// Closes the connection, so that no response to an abandoned request arrives later.
     pub(crate) fn disconnect(&mut self) {
         self.link = None;
     }
@@ -96,13 +95,14 @@ impl Account {
         }
     }
 
+    /// Sends one API request, and parses its response.
     pub(crate) async fn ask<T: DeserializeOwned>(&mut self, request: &str, body: &Value) -> Result<T, MigrateError> {
         let answer = self.exchange(request, body).await?;
         check_size("an answer", answer.payload.len(), MIGRATION_INFO_BYTES_MAX)?;
         read_answer(request, &answer)
     }
 
-    /// Sends all requests at once, and returns their answers in the same order.
+    /// Sends all requests at once, and returns their responses in the same order.
     pub(crate) async fn ask_all(&mut self, requests: &[(String, Value)]) -> Result<Vec<Delivery>, MigrateError> {
         let mut open = Vec::new();
         for (request, body) in requests {
@@ -129,7 +129,7 @@ impl Account {
         Ok(stream.seen_from(&self.link().await?.greeting))
     }
 
-    /// Returns the consumers that move with a stream, sorted by name.
+    /// Returns the consumers that are migrated with a stream, sorted by name.
     pub(crate) async fn consumers(&mut self, stream: &Stream) -> Result<Vec<Consumer>, MigrateError> {
         let mut consumers = self.all_consumers(stream).await?;
         consumers.retain(|consumer| consumer.purpose() == Purpose::Workers);
@@ -168,6 +168,7 @@ impl Account {
         Ok(consumers)
     }
 
+    /// Requests all pages of a list. Fails if the list exceeds `bytes_max`, or has too many entries.
     async fn list<T: DeserializeOwned>(&mut self, request: &str, bytes_max: usize) -> Result<Vec<T>, MigrateError> {
         let mut items = Vec::new();
         let mut bytes = 0;
@@ -176,7 +177,7 @@ impl Account {
             bytes += answer.payload.len();
             check_size("a list", bytes, bytes_max)?;
             let Page { items: page, total, missing } = read_answer::<Page<T>>(request, &answer)?;
-            // A cluster lists the others if some have no leader.
+            // A cluster omits the entries that have no leader, so the list would be incomplete.
             if missing.is_some_and(|missing| !missing.is_empty()) {
                 return Err(MigrateError::Interrupted("has streams or consumers that are offline"));
             }
@@ -202,7 +203,7 @@ const fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<()
     if bytes > limit { Err(MigrateError::TooLong { what, limit, unit: "bytes" }) } else { Ok(()) }
 }
 
-/// Returns the contents of an answer, or the error in it.
+/// Parses an API response, or returns the error that it contains.
 pub(crate) fn read_answer<T: DeserializeOwned>(request: &str, answer: &Delivery) -> Result<T, MigrateError> {
     if answer.status().is_some() {
         return Err(MigrateError::NoJetStream);

@@ -13,29 +13,29 @@ pub enum MigrateError {
     /// The server's certificate is refused, or the server refuses ours.
     #[error("TLS with the NATS server has failed")]
     Tls(#[source] io::Error),
-    /// TLS was asked for, and the server has none.
+    /// TLS was requested, but the server does not offer it.
     #[error("the NATS server offers no TLS")]
     NoTls,
-    /// The server accepts the connection, and says nothing.
+    /// The server accepts the connection, but sends no INFO.
     #[error("the NATS server sends no greeting")]
     NoGreeting,
-    /// The server has not answered, or has lost its place in a stream.
+    /// The server has not responded, or has lost its position in a stream.
     #[error("the NATS server {0}")]
     Interrupted(&'static str),
-    /// The server has ended a pull with this status.
+    /// The server has terminated a pull with this status.
     #[error("the NATS server has ended the reading of a stream: {0}")]
     PullEnded(String),
     /// The server sends more than the command keeps in memory.
     #[error("the NATS server sends {what} of more than {limit} {unit}")]
     TooLong {
-        /// Kind of the answer, with its article.
+        /// Kind of the response, with its article.
         what: &'static str,
-        /// Limit that it breaks.
+        /// The exceeded limit.
         limit: usize,
         /// Unit of the limit.
         unit: &'static str,
     },
-    /// No way to read the stream is certain to keep the link between two servers up.
+    /// Every method of reading the stream could close the link between two servers.
     #[error(
         "stream {stream} is on another NATS server, and may have a message that this one would answer by closing their link: \
          its max_payload is {payload_bytes_max} bytes"
@@ -46,7 +46,7 @@ pub enum MigrateError {
         /// Limit of the server that the command has dialled.
         payload_bytes_max: u64,
     },
-    /// The other server has fallen silent during a get, perhaps because a message is larger than was promised.
+    /// The other server stopped responding during a get, perhaps because a message exceeds the stated maximum size.
     #[error(
         "the NATS server with stream {0} has stopped answering, perhaps because a message was too large for its link"
     )]
@@ -60,7 +60,7 @@ pub enum MigrateError {
     /// The account has no JetStream, or the domain is wrong.
     #[error("no JetStream answers in this account of the NATS server")]
     NoJetStream,
-    /// The server's JetStream API has answered with an error.
+    /// The server's JetStream API has responded with an error.
     #[error("the NATS server answers '{description}' to {request}")]
     Api {
         /// Subject of the request, without its prefix.
@@ -72,18 +72,18 @@ pub enum MigrateError {
         /// Text of the server.
         description: String,
     },
-    /// The server's answer is not what a nats-server sends.
+    /// The server's response does not have the format of a nats-server.
     #[error("this is no NATS server, or one before 2.9: {0} is malformed")]
     Malformed(&'static str),
     /// The selection names a stream that the account lacks.
     #[error("the account has no stream '{0}'")]
     UnknownStream(String),
-    /// The tenant's store refuses a request, or does not answer.
+    /// The tenant's store refused a request, or did not respond.
     #[error("{about}")]
     Store {
         /// Stream or consumer of the request.
         about: String,
-        /// The store's answer.
+        /// The store's error.
         source: Box<StreamError>,
     },
     /// A message is outside Glocal's limits.
@@ -93,7 +93,7 @@ pub enum MigrateError {
         stream: String,
         /// Sequence of the message.
         seq: u64,
-        /// Limit that it breaks.
+        /// The exceeded limit.
         flaw: String,
     },
     /// Clients of the server still publish or consume.

@@ -1,5 +1,5 @@
-//! Fills a stream from another source than a server, with the same sequences and times: `glocal import` reads them from
-//! files.
+//! Fills a stream from a source other than a server, and preserves the sequences and times. `glocal import` uses this
+//! module for the messages in its files.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::MigrateError;
 use crate::info::{Stream, StreamState};
 use crate::target::{Target, failure};
 
-/// A stream that clients do not see until it is opened. That of the retained values is open all the time.
+/// A stream that is being imported. Clients do not see it until it is opened. The stream of retained messages is an
+/// exception, and is always open.
 #[derive(Debug)]
 pub struct Import {
     target: Target,
@@ -22,7 +23,7 @@ pub struct Import {
     is_exact: bool,
 }
 
-/// Answer to `BEGIN`.
+/// Response to `BEGIN`.
 #[derive(Deserialize)]
 struct BeginResponse {
     state: StreamState,
@@ -39,8 +40,8 @@ struct Marks {
 impl Import {
     /// Creates the closed stream, or continues an earlier attempt. Returns `None` if an earlier attempt has opened it.
     ///
-    /// `info` has its `config`, `created` and `state`, as JetStream reports them. Up to `foreign_seq`, its messages
-    /// have come from a nats-server.
+    /// `info` has the stream's `config`, `created` and `state`, as JetStream reports them. The messages up to
+    /// `foreign_seq` originate from a nats-server.
     ///
     /// # Errors
     /// [`MigrateError`].
@@ -59,12 +60,10 @@ impl Import {
         let BeginResponse { state, migration } = target.migrate("BEGIN", &stream, body).await?;
         // Retained values get new sequences, so all of them are sent again.
         let last_seq = if stream.name() == RETAINED_STREAM { 0 } else { state.last_seq };
-        Ok(migration.opened_at.is_none().then_some(Self {
-            target,
-            stream,
-            last_seq,
-            is_exact: migration.import.is_some(),
-        }))
+        if migration.opened_at.is_some() {
+            return Ok(None);
+        }
+        Ok(Some(Self { target, stream, last_seq, is_exact: migration.import.is_some() }))
     }
 
     /// Returns the sequence of the last message that is stored.
@@ -73,13 +72,13 @@ impl Import {
         self.last_seq
     }
 
-    /// Returns true if the store keeps senders and the exact places of consumers. One before 0.9.0 does not.
+    /// Returns true if the store preserves senders and the exact positions of consumers. Stores before 0.9.0 do not.
     #[must_use]
     pub const fn is_exact(&self) -> bool {
         self.is_exact
     }
 
-    /// Stores messages with growing sequences above that one.
+    /// Stores messages. Their sequences must be increasing, and above [`Self::last_seq`].
     ///
     /// # Errors
     /// [`MigrateError`].
@@ -107,7 +106,7 @@ impl Import {
             .await
     }
 
-    /// Opens messages at a consumer that has got a position.
+    /// Restores unfinished messages of a consumer that was created with a position.
     ///
     /// # Errors
     /// [`MigrateError`].
@@ -120,7 +119,7 @@ impl Import {
         self.target.ask::<Value>(&format!("consumer {consumer}"), &request, body).await.map(drop)
     }
 
-    /// Gives the stream to its clients.
+    /// Opens the stream to clients.
     ///
     /// # Errors
     /// [`MigrateError`].

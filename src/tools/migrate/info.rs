@@ -11,7 +11,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::server::DialledInfo;
 
-/// Description of the consumers with which the command reads.
+/// Description of the consumers that the migration creates for reading.
 pub(crate) const OWN_DESCRIPTION: &str = "glocal migrate";
 /// `max_payload` of a nats-server without that setting, in bytes.
 const PAYLOAD_BYTES_DEFAULT: u64 = 1024 * 1024;
@@ -20,14 +20,14 @@ const PAYLOAD_BYTES_DEFAULT: u64 = 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Stream {
     pub(crate) config: Map<String, Value>,
-    /// Time of its creation, which tells it from an earlier stream with its name.
+    /// Creation time, which distinguishes the stream from an earlier one with the same name.
     pub(crate) created: String,
     pub(crate) state: StreamState,
     #[serde(default)]
     domain: String,
     cluster: Option<Cluster>,
-    /// Largest answer that can reach the command, in bytes, if answers may cross the link of a leaf. The dialled server
-    /// ends that link when a larger one arrives.
+    /// Maximum size of a response, in bytes, if responses may cross a leaf node's link. The dialled server closes that
+    /// link when a larger response arrives.
     #[serde(skip)]
     pub(crate) link_bytes_max: Option<u64>,
 }
@@ -67,16 +67,21 @@ impl Stream {
         texts(&self.config, "subjects")
     }
 
-    /// Notes where the stream is, as seen from the dialled server. A client cannot tell a gateway from the link of a
-    /// leaf, so only that server and its cluster count as near.
+    /// Sets `link_bytes_max` if the stream is remote from the dialled server. A client cannot distinguish a gateway
+    /// from a leaf node's link, so only the dialled server and its cluster count as near.
     pub(crate) fn seen_from(self, dialled: &DialledInfo) -> Self {
         let is_in_cluster = |cluster: &Cluster| {
             cluster.leader == dialled.server_name || (!cluster.name.is_empty() && cluster.name == dialled.cluster)
         };
         let is_other_domain = dialled.jetstream && self.domain != dialled.domain;
-        let is_near = !is_other_domain && self.cluster.as_ref().map_or(dialled.jetstream, is_in_cluster);
+        let is_on_dialled = match &self.cluster {
+            Some(cluster) => is_in_cluster(cluster),
+            None => dialled.jetstream,
+        };
+        let is_near = !is_other_domain && is_on_dialled;
         let payload_bytes_max = u64::try_from(dialled.max_payload).ok().filter(|bytes| *bytes > 0);
-        Self { link_bytes_max: (!is_near).then(|| payload_bytes_max.unwrap_or(PAYLOAD_BYTES_DEFAULT)), ..self }
+        let link_bytes_max = if is_near { None } else { Some(payload_bytes_max.unwrap_or(PAYLOAD_BYTES_DEFAULT)) };
+        Self { link_bytes_max, ..self }
     }
 }
 
@@ -132,16 +137,16 @@ struct PriorityGroup {
     pinned_client_id: String,
 }
 
-/// Use of a consumer, which decides if it moves.
+/// Purpose of a consumer, which determines whether it is migrated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Clients come back to it. Only such a consumer moves.
+    /// Clients resume from the consumer. Only these consumers are migrated.
     Workers,
-    /// It is a watch or an ordered consumer, which its client makes again.
+    /// A watch or an ordered consumer, which its client recreates.
     Reader,
-    /// The server feeds a mirror or a source through it.
+    /// The server replicates to a mirror or a source through the consumer.
     Copy,
-    /// A migration reads through it.
+    /// A migration reads through the consumer.
     Migration,
 }
 
@@ -155,7 +160,8 @@ impl Consumer {
     pub(crate) fn purpose(&self) -> Purpose {
         let is_on = |key: &str| self.config.get(key).is_some_and(|value| *value == true);
         let ack_policy = text(&self.config, "ack_policy");
-        // An operator can make the consumer of a mirror in advance. It then has only this policy.
+        // An operator can create the consumer of a mirror in advance. Only its policy `flow_control` then identifies
+        // it.
         if is_on("direct") || is_on("sourcing") || ack_policy == "flow_control" {
             Purpose::Copy
         } else if !text(&self.config, "durable_name").is_empty() || ack_policy != "none" {
@@ -171,18 +177,18 @@ impl Consumer {
         self.priority_groups.iter().flatten().any(|group| !group.pinned_client_id.is_empty())
     }
 
-    /// Returns true if the consumer begins with the last message of each subject, and so passes over others.
+    /// Returns true if the consumer begins with the last message of each subject, and so skips older ones.
     pub(crate) fn skips_superseded(&self) -> bool {
         text(&self.config, "deliver_policy") == "last_per_subject"
     }
 
-    /// Returns its filters. Without any, it gets all messages.
+    /// Returns the consumer's filters. A consumer without filters gets all messages.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &str> {
         let single = Some(text(&self.config, "filter_subject")).filter(|filter| !filter.is_empty());
         single.into_iter().chain(texts(&self.config, "filter_subjects"))
     }
 
-    /// Returns the highest sequence that it has delivered.
+    /// Returns the highest sequence that the consumer has delivered.
     pub(crate) const fn delivered_seq(&self) -> u64 {
         self.delivered.stream_seq
     }
@@ -192,17 +198,18 @@ impl Consumer {
         self.num_waiting > 0 || self.push_bound
     }
 
-    /// Returns all that changes when a worker gets or finishes a message.
+    /// Returns the values that change when a worker receives or finishes a message.
     pub(crate) fn progress(&self) -> (&str, u64, SequencePair) {
         (&self.name, self.delivered.consumer_seq, self.ack_floor)
     }
 
-    /// Returns the sequence and the time before which the consumer needs no message. In doubt, messages are repeated.
+    /// Returns the sequence and the time before which the consumer needs no message. If in doubt, it chooses an earlier
+    /// start, so that messages are duplicated rather than lost.
     pub(crate) fn start(&self) -> (u64, Option<&str>) {
         if self.num_ack_pending == 0 {
             return (self.delivered.stream_seq.saturating_add(1), None);
         }
-        // The floor may be 0 until the first message is acknowledged, wherever the consumer has begun.
+        // The acknowledgement floor may be 0 until the first acknowledgement, regardless of the consumer's start.
         let first = self.config.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0);
         let since = match text(&self.config, "deliver_policy") {
             _ if self.ack_floor.stream_seq > 0 => None,
@@ -213,7 +220,7 @@ impl Consumer {
         (self.ack_floor.stream_seq.saturating_add(1).max(first), since)
     }
 
-    /// Returns the configuration with the name that the server may have invented.
+    /// Returns the configuration with the consumer's name, which the server may have generated.
     pub(crate) fn named_config(&self) -> Map<String, Value> {
         let mut config = self.config.clone();
         config.insert("name".to_owned(), self.name.clone().into());

@@ -1,9 +1,10 @@
 //! Copies the streams of a NATS account into Glocal in repeated passes. The copies stay *closed* to clients until the
 //! last pass has compared them with the server's streams.
 //!
-//! Messages never change, and a pass reads them in order. So a closed stream has each message that the server still has
-//! up to the last copied one, and perhaps some that the server has deleted since. Both sides are equal exactly if their
-//! numbers of messages are. Only a stream with too many is read again, to find the deleted ones.
+//! Messages never change, and a pass reads them in order. A closed stream therefore has every message that the server
+//! still has, up to the last copied one. It may also have messages that the server has deleted since. Both sides are
+//! equal if and only if their message counts are equal. Only a copy with too many messages is read again, to find the
+//! deleted ones.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -29,12 +30,12 @@ const LAST_PASSES: usize = 4;
 /// Streams in which nats-server keeps the sessions and messages of its MQTT clients, in a form that only it reads.
 const MQTT_STREAMS: [&str; 5] = ["$MQTT_msgs", "$MQTT_out", "$MQTT_qos2in", "$MQTT_rmsgs", "$MQTT_sess"];
 
-/// Streams to move.
+/// Selection of the streams to migrate.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
-    /// Names of the only streams. Without any, all streams move.
+    /// Names of the streams to migrate. If the list is empty, all streams are migrated.
     pub only: Vec<String>,
-    /// Names of the streams that stay.
+    /// Names of the streams to skip.
     pub skipped: Vec<String>,
 }
 
@@ -44,7 +45,7 @@ impl Selection {
         (self.only.is_empty() || is_in(&self.only)) && !is_in(&self.skipped) && !self.leaves_out(name)
     }
 
-    /// Returns true for a stream of the server itself that the operator has not named.
+    /// Returns true for an internal stream of the server that the operator has not named.
     pub(crate) fn leaves_out(&self, name: &str) -> bool {
         self.only.is_empty() && MQTT_STREAMS.contains(&name) && !self.skipped.iter().any(|other| other == name)
     }
@@ -59,7 +60,7 @@ pub struct Event<'s> {
     pub is_comparing: bool,
     /// Number of messages that the pass has read.
     pub done: u64,
-    /// Estimated number of all its messages.
+    /// Estimated total number of messages in the pass.
     pub total: u64,
 }
 
@@ -68,7 +69,7 @@ pub struct Event<'s> {
 pub struct StreamResult {
     /// Name of the stream.
     pub stream: String,
-    /// True if an earlier run has opened the stream. Its figures are then those of the tenant today.
+    /// True if an earlier run has opened the stream. The figures then describe the tenant's current stream.
     pub was_open: bool,
     /// Number of its messages.
     pub messages: u64,
@@ -91,11 +92,11 @@ pub struct MovedConsumer {
     pub consumer: String,
     /// Number of messages that it had not finished on the server.
     pub unfinished: u64,
-    /// Number of messages that it gets here. Finished messages after an unfinished one are among them.
+    /// Number of messages that are pending in Glocal. This includes finished messages that follow an unfinished one.
     pub pending: u64,
 }
 
-/// Stream whose closed copy has exactly its messages.
+/// Stream whose closed copy has exactly the same messages.
 struct Equal {
     stream: Stream,
     consumers: Vec<Consumer>,
@@ -110,7 +111,7 @@ pub struct Migration {
     pub(crate) target: Target,
     pub(crate) selection: Selection,
     on_progress: Box<dyn FnMut(Event<'_>)>,
-    /// Streams as the last pass has found them. One that has not changed needs no request to the store.
+    /// Streams as of the last pass. A stream that has not changed since then needs no request to the store.
     followed: BTreeMap<String, Stream>,
     /// Number of messages that were copied.
     copied: u64,
@@ -157,7 +158,7 @@ impl Migration {
             if self.followed.get(&name) == Some(&stream) {
                 continue;
             }
-            // A search for deletions reads the whole stream, so it waits until it is worth that.
+            // A search for deletions reads the whole stream, so it runs only once the copy has 25 % more messages.
             if let Some(here) = self.copy(&stream).await?
                 && here.messages > stream.state.messages.saturating_add(stream.state.messages / 4)
             {
@@ -226,7 +227,7 @@ impl Migration {
         Ok(names)
     }
 
-    /// Shows some of a stream's messages to `visit`. Their payloads may be missing.
+    /// Passes the stream's messages in the range `unread` to `visit`. Their payloads may be missing.
     pub(crate) async fn scan(
         &mut self,
         stream: &Stream,
@@ -263,7 +264,7 @@ impl Migration {
     }
 
     /// Makes passes until the copy has the server's messages, except those in `cancelled`. Returns the server's stream
-    /// at that moment without these, or `None` if it keeps changing.
+    /// at that moment, without the cancelled messages, or `None` if the stream keeps changing.
     async fn equalize(&mut self, name: &str, cancelled: &[u64]) -> Result<Option<Stream>, MigrateError> {
         let mut before: Option<StreamState> = None;
         for pass in 1..=LAST_PASSES {
@@ -343,7 +344,7 @@ impl Migration {
         let mut sender = self.target.sender(stream.name(), here.last_seq);
         if here.messages > 0 && here.first_seq < first {
             sender.delete(&[0..=first - 1]).await?;
-            // The new messages may need the room.
+            // Commit the deletion first, because the new messages may need the space.
             sender.flush().await?;
         }
 
@@ -374,10 +375,13 @@ impl Migration {
         let mut reader = Reader::open(&mut self.account, stream, here.sequences(), MessageParts::Headers).await?;
         while next <= here.last_seq {
             let messages = reader.next(&mut self.account).await?;
-            let end = messages.is_empty().then_some(here.last_seq + 1);
+            // After the last message, a sentinel closes the gap at the end of the stream.
+            let end = if messages.is_empty() { Some(here.last_seq + 1) } else { None };
             let mut gaps = Vec::new();
             for seq in messages.iter().map(|message| message.seq).chain(end) {
-                gaps.extend((next < seq).then(|| next..=seq - 1));
+                if next < seq {
+                    gaps.push(next..=seq - 1);
+                }
                 next = seq + 1;
             }
             event.done += messages.len() as u64;
@@ -438,7 +442,7 @@ impl StreamResult {
     }
 }
 
-/// Returns the server's stream with the messages of its copy.
+/// Returns the server's stream, with the message count and first sequence of its copy.
 fn with_contents(mut stream: Stream, here: &StreamState) -> Stream {
     if here.messages != stream.state.messages {
         stream.state.messages = here.messages;

@@ -10,7 +10,7 @@ use crate::reader::check_readable;
 use crate::target::{Findings, Marks};
 use crate::{MigrateError, Migration, Note};
 
-/// Size by which a message counts more here than in a memory store of nats-server, in bytes.
+/// Extra bytes that Glocal counts for each message, compared with a memory store of nats-server.
 const MEMORY_STORE_SAVING_BYTES: u64 = 18;
 
 /// Forecast for the selected streams.
@@ -18,7 +18,7 @@ const MEMORY_STORE_SAVING_BYTES: u64 = 18;
 pub struct Plan {
     /// Streams, by name.
     pub streams: Vec<StreamPlan>,
-    /// Names of the streams in which the server keeps its own state. They stay.
+    /// Names of the server's internal streams, which are not migrated.
     pub left_out: Vec<String>,
     /// Limits of the tenant.
     pub needs: Vec<Need>,
@@ -35,16 +35,16 @@ pub struct StreamPlan {
     pub messages: u64,
     /// Size of these messages as the quota counts it, in bytes.
     pub bytes: u64,
-    /// Number of the consumers that move.
+    /// Number of consumers to migrate.
     pub consumers: u64,
-    /// Reasons why it cannot move.
+    /// Reasons why the stream cannot be migrated.
     pub refused: Vec<String>,
     /// Settings that get another value or have no effect, each with its value on the server.
     pub changed: Vec<String>,
-    /// True if it cannot be read through the dialled server.
+    /// True if the stream cannot be read through the dialled server.
     #[serde(skip)]
     pub is_too_far: bool,
-    /// State that does not move as it is. Only [`Migration::survey`] fills this list.
+    /// State that is not migrated unchanged. Only [`Migration::survey`] fills this list.
     pub notes: Vec<Note>,
     /// Size that earlier runs have stored, in bytes.
     #[serde(skip)]
@@ -55,11 +55,11 @@ pub struct StreamPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// The tenant has nothing of it.
+    /// The tenant has no copy of the stream yet.
     New,
-    /// The tenant has a part or all of it, closed to clients.
+    /// The tenant has a partial or complete copy, which is closed to clients.
     Closed,
-    /// It has moved.
+    /// The stream is migrated, and open to clients.
     Open,
 }
 
@@ -70,7 +70,7 @@ pub struct Need {
     pub key: &'static str,
     /// Usage after the migration.
     pub needed: u64,
-    /// Present value of the limit.
+    /// Current value of the limit.
     pub limit: u64,
 }
 

@@ -34,13 +34,13 @@ enum Method {
 #[derive(Debug)]
 pub(crate) struct Reader<'s> {
     stream: &'s Stream,
-    /// Sequences that are left.
+    /// Sequences that have not been read yet.
     unread: RangeInclusive<u64>,
     source: Method,
 }
 
 impl<'s> Reader<'s> {
-    /// Begins to read some sequences. The stream must have reached the last one.
+    /// Starts to read the sequences in `unread`. The stream's last sequence must not be below the end of that range.
     pub(crate) async fn open(
         account: &mut Account,
         stream: &'s Stream,
@@ -50,8 +50,8 @@ impl<'s> Reader<'s> {
         if unread.is_empty() {
             return Ok(Self { stream, unread, source: Method::Nothing });
         }
-        for way in ways(stream, unread.end() - unread.start(), account.message_bytes_max()) {
-            let source = match way {
+        for method in ways(stream, unread.end() - unread.start(), account.message_bytes_max()) {
+            let source = match method {
                 ReadMethod::Gets(kind) => Method::Gets(Gets::new(kind)),
                 ReadMethod::Consumer => match Pulls::open(account, stream, *unread.start(), wanted).await {
                     Ok(pulls) => Method::Pulls(pulls),
@@ -67,7 +67,7 @@ impl<'s> Reader<'s> {
         Err(too_large_for_link(stream))
     }
 
-    /// Returns the next messages, with rising sequences. An empty list is the end.
+    /// Returns the next messages, with increasing sequences. Returns an empty list at the end.
     pub(crate) async fn next(&mut self, account: &mut Account) -> Result<Vec<Message>, MigrateError> {
         let read = match &mut self.source {
             Method::Pulls(pulls) if !self.unread.is_empty() => pulls.next(account, self.stream, &self.unread).await,
@@ -83,13 +83,16 @@ impl<'s> Reader<'s> {
             return Err(MigrateError::Interrupted("has sent messages out of order"));
         }
         let last = *self.unread.end();
-        let through = messages.last().map_or(last, |message| message.seq.min(last));
+        let through = match messages.last() {
+            Some(message) => message.seq.min(last),
+            None => last,
+        };
         self.unread = through.saturating_add(1)..=last;
         messages.retain(|message| message.seq <= last);
         Ok(messages)
     }
 
-    /// Deletes the reader's own consumer.
+    /// Deletes the consumer that the reader has created, if any.
     pub(crate) async fn close(self, account: &mut Account) -> Result<(), MigrateError> {
         match self.source {
             Method::Pulls(pulls) => pulls.close(account, self.stream).await,
@@ -98,10 +101,10 @@ impl<'s> Reader<'s> {
     }
 }
 
-/// Refuses a stream for which there is no way to read it.
+/// Refuses a stream that no read method supports.
 pub(crate) fn check_readable(account: &Account, stream: &Stream) -> Result<(), MigrateError> {
-    let has_way = !ways(stream, stream.state.messages, account.message_bytes_max()).is_empty();
-    if has_way || stream.state.messages == 0 { Ok(()) } else { Err(too_large_for_link(stream)) }
+    let has_method = !ways(stream, stream.state.messages, account.message_bytes_max()).is_empty();
+    if has_method || stream.state.messages == 0 { Ok(()) } else { Err(too_large_for_link(stream)) }
 }
 
 fn too_large_for_link(stream: &Stream) -> MigrateError {

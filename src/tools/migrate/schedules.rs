@@ -1,9 +1,9 @@
-//! Finds the scheduled messages of a stream that have ended on the NATS server, or will, because they would run on in
-//! Glocal.
+//! Finds the schedules of a stream that the NATS server has cancelled, or may delete later. In Glocal they would keep
+//! running.
 //!
-//! nats-server has no request for that. It cancels a schedule when another message gets its subject, and keeps the
-//! schedule's own message (`storeRawMsg` in its `filestore.go`). It also lets limits and times to live delete a
-//! schedule. The tenant does neither: each stored schedule runs until it is deleted.
+//! nats-server has no request that lists them. It cancels a schedule when another message is stored on its subject, but
+//! keeps the schedule's message (`storeRawMsg` in its `filestore.go`). It also lets limits and times to live delete a
+//! schedule. Glocal does neither: each stored schedule runs until it is deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::info::{Stream, time_ns};
 /// ones.
 const MIGRATION_SCHEDULES_MAX: usize = 4_000_000;
 
-/// Time by which a server that works may be late, or its clock differ from ours, in nanoseconds.
+/// Tolerance for a healthy server's delay and clock skew, in nanoseconds.
 const LATE_NS: u64 = 10_000_000_000;
 
 /// Schedules of one stream, as its messages show them.
@@ -29,7 +29,7 @@ pub(crate) struct Schedules {
     cancelled: Vec<u64>,
     /// Sequence of the last message that was added.
     seen: u64,
-    /// Highest sequence before that one whose message is deleted, or 0.
+    /// Highest sequence before `seen` whose message is deleted, or 0.
     deleted: u64,
     last_seq: u64,
     max_age_ns: Option<u64>,
@@ -40,22 +40,22 @@ pub(crate) struct Schedules {
 #[derive(Debug)]
 struct Schedule {
     seq: u64,
-    /// Sequence of the last message that shows it at work: its own, or its latest result.
+    /// Sequence of the last message that shows that the schedule is active: the schedule itself, or its latest result.
     alive_at: u64,
     /// Time of a schedule that runs once.
     at_ns: Option<u64>,
     can_end_early: bool,
 }
 
-/// Numbers of schedules.
+/// Numbers of schedules that the migration reports.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) cancelled: u64,
-    /// Those that a limit or a time to live can delete on the server while they wait.
+    /// Schedules that a limit or a time to live can delete on the server while they wait.
     pub(crate) limited: u64,
-    /// Those whose only time has passed.
+    /// One-time schedules whose time has passed.
     pub(crate) overdue: u64,
-    /// Those that a message may have cancelled which is deleted by now.
+    /// Schedules that a since-deleted message may have cancelled.
     pub(crate) doubtful: u64,
 }
 
@@ -72,7 +72,7 @@ impl Schedules {
         }
     }
 
-    /// Takes the stream's next message.
+    /// Processes the stream's next message.
     pub(crate) fn add(&mut self, message: &Message) -> Result<(), MigrateError> {
         if message.seq.saturating_sub(self.seen) > 1 {
             self.deleted = message.seq - 1;
@@ -92,20 +92,22 @@ impl Schedules {
         } else {
             self.waiting.remove(&message.subject)
         };
-        self.cancelled.extend(replaced.map(|schedule| schedule.seq));
+        if let Some(schedule) = replaced {
+            self.cancelled.push(schedule.seq);
+        }
         if self.waiting.len() + self.cancelled.len() > MIGRATION_SCHEDULES_MAX {
             return Err(MigrateError::TooLong { what: "a stream", limit: MIGRATION_SCHEDULES_MAX, unit: "schedules" });
         }
         Ok(())
     }
 
-    /// Returns the rising sequences of the cancelled schedules.
+    /// Returns the sequences of the cancelled schedules, in increasing order.
     pub(crate) fn into_cancelled(mut self) -> Vec<u64> {
         self.cancelled.sort_unstable();
         self.cancelled
     }
 
-    /// Returns the numbers after the stream's last message.
+    /// Returns the counts. Call this after the stream's last message has been added.
     pub(crate) fn counts(&self, now_ns: u64) -> Counts {
         let deleted = if self.seen < self.last_seq { self.last_seq } else { self.deleted };
         let mut counts = Counts { cancelled: self.cancelled.len() as u64, ..Counts::default() };

@@ -15,7 +15,7 @@ pub use self::tls::{SYSTEM_CA_LISTS, Tls};
 
 const PORT_DEFAULT: u16 = 4222;
 
-/// Mistake in the settings. No text repeats a secret.
+/// Error in the settings. No error message contains a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SetupError {
     /// The address is malformed.
@@ -40,9 +40,9 @@ pub struct Server {
     pub tls: Tls,
     /// JetStream domain of the streams.
     pub domain: Option<String>,
-    /// Size that no message exceeds, in bytes, if the operator knows one.
+    /// Maximum message size in bytes, if the operator has stated one.
     pub message_bytes_max: Option<u64>,
-    /// Longest wait for a connection or an answer.
+    /// Timeout for a connection or a response.
     pub timeout: Duration,
     /// True if `timeout` starts again while a large response keeps arriving.
     pub is_patient: bool,
@@ -95,7 +95,7 @@ fn split_port(place: &str) -> Option<(&str, u16)> {
     };
     let port = if port.is_empty() { PORT_DEFAULT } else { port.strip_prefix(':')?.parse().ok()? };
     let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c));
-    is_host.then_some((host, port))
+    if is_host { Some((host, port)) } else { None }
 }
 
 #[cfg(test)]

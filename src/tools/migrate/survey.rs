@@ -12,7 +12,7 @@ use crate::info::{Consumer, Purpose, Stream, time_ns};
 use crate::schedules::Schedules;
 use crate::{MigrateError, Migration, Plan, Stage};
 
-/// State that is different after the move.
+/// State that differs after the migration.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Note {
     /// Kind of the state.
@@ -27,28 +27,28 @@ pub struct Note {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoteKind {
-    /// Messages that are delivered and unfinished. Their delays, leases and counts of deliveries end.
+    /// Messages that are delivered and unfinished. Their delays, leases and delivery counts are reset.
     Open,
-    /// Messages that the consumer gets again, although it has finished or skipped them. The server tells only their
+    /// Messages that the consumer gets again, although it has finished or skipped them. The server reports only their
     /// number.
     Repeated,
     /// Workers that lose their pin.
     Pinned,
     /// Jobs of a work queue that lie before the start of their consumer.
     Stranded,
-    /// Messages of a stream with retention by interest that no moving consumer needs.
+    /// Messages of a stream with interest retention that no migrated consumer needs.
     Unwanted,
-    /// Consumers of mirrors and sources, which stay.
+    /// Consumers of mirrors and sources, which are not migrated.
     CopyConsumers,
-    /// Watches and ordered consumers, which stay.
+    /// Watches and ordered consumers, which are not migrated.
     Readers,
-    /// Seconds for which the server still knows the ids of deleted messages.
+    /// Seconds for which the server still remembers the ids of deleted messages.
     ForgottenIds,
-    /// Schedules that a later message has cancelled. They stay.
+    /// Schedules that a later message has cancelled. They are not migrated.
     CancelledSchedules,
-    /// Schedules that a limit or a time to live can end on the server, but not in the tenant.
+    /// Schedules that a limit or a time to live can delete on the server, but not in the tenant.
     LimitedSchedules,
-    /// Schedules whose only time has passed. They run when the stream opens.
+    /// One-time schedules whose time has passed. They run when the stream opens.
     OverdueSchedules,
     /// Schedules that a deleted message may have cancelled. They run.
     DoubtfulSchedules,
@@ -60,9 +60,9 @@ impl Migration {
     /// # Errors
     /// [`MigrateError`].
     pub async fn survey(&mut self, plan: &mut Plan) -> Result<(), MigrateError> {
-        for one in plan.streams.iter_mut().filter(|one| one.stage != Stage::Open && !one.is_too_far) {
-            let stream = self.account.stream(&one.stream).await?;
-            one.notes = self.survey_stream(&stream).await?;
+        for planned in plan.streams.iter_mut().filter(|planned| planned.stage != Stage::Open && !planned.is_too_far) {
+            let stream = self.account.stream(&planned.stream).await?;
+            planned.notes = self.survey_stream(&stream).await?;
         }
         Ok(())
     }
@@ -70,11 +70,14 @@ impl Migration {
     async fn survey_stream(&mut self, stream: &Stream) -> Result<Vec<Note>, MigrateError> {
         let consumers = self.account.all_consumers(stream).await?;
         let mut counts = ConsumerCounts::new(stream, &consumers);
-        let mut schedules = stream.has("allow_msg_schedules").then(|| Schedules::new(stream));
+        let mut schedules = if stream.has("allow_msg_schedules") { Some(Schedules::new(stream)) } else { None };
         let unread = if schedules.is_some() { stream.state.sequences() } else { counts.sequences() };
         self.scan(stream, unread, |message| {
             counts.add(message);
-            schedules.as_mut().map_or(Ok(()), |schedules| schedules.add(message))
+            match &mut schedules {
+                Some(schedules) => schedules.add(message),
+                None => Ok(()),
+            }
         })
         .await?;
 
@@ -101,12 +104,13 @@ fn stream_notes(stream: &Stream, consumers: &[Consumer], schedules: Option<&Sche
     counts.into_iter().map(|(kind, count)| Note { kind, consumer: None, count }).collect()
 }
 
-/// Returns the longest time for which the server may still know the id of a deleted message. Only ids of stored
-/// messages move.
+/// Returns the longest time for which the server may still remember the id of a deleted message. Only the ids of stored
+/// messages are migrated.
 fn forgotten_seconds(stream: &Stream, now_ns: u64) -> Option<u64> {
     let state = &stream.state;
     let end_ns = time_ns(&state.last_ts)?.saturating_add(stream.limit("duplicate_window")?);
-    (state.messages < state.last_seq).then(|| end_ns.saturating_sub(now_ns).div_ceil(1_000_000_000))
+    let has_deleted_messages = state.messages < state.last_seq;
+    if has_deleted_messages { Some(end_ns.saturating_sub(now_ns).div_ceil(1_000_000_000)) } else { None }
 }
 
 #[cfg(test)]

@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use crate::MigrateError;
 use crate::info::{Consumer, Stream, StreamState};
 
-/// Size of the messages in one request of a migration, in bytes: small enough not to delay the tenant's other requests.
+/// Size of the messages in one request, in bytes. It is small enough not to delay the tenant's other requests.
 const MIGRATION_BATCH_BYTES: usize = 256 * 1024;
-/// Maximum number of a migration's requests without an answer: enough to fill the time of a commit.
+/// Maximum number of requests in flight. It is enough to keep sending during a commit.
 const MIGRATION_BATCHES_IN_FLIGHT_MAX: usize = 8;
 
-/// Stream in the tenant.
+/// State of a stream's copy in the tenant.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Copied {
     pub(crate) state: StreamState,
@@ -39,7 +39,7 @@ pub(crate) struct Marks {
 pub(crate) struct Findings {
     pub(crate) refused: Vec<String>,
     pub(crate) changed: Vec<String>,
-    /// Marks and size of the stream that an earlier run has made.
+    /// Marks of the stream, if an earlier run has created it.
     pub(crate) migration: Option<Marks>,
     #[serde(default)]
     pub(crate) bytes: u64,
@@ -53,8 +53,8 @@ struct Placed {
 #[derive(Debug)]
 pub(crate) struct Target {
     streams: Streams,
-    /// Like `streams`, but bound to no site. So it adds no header to a publish, and a payload may have the largest
-    /// size.
+    /// Like `streams`, but not bound to a site. It therefore adds no header to a publish, so a payload may have the
+    /// maximum size.
     anywhere: Streams,
     /// Largest message of the fabric, in bytes.
     payload_bytes_max: usize,
@@ -102,7 +102,7 @@ impl Target {
         self.migrate("BEGIN", stream, json!({ "origin": stream.created, "config": stream.config })).await
     }
 
-    /// Creates a consumer at its place. Returns the number of messages that wait for it.
+    /// Creates a consumer at its position. Returns the number of its pending messages.
     pub(crate) async fn place(&self, stream: &Stream, consumer: &Consumer) -> Result<u64, MigrateError> {
         let (start_seq, start_time) = consumer.start();
         let body = json!({ "consumer": consumer.named_config(), "start_seq": start_seq, "start_time": start_time });
@@ -151,6 +151,7 @@ impl Sender<'_> {
                 self.send_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
+            // A payload that fits no batch is sent ahead. The batch refers to it by its checksum.
             if message.bytes() > self.room() {
                 batch.held = MigrationBatch::checksum(&message.payload);
                 self.send("HOLD", std::mem::take(&mut message.payload)).await?;
@@ -173,6 +174,7 @@ impl Sender<'_> {
         self.await_answers(0).await
     }
 
+    /// Returns the capacity of one batch, in bytes.
     fn room(&self) -> usize {
         let request_bytes = self.target.payload_bytes_max.min(MIGRATION_BATCH_BYTES);
         request_bytes.saturating_sub(MigrationBatch::EMPTY_BYTES)
@@ -209,6 +211,7 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Waits until at most `left` requests are in flight.
     async fn await_answers(&mut self, left: usize) -> Result<(), MigrateError> {
         while self.unanswered.len() > left
             && let Some(storing) = self.unanswered.pop_front()

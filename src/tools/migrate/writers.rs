@@ -1,5 +1,5 @@
 //! Distinguishes the messages of clients from those that the NATS server writes by itself: results of schedules,
-//! markers, and events. These continue in Glocal, so a migration does not wait for their end. The command's own
+//! markers, and events. The server never stops writing these, so a migration does not wait for them. The command's
 //! requests cause events, too.
 
 use glocal_client::Headers;
@@ -25,16 +25,16 @@ pub(crate) async fn count_published(account: &mut Account, stream: &Stream, afte
         result => result?,
     };
     let (mut of_server, mut of_clients) = (0, 0);
-    // Unless the server itself writes to this stream, reading ends once a client's message is found. Those before it
-    // may be events that some stream republishes.
+    // Unless the server itself writes to this stream, reading stops at the first client message. The messages before it
+    // may be events that another stream republishes.
     while writes_itself || of_clients == 0 {
         let messages = reader.next(account).await?;
         if messages.is_empty() {
             break;
         }
-        let own = messages.iter().filter(|message| is_from_server(message)).count();
-        of_server += own as u64;
-        of_clients += (messages.len() - own) as u64;
+        let from_server = messages.iter().filter(|message| is_from_server(message)).count();
+        of_server += from_server as u64;
+        of_clients += (messages.len() - from_server) as u64;
     }
     reader.close(account).await?;
     // Messages that were not read, such as deleted ones, count as the server's if it writes to this stream, and

@@ -1,4 +1,4 @@
-//! The errors that keep a proxy from starting, or a file out of force.
+//! Errors that prevent a proxy from starting, or from loading a file.
 
 use std::error::Error;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// Failure of a proxy.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// A file cannot be read, or has other contents.
+    /// A file cannot be read, or has invalid contents.
     #[error("{}", .path.display())]
     File {
         /// The file.
@@ -19,13 +19,13 @@ pub enum ProxyError {
     /// The file of logins is missing.
     #[error("{}: no such file", .0.display())]
     NoLogins(PathBuf),
-    /// The directory of the devices is the folder of one.
+    /// The directory of devices is the folder of a single device.
     #[error("--devices: '{}' is the folder of one device", .0.display())]
     OneDevice(PathBuf),
-    /// The key of the ports with TLS has a kind or a size that TLS does not allow.
+    /// The TLS key has a type or a size that TLS does not allow.
     #[error("'{}' has no key of RSA with 2,048 to 8,192 bits, of P-256, P-384 or P-521, or of Ed25519", .0.display())]
     WeakKey(PathBuf),
-    /// No certificate has that key.
+    /// No certificate matches the TLS key.
     #[error("the key '{}' does not belong to the certificate '{}'", .key.display(), .chain.display())]
     OtherKey {
         /// File of the key.
@@ -39,18 +39,18 @@ pub enum ProxyError {
     /// A port cannot be opened.
     #[error("cannot listen on {address}")]
     Listen {
-        /// Its address.
+        /// The address of the port.
         address: SocketAddr,
-        /// The system's answer.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The system refuses a thread, or random bytes.
+    /// The operating system cannot provide a thread, or random bytes.
     #[error(transparent)]
     System(#[from] io::Error),
 }
 
 impl ProxyError {
-    /// Returns the next step, if there is one.
+    /// Returns a hint for the user, if there is one.
     #[must_use]
     pub fn hint(&self) -> Option<&'static str> {
         match self {

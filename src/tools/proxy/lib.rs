@@ -15,8 +15,8 @@ use std::time::Duration;
 
 pub use error::ProxyError;
 
-/// Shows a line of a kind, `note` or `warning`, to the operator. The line can have text of a stranger.
+/// Callback that shows a line of a kind, `note` or `warning`, to the operator. The line can contain untrusted text.
 pub type Notify = fn(&str, &str);
 
-/// Pause after a failed accept, which is mostly a lack of file descriptors.
+/// Pause after a failed accept, which is usually caused by a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,8 +1,8 @@
 //! MQTT ports for devices that have a password in place of a certificate.
 //!
 //! The proxy checks the password, removes it from `CONNECT`, and connects to a broker with the certificate of that
-//! login. From then on, it only relays bytes, and both connections end together. It never redials, pings or sends
-//! `DISCONNECT`. So wills, takeover, keep-alive and stored sessions are those of the broker.
+//! login. From then on, it only relays bytes, and both connections close together. It never redials, pings or sends
+//! `DISCONNECT`. Wills, takeover, keep-alive and stored sessions are therefore handled by the broker.
 
 mod devices;
 mod gate;
@@ -40,13 +40,13 @@ pub use self::origins::parse_origin;
 /// Settings of a proxy.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its ports.
+    /// Kind and address of each port.
     pub ports: Vec<(Port, SocketAddr)>,
     /// File of logins.
     pub logins: PathBuf,
     /// Directory with a folder for each login.
     pub devices: PathBuf,
-    /// MQTT ports of brokers; empty to ask the controller.
+    /// MQTT ports of brokers. If the list is empty, the proxy gets the port from the controller.
     pub brokers: Vec<Address>,
     /// Certificate and key of the ports with TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -56,9 +56,9 @@ pub struct Settings {
     pub metrics: Option<SocketAddr>,
 }
 
-/// A running proxy. It takes no further device after it is dropped.
+/// A running proxy. Dropping it closes the ports to new devices.
 pub struct Proxy {
-    /// Its ports, with the addresses that they have got.
+    /// Kind and bound address of each port.
     pub ports: Vec<(Port, SocketAddr)>,
     /// Address of the metrics.
     pub metrics: Option<SocketAddr>,
@@ -70,7 +70,7 @@ pub struct Proxy {
     gate: gate::Running,
 }
 
-/// The parts that have problems or figures.
+/// The components that report problems or metrics.
 #[derive(Clone)]
 struct Parts {
     logins: Arc<Logins>,
@@ -89,9 +89,10 @@ impl Proxy {
         let report = Arc::new(Report::new(tell));
         let logins = Arc::new(Logins::load(settings.logins.clone(), tell)?);
         let devices = Arc::new(Devices::open(settings.devices.clone(), Arc::clone(&logins), Arc::clone(&report))?);
-        let certificate =
-            settings.tls.clone().map(|(chain, key)| ServerCertificate::load(chain, key, tell).map(Arc::new));
-        let certificate = certificate.transpose()?;
+        let certificate = match settings.tls.clone() {
+            Some((chain, key)) => Some(Arc::new(ServerCertificate::load(chain, key, tell)?)),
+            None => None,
+        };
         let brokers =
             if settings.brokers.is_empty() { vec![devices.find_broker().await?] } else { settings.brokers.clone() };
         let (mut listeners, mut ports) = (Vec::new(), Vec::new());
@@ -106,8 +107,12 @@ impl Proxy {
         let Parts { logins, devices, certificate, report } = parts.clone();
         tokio::spawn(Arc::clone(&logins).follow_file());
         tokio::spawn(Arc::clone(&devices).keep_renewed());
-        certificate.clone().map(|certificate| tokio::spawn(certificate.follow_files()));
-        metrics_listener.map(|listener| tokio::spawn(metrics::serve(listener, parts.clone())));
+        if let Some(certificate) = certificate.clone() {
+            tokio::spawn(certificate.follow_files());
+        }
+        if let Some(listener) = metrics_listener {
+            tokio::spawn(metrics::serve(listener, parts.clone()));
+        }
         let relay = Arc::new(Relay::new(brokers.clone(), devices, Arc::clone(&report)));
         let gate = Gate { logins, certificate, origins: settings.origins.clone(), relay: Arc::clone(&relay), report }
             .open(listeners)?;
@@ -123,7 +128,9 @@ impl Proxy {
     /// Reads the logins and the certificate again, even if their files seem to be the same.
     pub fn reload(&self) {
         self.parts.logins.watch.force();
-        self.parts.certificate.iter().for_each(|certificate| certificate.watch.force());
+        if let Some(certificate) = &self.parts.certificate {
+            certificate.watch.force();
+        }
     }
 
     /// Keeps a record in a directory for as long as the runtime lasts, see [`glocal_protocol::proxies`]. `options` are

@@ -1,7 +1,7 @@
-//! The port for NATS programs, which all act as one client.
+//! The port for NATS applications, which all share one client identity.
 //!
-//! When the session of a program ends at its broker, so does its connection. NATS clients then connect again and renew
-//! their subscriptions, and the proxy dials any broker that answers, with the certificate as it is by then.
+//! When the broker closes an application's session, the proxy closes its connection too. NATS clients then reconnect
+//! and renew their subscriptions. The proxy dials any broker that responds, with the current certificate.
 
 mod greeting;
 mod relay;
@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 pub use self::relay::Relay;
 use crate::ACCEPT_PAUSE;
 
-/// Maximum number of clients of a proxy that have not sent `CONNECT`. The oldest one gives way, so strangers cannot
-/// keep clients out.
+/// Maximum number of clients that have not sent `CONNECT`. The oldest one is evicted, so unauthenticated connections
+/// cannot lock clients out.
 const PROXY_GREETINGS_MAX: usize = 256;
 
 /// Serves the clients of a port.

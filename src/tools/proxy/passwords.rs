@@ -1,6 +1,6 @@
 //! The file of logins. It has the format of Mosquitto's password file: `NAME:$7$ITERATIONS$SALT$HASH` with PBKDF2 and
-//! SHA-512, or `NAME:$6$SALT$HASH` with SHA-512 alone, as releases before 2.0 wrote it. A line that cannot be used
-//! costs only its own login.
+//! SHA-512, or `NAME:$6$SALT$HASH` with SHA-512 alone, as releases before 2.0 wrote it. An invalid line disables only
+//! its own login.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,9 +16,9 @@ use glocal_core::text::decode;
 
 use crate::ProxyError;
 
-/// Largest file of logins, in bytes: 100,000 lines.
+/// Maximum size of the file of logins, in bytes. It is enough for 100,000 lines.
 const PROXY_LOGINS_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of iterations of a password's hash. Each stranger can make the proxy compute them, which takes 0.1 s.
+/// Maximum number of iterations of a password's hash. Any client can make the proxy compute them, which takes 0.1 s.
 const PROXY_HASH_ITERATIONS_MAX: u32 = 250_000;
 
 /// Iterations of a new hash, as Mosquitto 2.0 has them. New passwords are random and long, so more would only slow the
@@ -76,7 +76,7 @@ pub fn new_line(name: &str, password: &str) -> Result<String, ProxyError> {
     Ok(format!("{name}:$7${ITERATIONS}${salt}${value}\n"))
 }
 
-/// Reason why a line is refused. No text repeats a hash, which may be a password.
+/// Reason why a line is refused. No error message contains the hash, which may be a plain password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Flaw {
     #[error("the line is not NAME:HASH")]
@@ -99,11 +99,11 @@ pub(crate) enum Flaw {
     Repeated(usize),
 }
 
-/// A line that gives no login.
+/// A line that defines no valid login.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub(crate) line: usize,
-    /// Its name, if it surely has one.
+    /// The line's login name, if it has a valid one.
     pub(crate) name: Option<String>,
     pub(crate) flaw: Flaw,
 }
@@ -116,7 +116,7 @@ pub(crate) struct Passwords {
 }
 
 impl Passwords {
-    /// A name with a refused line has no password, even if another line gives it one.
+    /// Parses the file. A name with a refused line has no password, even if another line gives it one.
     pub(crate) fn parse(text: &str) -> Self {
         let mut found = Self::default();
         let mut lines = BTreeMap::new();
@@ -131,9 +131,13 @@ impl Passwords {
                 None => parse_line(line),
             };
             match login {
-                Ok((name, hash)) => _ = found.hashes.insert(name.to_owned(), hash),
+                Ok((name, hash)) => {
+                    found.hashes.insert(name.to_owned(), hash);
+                }
                 Err(flaw) => {
-                    name.map(|name| found.hashes.remove(name));
+                    if let Some(name) = name {
+                        found.hashes.remove(name);
+                    }
                     let name = name.filter(|name| is_login(name)).map(str::to_owned);
                     found.refused.push(Refused { line: number, name, flaw });
                 }
@@ -148,7 +152,10 @@ fn parse_line(line: &str) -> Result<(&str, Hash), Flaw> {
         return Err(Flaw::Control);
     }
     let (name, hash) = line.split_once(':').ok_or(Flaw::NoColon)?;
-    let name = Some(name.trim()).filter(|name| is_login(name)).ok_or(Flaw::Name)?;
+    let name = name.trim();
+    if !is_login(name) {
+        return Err(Flaw::Name);
+    }
     Ok((name, Hash::parse(hash.trim())?))
 }
 
@@ -159,7 +166,7 @@ pub fn is_login(name: &str) -> bool {
     is_plain && (1..=255).contains(&folder_of(name).len()) && !name.starts_with('#') && name == name.trim()
 }
 
-/// Returns the name of a login's folder. It stays in its directory, and is not hidden.
+/// Returns the name of a login's folder. The name is escaped, so that it cannot leave its directory or be hidden.
 #[must_use]
 pub fn folder_of(name: &str) -> String {
     let folder = name.replace('/', "%2F");
@@ -181,15 +188,21 @@ pub fn read(file: &Path) -> Result<Option<String>, ProxyError> {
     Ok(bytes.as_deref().map(text_of))
 }
 
-/// Lines of different ages may have different encodings, so each is decoded by itself unless the file is UTF-16.
+/// Decodes the file. Lines of different ages may have different encodings, so each is decoded separately unless the
+/// file is UTF-16.
 fn text_of(bytes: &[u8]) -> String {
-    let has_lines = |text: &String| text.contains(':');
-    let utf16 = bytes.contains(&0).then(|| decode(bytes).ok()).flatten().map(|decoded| decoded.text).filter(has_lines);
+    // NUL bytes indicate UTF-16, but a crash can leave them too. Accept UTF-16 only if it yields a login line.
+    if bytes.contains(&0)
+        && let Ok(decoded) = decode(bytes)
+        && decoded.text.contains(':')
+    {
+        return decoded.text;
+    }
     let decode_line = |line: &[u8]| match decode(line) {
         Ok(decoded) if !line.contains(&0) => decoded.text,
         _ => String::from_utf8_lossy(line).into_owned(),
     };
-    utf16.unwrap_or_else(|| bytes.split_inclusive(|byte| *byte == b'\n').map(decode_line).collect())
+    bytes.split_inclusive(|byte| *byte == b'\n').map(decode_line).collect()
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use glocal_core::limits::MQTT_RECORD_BYTES_DEFAULT;
 use glocal_net::read_ahead::RECORD_CIPHER_BYTES;
 use rustls::version::{TLS12, TLS13};
 
-/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server's may be from any CA,
-/// also with RSA.
+/// Configures the TLS ports of `glocal proxy`, whose devices have no certificates. The server certificate may be from
+/// any CA, and may have an RSA key.
 ///
 /// # Errors
 /// An error if the provider lacks a version of TLS.
@@ -19,7 +19,7 @@ pub(crate) fn proxy_server_config(
     let mut config =
         builder.with_no_client_auth().with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
     config.max_fragment_size = Some(MQTT_RECORD_BYTES_DEFAULT - RECORD_CIPHER_BYTES);
-    // Without resumption, a device may lack the extended master secret.
+    // Session resumption is disabled, so that devices without the extended master secret are safe to accept.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;

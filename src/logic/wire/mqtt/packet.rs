@@ -4,7 +4,7 @@ use super::error::MqttError;
 use super::properties::Properties;
 use super::reader::Reader;
 
-/// Kinds of packets: the high four bits of their first byte.
+/// Packet types, as encoded in the high four bits of a packet's first byte.
 pub(super) mod kind {
     pub(in crate::mqtt) const CONNECT: u8 = 1;
     pub(in crate::mqtt) const CONNACK: u8 = 2;
@@ -45,7 +45,7 @@ pub enum Qos {
 }
 
 impl Qos {
-    /// Returns the quality in the two lowest bits, or `None` if both are set.
+    /// Returns the QoS level in the two lowest bits, or `None` if both are set.
     #[must_use]
     pub const fn from_bits(bits: u8) -> Option<Self> {
         match bits & 3 {
@@ -57,7 +57,7 @@ impl Qos {
     }
 }
 
-/// Packet that answers a `PUBLISH`, or an earlier step.
+/// Acknowledgement packet of a delivery with QoS 1 or 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// `PUBACK`.
@@ -113,15 +113,15 @@ pub enum Packet<'b> {
     },
 }
 
-/// `CONNECT`. User name and password are checked for their form, and give no right.
+/// `CONNECT`. The user name and password are only checked for their format, and grant no permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connect<'b> {
     /// Version.
     pub version: Version,
-    /// True for MQTT 3.1, which has the version [`Version::V3`], too.
+    /// True for MQTT 3.1, which is also decoded as [`Version::V3`].
     pub is_v31: bool,
-    /// True for a bridge of Mosquitto, which sets the high bit of the version. It wants no echo, and the publishers'
-    /// retain flags.
+    /// True for a Mosquitto bridge, which sets the high bit of the version. A bridge does not receive its own messages,
+    /// and needs the publishers' retain flags unchanged.
     pub is_bridge: bool,
     /// Clean Session, or Clean Start in MQTT 5.
     pub is_clean: bool,
@@ -141,14 +141,14 @@ pub struct Connect<'b> {
 pub(super) const PROXY_USER: &[u8] = b"\0\x0d$glocal-proxy";
 
 impl Connect<'_> {
-    /// Returns true if the client says that it is a proxy, behind which a device has only shown a password.
+    /// Returns true if the client identifies itself as a proxy for a device that authenticated with only a password.
     #[must_use]
     pub fn is_proxied(&self) -> bool {
         self.login.0 == PROXY_USER
     }
 }
 
-/// Bytes that no log shows.
+/// Bytes that are hidden from `Debug` output, so that they never appear in a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Secret<'b>(pub(super) &'b [u8]);
 
@@ -161,7 +161,7 @@ impl std::fmt::Debug for Secret<'_> {
 /// `PUBLISH`, or a will.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Publish<'b> {
-    /// Topic, which is not checked yet. It may be empty beside an alias.
+    /// Topic, which is not validated yet. It may be empty if the packet has a topic alias.
     pub topic: &'b str,
     /// Quality of service.
     pub qos: Qos,
@@ -180,9 +180,9 @@ pub struct Publish<'b> {
 /// Options of a subscription (MQTT 5, section 3.8.3.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Highest quality of its deliveries.
+    /// Maximum QoS of the subscription's deliveries.
     pub qos: Qos,
-    /// True if it gets no messages of its own session.
+    /// True if the subscription does not receive the messages that its session publishes.
     pub no_local: bool,
     /// True if live messages keep their retain flag.
     pub retain_as_published: bool,
@@ -194,7 +194,10 @@ impl Options {
     /// Reads the byte of options. Returns `None` if it has a reserved value.
     #[must_use]
     pub fn from_byte(byte: u8) -> Option<Self> {
-        let retain_handling = Some(byte >> 4).filter(|handling| *handling <= 2)?;
+        let retain_handling = byte >> 4;
+        if retain_handling > 2 {
+            return None;
+        }
         let qos = Qos::from_bits(byte)?;
         Some(Self { qos, no_local: byte & 4 != 0, retain_as_published: byte & 8 != 0, retain_handling })
     }
@@ -218,8 +221,10 @@ impl<'b> Filters<'b> {
         let filter = self.rest.text()?;
         let Some(bits) = self.option_bits else { return Ok((filter, Options::default())) };
         let byte = self.rest.u8()?;
-        let options = Options::from_byte(byte).filter(|_| byte & !bits == 0);
-        Ok((filter, options.ok_or(MqttError::Malformed("the options of a subscription have a reserved value"))?))
+        match Options::from_byte(byte) {
+            Some(options) if byte & !bits == 0 => Ok((filter, options)),
+            _ => Err(MqttError::Malformed("the options of a subscription have a reserved value")),
+        }
     }
 }
 

@@ -40,12 +40,13 @@ pub(super) enum Value<'b> {
     Pair(&'b str, &'b str),
 }
 
-/// Checked properties of a packet. Those of MQTT 3.1.1 are empty.
+/// Validated properties of a packet. An MQTT 3.1.1 packet has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Properties<'b>(Reader<'b>);
 
 impl<'b> Properties<'b> {
-    /// Reads properties with their length. User properties are `allowed` everywhere, and only they may be repeated.
+    /// Reads a length-prefixed list of properties. Each property must be in `allowed` and may occur once. User
+    /// properties are exempt from both rules.
     #[inline]
     pub(super) fn read(reader: &mut Reader<'b>, allowed: &[u8]) -> Result<Self, MqttError> {
         let bytes = reader.length()?;
@@ -68,7 +69,7 @@ impl<'b> Properties<'b> {
         Ok(Self(all))
     }
 
-    /// Returns true if there are none.
+    /// Returns true if the packet has no properties.
     pub const fn is_empty(&self) -> bool {
         self.0.0.is_empty()
     }

@@ -4,9 +4,10 @@ use bytes::BufMut;
 
 use super::error::MqttError;
 
+/// Error for a read past the end of the packet.
 const SHORT: MqttError = MqttError::Malformed("a field is longer than the packet");
 
-/// Rest of a packet.
+/// Cursor over the unread bytes of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reader<'b>(pub(super) &'b [u8]);
 
@@ -37,7 +38,7 @@ impl<'b> Reader<'b> {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// Reads a variable byte integer. Returns `None` if its end is missing.
+    /// Reads a variable byte integer. Returns `None` if the input ends before the integer is complete.
     #[inline]
     pub(super) fn partial_length(&mut self) -> Result<Option<usize>, MqttError> {
         let mut value = 0;
@@ -80,10 +81,11 @@ impl<'b> Reader<'b> {
     }
 }
 
-/// Returns the bytes as a string, if MQTT allows them in one.
+/// Returns the bytes as a string if they are valid UTF-8 without NUL, as MQTT requires.
 #[inline]
 pub(super) fn as_text(bytes: &[u8]) -> Option<&str> {
-    std::str::from_utf8(bytes).ok().filter(|_| !bytes.contains(&0))
+    let text = std::str::from_utf8(bytes).ok()?;
+    if bytes.contains(&0) { None } else { Some(text) }
 }
 
 /// Appends a variable byte integer.

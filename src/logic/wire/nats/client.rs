@@ -1,7 +1,7 @@
 //! The client's side of the NATS protocol: it decodes a server's operations and encodes a client's.
 //!
-//! This module is for tests and load programs, which need a client independent of other projects. It has the guarantees
-//! of [`super`], but accepts all sizes from a server up to one limit.
+//! This module is for tests and load generators, which need a client independent of other projects. It has the
+//! guarantees of [`super`], but accepts all sizes from a server up to one limit.
 
 use bytes::BytesMut;
 
@@ -71,7 +71,7 @@ const NAMES: [(&[u8], Name); 7] = [
 /// Returns the first operation of `buffer`.
 ///
 /// # Errors
-/// [`NatsError`] as soon as the received bytes show it.
+/// [`NatsError`] as soon as the received bytes are invalid.
 pub fn next_server_op<'a>(buffer: &'a [u8], limits: &ClientLimits) -> Result<ServerNext<ServerOp<'a>>, NatsError> {
     ServerNext::new(server_op(buffer, limits))
 }
@@ -99,7 +99,7 @@ fn message<'a>(
     line_bytes: usize,
     limits: &ClientLimits,
 ) -> Decoded<ServerOp<'a>> {
-    // Only the number of arguments tells if there is a reply subject.
+    // The reply subject is optional, so the number of arguments determines whether it is present.
     let (subject, sid, reply, header_size, size) = match (name, tokens.as_slice()) {
         (Name::Msg, &[subject, sid, size]) => (subject, sid, &b""[..], None, size),
         (Name::Msg, &[subject, sid, reply, size]) => (subject, sid, reply, None, size),
@@ -118,7 +118,7 @@ fn unquoted(text: &[u8]) -> &[u8] {
 
 /// Appends CONNECT.
 pub fn encode_connect_into(out: &mut BytesMut, options: &ConnectOptions) {
-    // Flags, numbers and texts can always be encoded.
+    // Serialisation cannot fail, because all fields are booleans, numbers or strings.
     let json = serde_json::to_string(options).unwrap_or_default();
     for part in ["CONNECT ", &json, "\r\n"] {
         out.extend_from_slice(part.as_bytes());

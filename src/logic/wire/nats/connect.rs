@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::NatsError;
 use crate::control::clip;
 
-/// Newest protocol of clients. Version 1 accepts further INFO lines.
+/// Newest client protocol version. Version 1 accepts further INFO lines.
 const PROTOCOL: i64 = 1;
 
 /// Options of CONNECT that this server uses.
@@ -17,7 +17,7 @@ const PROTOCOL: i64 = 1;
 /// User names, passwords, tokens, keys and signatures are skipped and never stored: the certificate is the login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ConnectOptions {
-    /// True to answer every operation with `+OK`.
+    /// True to acknowledge every operation with `+OK`.
     pub verbose: bool,
     /// True to check the subjects of publishes.
     pub pedantic: bool,
@@ -31,7 +31,7 @@ pub struct ConnectOptions {
     pub tls_required: bool,
     /// Protocol: 0, or 1 if the client accepts further INFO lines.
     pub protocol: u8,
-    /// Name of the client, cut to a limit. This and the next two fields are only for logs.
+    /// Name of the client, truncated to a limit. `name`, `lang` and `version` are used only in logs.
     pub name: String,
     /// Programming language of the client.
     pub lang: String,
@@ -58,7 +58,7 @@ impl Default for ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// Decodes the JSON of CONNECT. Skips unknown keys and nulls. The last of equal keys counts.
+    /// Decodes the JSON of CONNECT. Skips unknown keys and nulls. If a key is duplicated, the last value is used.
     ///
     /// # Errors
     /// [`NatsError::BadConnect`], [`NatsError::ClientProtocol`] or [`NatsError::NoRespondersWithoutHeaders`].
@@ -69,7 +69,7 @@ impl ConnectOptions {
             Ok(known) if protocol <= PROTOCOL => known,
             _ => return Err(NatsError::ClientProtocol(protocol)),
         };
-        // The notice is a status in a header block, which such a client could not read.
+        // The no-responders notice is a status in a header block, which a client without header support cannot read.
         if options.no_responders && !options.headers {
             return Err(NatsError::NoRespondersWithoutHeaders);
         }
@@ -128,7 +128,7 @@ fn set<T>(option: &mut T, value: Option<T>) {
     }
 }
 
-/// Cuts a text to the maximum length of a label.
+/// Truncates a string to the maximum length of a client's name.
 fn label(text: Option<String>) -> Option<String> {
     text.map(|text| clip(text.as_bytes(), CLIENT_NAME_BYTES_MAX))
 }

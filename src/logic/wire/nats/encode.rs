@@ -4,11 +4,11 @@ use bytes::BytesMut;
 
 use super::NatsEncodeError;
 
-/// Answer to each operation of a verbose client.
+/// Acknowledgement of each operation of a verbose client.
 pub const OK: &[u8] = b"+OK\r\n";
-/// Probe, in both directions.
+/// Keep-alive probe, which either side may send.
 pub const PING: &[u8] = b"PING\r\n";
-/// Answer to a probe, in both directions.
+/// Response to [`PING`].
 pub const PONG: &[u8] = b"PONG\r\n";
 
 /// Maximum number of digits of a `usize`.
@@ -66,7 +66,7 @@ impl MsgTemplate {
     /// the payload's size, CR LF, the payload and CR LF.
     #[inline]
     pub fn write_tail_into(&self, out: &mut BytesMut, tail: &[u8]) -> usize {
-        // Without its first letter, the line of HMSG is that of MSG.
+        // Skipping the leading `H` turns the HMSG line into a MSG line.
         let line = self.line.get(1..).unwrap_or_default();
         out.reserve(line.len() + tail.len());
         out.extend_from_slice(line);
@@ -78,6 +78,7 @@ impl MsgTemplate {
     #[inline]
     pub fn write_into(&self, out: &mut BytesMut, headers: &[u8], payload: &[u8]) -> usize {
         let before = out.len();
+        // The 5 bytes are the space between the two sizes, and two CR LF.
         out.reserve(self.line.len() + 2 * DIGITS + 5 + headers.len() + payload.len());
         if headers.is_empty() {
             out.extend_from_slice(self.line.get(1..).unwrap_or_default());
@@ -148,7 +149,7 @@ fn prefix_into(
     if !reply.is_empty() {
         argument("reply subject", reply)?;
     }
-    // Name, separators, two numbers and the end of the line.
+    // The constants count the operation name (5), the spaces (4), the two sizes, and CR LF (2).
     out.reserve(5 + 4 + 2 * DIGITS + 2 + subject.len() + sid.len() + reply.len() + reserve);
     out.extend_from_slice(if headers_bytes == 0 { b"MSG " } else { b"HMSG " });
     out.extend_from_slice(subject);
@@ -168,8 +169,8 @@ fn prefix_into(
     Ok(())
 }
 
-/// Refuses text that would end its argument or its line. No client can therefore inject an operation into another one's
-/// input.
+/// Rejects an argument that is empty or contains a space or control character. This prevents a client from injecting an
+/// operation into another client's input.
 #[inline]
 pub(super) fn argument(part: &'static str, text: &[u8]) -> Result<(), NatsEncodeError> {
     // There is no early exit, so that the compiler can compare many bytes at once.

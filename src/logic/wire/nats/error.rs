@@ -1,9 +1,9 @@
-//! Errors of the NATS codec. Errors of a client and our own have different types.
+//! Errors of the NATS codec: [`NatsError`] for a client's invalid input, and [`NatsEncodeError`] for encoding failures.
 
 use super::Refusal;
 
-/// Protocol violation of a client. The session ends, except after [`NatsError::BadSubject`], where the start of the
-/// next operation is known.
+/// Protocol violation by a client. The session is closed, except after [`NatsError::BadSubject`], where the start of
+/// the next operation is known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NatsError {
@@ -70,7 +70,7 @@ pub enum NatsError {
 }
 
 impl NatsError {
-    /// Returns the error for the client. [`Refusal::closes`] tells if the session ends.
+    /// Returns the error to send to the client. [`Refusal::closes`] returns true if the session must then be closed.
     pub const fn refusal(&self) -> Refusal<'static> {
         match self {
             Self::UnknownOperation | Self::PayloadNotTerminated => Refusal::UnknownOperation,
@@ -88,7 +88,7 @@ impl NatsError {
         }
     }
 
-    /// Returns the number of bytes to skip, or `None` if the session ends.
+    /// Returns the number of bytes to skip, or `None` if the session must be closed.
     pub const fn skip_bytes(&self) -> Option<usize> {
         match self {
             Self::BadSubject { skip_bytes, .. } => Some(*skip_bytes),

@@ -15,7 +15,7 @@ use super::{
 const FILE: &str = include_str!("golden.txt");
 const LIMITS: NatsLimits = NatsLimits::open(1_000, true);
 
-/// Returns the description of a server.
+/// Returns the sample INFO that the tests encode.
 pub(super) fn info() -> ServerInfo {
     ServerInfo {
         server_id: "NGLOCAL".to_owned(),

@@ -11,7 +11,7 @@ pub const CLASS_HEADER: &[u8] = b"Glocal-Class";
 /// first, and is directly followed by a colon. Spaces before the value are removed, those after it are kept.
 #[must_use]
 pub fn header_value<'a>(block: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    // The first line has the version and the status, and is no header.
+    // The first line holds the version and the status, and is not a header.
     let (_, mut rest) = after_line(block)?;
     while !rest.is_empty() {
         let (line, after) = after_line(rest).unwrap_or((rest, &[]));

@@ -33,7 +33,7 @@ pub struct ServerInfo {
     pub tls_required: bool,
     /// True if the client must present a certificate.
     pub tls_verify: bool,
-    /// Id of the connection, cut to 53 bits for clients with floating-point numbers.
+    /// Id of the connection, truncated to 53 bits for clients with floating-point numbers.
     #[serde(serialize_with = "safe_integer")]
     pub client_id: u64,
     /// Address of the client, as seen by the server.

@@ -30,7 +30,7 @@ impl From<NatsError> for Undecoded {
     }
 }
 
-/// Returns the value and length of the name at the start of the buffer, in any case.
+/// Matches the start of the buffer against `names`, ignoring case. Returns the matching name's value and length.
 pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, usize), Undecoded> {
     let mut incomplete = false;
     for (name, value) in names {
@@ -42,14 +42,14 @@ pub(super) fn name<T: Copy>(buffer: &[u8], names: &[(&[u8], T)]) -> Result<(T, u
             incomplete = true;
         }
     }
-    // Bytes that begin no name are refused at once, without waiting for the end of their line.
+    // Input that is not a prefix of any name is rejected immediately, without waiting for the end of the line.
     Err(if incomplete { Undecoded::Need(buffer.len() + 1) } else { NatsError::UnknownOperation.into() })
 }
 
 /// Returns the arguments in the buffer's first line, and the length of the line with its end: LF or CR LF.
 pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8], usize), Undecoded> {
-    // The search ends where the longest line and its CR LF would end, so a line without an end is not buffered for
-    // ever.
+    // The search is limited to the longest valid line with its CR LF, so an unterminated line is not buffered
+    // indefinitely.
     let longest = name_bytes.saturating_add(max).saturating_add(2);
     let window = buffer.get(..longest).unwrap_or(buffer);
     let Some(end) = window.iter().position(|byte| *byte == b'\n') else {
@@ -60,7 +60,7 @@ pub(super) fn find(buffer: &[u8], name_bytes: usize, max: usize) -> Result<(&[u8
     };
     let arguments = window.get(name_bytes..end).unwrap_or_default();
     let arguments = arguments.strip_suffix(b"\r").unwrap_or(arguments);
-    // A line that ends with LF alone fits the window with one byte too many.
+    // A line that ends with a bare LF can exceed the limit by one byte and still fit the window.
     if arguments.len() > max {
         return Err(NatsError::ControlLineTooLong { max }.into());
     }
@@ -95,7 +95,7 @@ impl<'a> Tokens<'a> {
         self.count += 1;
     }
 
-    /// Returns the arguments, or none if there are more than [`ARGUMENTS`]. Every operation refuses both.
+    /// Returns the arguments. If there are more than [`ARGUMENTS`], returns an empty slice, which the callers reject.
     #[inline]
     pub(super) fn as_slice(&self) -> &[&'a [u8]] {
         self.tokens.get(..self.count).unwrap_or_default()
@@ -126,7 +126,10 @@ pub(super) fn plain(buffer: &[u8], name_bytes: usize, max: usize) -> Option<(Tok
         }
     };
     let line_bytes = buffer.len() - after.len();
-    (line_bytes <= name_bytes + max + end_bytes).then_some((all, line_bytes))
+    if line_bytes > name_bytes + max + end_bytes {
+        return None;
+    }
+    Some((all, line_bytes))
 }
 
 /// Maximum number of digits of a size for [`PlainPub::split`]. All payload limits have fewer.
@@ -172,14 +175,12 @@ impl<'a> PlainPub<'a> {
         let rest = rest.strip_prefix(b"\r\n")?;
         let is_usual = digits > 0 && !subject.is_empty() && subject.len() + USUAL_DIGITS + 2 <= line_max;
         let tail = tail.get(..tail.len() - rest.len())?;
-        // Subscribers get `tail` unchanged, and their size must be written as the encoder writes it.
-        let has_zeros = digits > 1 && tail.first() == Some(&b'0');
-        (is_usual && size <= payload_max && !has_zeros).then_some(Self {
-            subject,
-            payload,
-            tail,
-            bytes: buffer.len() - rest.len(),
-        })
+        // Subscribers get `tail` unchanged, so the size must be in the encoder's format, without leading zeros.
+        let has_leading_zero = digits > 1 && tail.first() == Some(&b'0');
+        if !is_usual || size > payload_max || has_leading_zero {
+            return None;
+        }
+        Some(Self { subject, payload, tail, bytes: buffer.len() - rest.len() })
     }
 }
 
@@ -227,7 +228,7 @@ pub(super) fn size(digits: &[u8]) -> Option<usize> {
         }
         size = size.saturating_mul(10).saturating_add(usize::from(digit - b'0'));
     }
-    (!digits.is_empty()).then_some(size)
+    if digits.is_empty() { None } else { Some(size) }
 }
 
 /// Returns the header block, the payload and the end of a message after its line. `sizes` are those of the header
@@ -240,6 +241,7 @@ pub(super) fn message<'a>(
     sizes: [Option<&[u8]>; 2],
     max: usize,
 ) -> Result<(&'a [u8], &'a [u8], usize), Undecoded> {
+    // An operation without headers has a header size of 0.
     let [header_bytes, total] = sizes.map(|digits| digits.map_or(Some(0), size));
     let (header_bytes, total) = header_bytes.zip(total).ok_or(NatsError::BadSize(name))?;
     if header_bytes > total {

@@ -1,6 +1,6 @@
 //! Encodes the errors that NATS clients receive as `-ERR`.
 //!
-//! Clients react to the text. nats-py closes for good on any text without "permissions violation", except "stale
+//! Clients react to the text. nats-py closes permanently on any text without "permissions violation", except "stale
 //! connection", after which it reconnects. The refusal of a single operation therefore begins with "Permissions
 //! Violation" and has its reason after a colon. The exceptions are "Invalid Subject" and "Invalid Publish Subject", for
 //! malformed subjects.
@@ -8,7 +8,7 @@
 use bytes::BytesMut;
 use glocal_core::limits::{QUALIFIED_BYTES_MAX, TEXT_BYTES_MAX};
 
-/// Errors with the texts that clients know.
+/// Errors that the broker sends as `-ERR`, with the texts that NATS clients recognise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal<'a> {
@@ -57,7 +57,7 @@ pub enum Refusal<'a> {
     UnknownOperation,
     /// An operation has invalid arguments.
     ParserError,
-    /// The client did not answer probes. Clients reconnect after this error.
+    /// The client did not respond to PING. Clients reconnect after this error.
     StaleConnection,
     /// The client does not read its messages fast enough.
     SlowConsumer,
@@ -80,7 +80,8 @@ impl Refusal<'_> {
         )
     }
 
-    /// Appends the `-ERR` line. Names are escaped and cut, so that they cannot end their quotes or their line.
+    /// Appends the `-ERR` line. Names are escaped and truncated, so that they cannot terminate their quotes or the
+    /// line.
     pub fn encode_into(&self, out: &mut BytesMut) {
         out.extend_from_slice(b"-ERR '");
         out.extend_from_slice(self.text().as_bytes());
@@ -147,9 +148,9 @@ fn quoted_into(out: &mut BytesMut, name: &[u8]) {
 /// Appends at most `max` bytes of `text`. The quote and the backslash get a backslash. Control characters and invalid
 /// UTF-8 become `\x` and two digits.
 fn escaped_into(out: &mut BytesMut, text: &[u8], max: usize, quote: u8) {
-    // A character that the cut splits is invalid UTF-8, and is escaped below.
-    let cut = text.get(..max).unwrap_or(text);
-    for chunk in cut.utf8_chunks() {
+    // If truncation splits a character, its remaining bytes are invalid UTF-8 and are escaped below.
+    let truncated = text.get(..max).unwrap_or(text);
+    for chunk in truncated.utf8_chunks() {
         for byte in chunk.valid().bytes() {
             match byte {
                 _ if byte == quote || byte == b'\\' => out.extend_from_slice(&[b'\\', byte]),

@@ -5,8 +5,8 @@
 //! lane, unchanged. A piece is `count u8 · literal bytes · offset u8 · len u8`. It stands for its literal bytes, and
 //! then for `len` bytes of the previous head. All pieces together make the new head.
 //!
-//! The writer refers only to whole fields, and never to a payload. So a size confirms only the guess of a whole field,
-//! and nobody can guess one byte by byte (RFC 7541, section 7.1).
+//! The writer refers only to whole fields, and never to a payload. The encoded size can therefore confirm only a guess
+//! of a whole field, and an attacker cannot recover a field byte by byte (RFC 7541, section 7.1).
 
 use std::ops::Range;
 
@@ -30,11 +30,13 @@ const _: () = assert!(DELTA_HEAD_BYTES_MAX + PIECE_BYTES < ENCODED_ROOM_BYTES);
 /// Writer of the delta slices of one lane.
 #[derive(Debug, Default)]
 pub struct DeltaWriter {
+    /// The lane's previous head.
     head: Vec<u8>,
+    /// Byte ranges of the fields in `head`.
     fields: Vec<Range<usize>>,
 }
 
-/// Bytes of a head that the previous one has, too.
+/// Run of bytes that occurs in both the new head and the previous head.
 #[derive(Clone, Copy, Debug)]
 struct Reference {
     /// Offset in the new head.
@@ -45,11 +47,11 @@ struct Reference {
 }
 
 impl DeltaWriter {
-    /// Appends bytes of a lane, with a delta slice for each data frame. They must begin with a frame, and may end
-    /// anywhere.
+    /// Appends bytes of a lane, with a delta slice for each data frame. `bytes` must begin at a frame boundary, and may
+    /// end anywhere.
     ///
     /// # Errors
-    /// [`EncodeError::BadSlice`] for lane 0, or if the bytes leave no room for an open header in one slice.
+    /// [`EncodeError::BadSlice`] for lane 0, or if the bytes leave no space for an open header in one slice.
     pub fn write(&mut self, lane: u32, mut bytes: &[u8], out: &mut BytesMut) -> Result<(), EncodeError> {
         while !bytes.is_empty() {
             let (content, later) = bytes.split_at(next_data_frame(bytes));
@@ -69,10 +71,11 @@ impl DeltaWriter {
         Ok(())
     }
 
-    /// Returns the size and the pieces of a head, which becomes the previous one.
+    /// Encodes a head as its size byte and its pieces, and stores it as the previous head for the next call.
     fn encode(&mut self, head: &[u8], fields: Vec<Range<usize>>) -> Result<Vec<u8>, EncodeError> {
         let byte = |number: usize| u8::try_from(number).map_err(|_| EncodeError::BadSlice);
         let mut references = self.references(head, &fields);
+        // Literal bytes at the end of the head need a final piece with an empty reference.
         if references.last().is_none_or(|last| last.at + last.len < head.len()) {
             references.push(Reference { at: head.len(), from: 0, len: 0 });
         }
@@ -91,12 +94,13 @@ impl DeltaWriter {
         Ok(pieces)
     }
 
-    /// Returns the runs of fields that the previous head has, too, unless a reference would save nothing.
+    /// Returns the runs of fields that also occur in the previous head. Omits runs too short to save any bytes.
     fn references(&self, head: &[u8], fields: &[Range<usize>]) -> Vec<Reference> {
         let mut references: Vec<Reference> = Vec::new();
         for field in fields {
             let is_equal = |earlier: &&Range<usize>| self.head.get((*earlier).clone()) == head.get(field.clone());
             let mut equal = self.fields.iter().filter(is_equal).map(|earlier| earlier.start);
+            // Extend the last reference if this field directly follows it in both heads.
             if let Some(last) = references.last_mut()
                 && last.at + last.len == field.start
                 && equal.clone().any(|from| from == last.from + last.len)
@@ -140,7 +144,7 @@ fn head_fields(bytes: &[u8]) -> Vec<Range<usize>> {
     fields
 }
 
-/// Returns the head that `pieces` make of the previous one.
+/// Decodes a head from its `pieces` and the previous head.
 ///
 /// # Errors
 /// [`FrameError::BadDelta`] if a piece is malformed, or if the head is empty or too long.

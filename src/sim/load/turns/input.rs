@@ -40,8 +40,7 @@ impl Who {
     }
 }
 
-/// Action of a session. After `Deaf` the client reads nothing more, `Idle` waits a minute, and `Close` ends the
-/// session.
+/// Action of a session. `Deaf` makes the client stop reading, `Idle` waits a minute, and `Close` closes the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     Hello,
@@ -87,6 +86,7 @@ const OPTIONS: [(&str, &[&str]); 10] = [
     ("flip", &["0", "1", "2", "3", "5", "9", "14", "30"]),
 ];
 
+/// Subject patterns that a search tries, including forbidden and malformed ones.
 const NAMES: [&str; 24] = [
     "a",
     "a.b",
@@ -130,7 +130,7 @@ pub(super) struct Step {
     pub(super) ops: Vec<Op>,
 }
 
-/// Input of clients, as described in the module.
+/// Input of clients, in the format that the module comment describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Input {
     pub(super) steps: Vec<Step>,
@@ -140,7 +140,9 @@ impl Step {
     pub(super) fn bytes(&self) -> BytesMut {
         let mut out = BytesMut::new();
         for at in 0..self.times {
-            self.ops.iter().for_each(|op| op.write(self.who.is_native, at, &mut out));
+            for op in &self.ops {
+                op.write(self.who.is_native, at, &mut out);
+            }
             if out.len() > STEP_BYTES {
                 break;
             }
@@ -159,6 +161,7 @@ impl Op {
         self.option(name).parse().ok()
     }
 
+    /// Expands the placeholders in `pattern` for repetition number `at`.
     fn text(&self, pattern: &str, at: usize) -> String {
         let mut bits = at;
         let wild = if self.verb == Verb::Sub { "*" } else { "b" };
@@ -200,7 +203,7 @@ impl Op {
         let sid = self.sid(at).parse().unwrap_or(u32::MAX);
         let control: Control = match self.verb {
             Verb::Sub => {
-                let queue = (!queue.is_empty()).then(|| self.text(queue, at));
+                let queue = if queue.is_empty() { None } else { Some(self.text(queue, at)) };
                 Subscribe { sid, filter: name, queue, local_only: !self.option("local").is_empty() }.into()
             }
             Verb::Unsub => Unsubscribe { sid, max: self.number("max") }.into(),
@@ -246,7 +249,7 @@ impl Op {
                     format!("PUB {name} {reply} {}", payload.len())
                 } else {
                     let mut headers = "NATS/1.0\r\n".to_owned();
-                    (0..count / 8).for_each(|_| headers.push_str("hh: v\r\n"));
+                    headers.push_str(&"hh: v\r\n".repeat(count / 8));
                     if !class.is_empty() {
                         headers += &format!("{}: {class}\r\n", String::from_utf8_lossy(CLASS_HEADER));
                     }
@@ -275,7 +278,9 @@ impl Op {
         let verb = verb.or_else(|| random.pick(&VERBS).map(|(_, verb)| *verb)).unwrap_or(Verb::Pub);
         let mut op = Self { verb, name: String::new(), options: Default::default() };
         op.name = (*random.pick(&NAMES).unwrap_or(&"a")).to_owned();
-        (0..random.below(4)).for_each(|_| op.change_option(random));
+        for _ in 0..random.below(4) {
+            op.change_option(random);
+        }
         op
     }
 
@@ -291,8 +296,11 @@ impl Op {
             return;
         };
         if let Some(((_, values), value)) = OPTIONS.get(at).zip(self.options.get_mut(at)) {
-            let new = random.pick(values).filter(|_| value.is_empty() || random.chance(50));
-            *value = new.map_or_else(String::new, |new| (*new).to_owned());
+            // An unset option gets a value. An option that is set is replaced or cleared, with equal probability.
+            *value = match random.pick(values) {
+                Some(new) if value.is_empty() || random.chance(50) => (*new).to_owned(),
+                _ => String::new(),
+            };
         }
     }
 }

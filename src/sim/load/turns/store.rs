@@ -1,8 +1,8 @@
 //! Measures the cost of each *turn*, the work done without a pause, at the broker that stores a tenant's streams (its
 //! *home*). It runs an arbitrary [`Input`] of one tenant on one broker whose store is a map.
 //!
-//! It does what the node's tasks do with the home's actions: a port sends the answers, and an internal session
-//! publishes advisories and republished messages. One session gets them all.
+//! The measurement performs the home's actions as the node's tasks do: a port sends the responses, and an internal
+//! session publishes advisories and republished messages. One client session receives all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,11 +41,11 @@ use messages::{Message, Repetition};
 
 /// Maximum size of one step in bytes. Later repetitions are left out.
 const STEP_BYTES: usize = 8 * 1000 * 1000;
-/// Number of rounds after which an input ends.
+/// Maximum number of rounds for one input.
 const ROUNDS: usize = 3_000;
 /// Number of tokens in the session's inbox, before the last one.
 const INBOX_TOKENS: usize = 10;
-/// Token of the requests of copies.
+/// Address token that identifies replication requests.
 const COPY_TOKEN: u64 = u64::MAX;
 /// Time without work after which a step is complete, in milliseconds.
 const REST_MS: u64 = 100;
@@ -69,19 +69,19 @@ struct Run<'r, 'm> {
     publishers: Vec<AdvisoryPublisher>,
     effects: Effects,
     session: Arc<SessionHandle>,
-    /// Address of that session.
+    /// Reply address of `session`.
     address: Address,
     last_sid: u32,
-    /// Reply subjects of the deliveries that are not answered.
+    /// Reply subjects of the unacknowledged deliveries.
     delivered: Vec<String>,
-    /// Number of answers that were refusals.
+    /// Number of error responses.
     refusals: usize,
     now: Time,
     rounds: usize,
     meter: &'r mut Meter<'m>,
 }
 
-/// Agent that may do everything.
+/// Client with all permissions.
 struct Owner;
 
 impl Permissions for Owner {
@@ -159,7 +159,11 @@ impl<'r, 'm> Run<'r, 'm> {
     fn step(&mut self, step: &Step) {
         let tenant = self.tenant.key();
         match step.verb {
-            Verb::Sub => (0..step.times).for_each(|at| self.subscribe(&Repetition { step, at }.filter())),
+            Verb::Sub => {
+                for at in 0..step.times {
+                    self.subscribe(&Repetition { step, at }.filter());
+                }
+            }
             Verb::Wait => self.now = self.now.plus_millis(60_000),
             Verb::Restart => once(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
             _ => {}
@@ -211,16 +215,19 @@ impl<'r, 'm> Run<'r, 'm> {
     fn round(&mut self) -> bool {
         let is_sending = self.port.is_waiting() || !self.publishers.is_empty();
         let wakes_at = if is_sending { Some(self.now) } else { self.home.wakes_at() };
-        let Some(time) = wakes_at.filter(|time| *time <= self.now.plus_millis(REST_MS) && self.rounds < ROUNDS) else {
+        let Some(time) = wakes_at else { return false };
+        if time > self.now.plus_millis(REST_MS) || self.rounds >= ROUNDS {
             return false;
-        };
+        }
         self.rounds += 1;
         self.now = time.max(self.now.plus_micros(100));
 
         let now = self.clock();
         let mut actions = Vec::new();
         once(self.meter, Kind::Steps, || actions = self.home.poll(now));
-        actions.into_iter().for_each(|action| self.carry_out(action));
+        for action in actions {
+            self.carry_out(action);
+        }
         if self.port.is_waiting() {
             (self.meter)(Kind::Answers, &mut || {
                 self.port.retry(&self.site.shared, now.time, &mut self.effects.batch);
@@ -245,7 +252,9 @@ impl<'r, 'm> Run<'r, 'm> {
                 once(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
             }
             Action::Commit(track, changes) => {
-                changes.into_iter().for_each(|changes| self.apply(changes));
+                for changes in changes {
+                    self.apply(changes);
+                }
                 once(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
             }
             Action::Subscribe(_, filters, _) => {
@@ -293,7 +302,9 @@ impl<'r, 'm> Run<'r, 'm> {
             | Target::Log(_) => false,
         };
         let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
-        of_copies.into_iter().for_each(|answer| self.copy(answer));
+        for answer in of_copies {
+            self.copy(answer);
+        }
         self.delivered.extend(answers.iter().map(|answer| answer.reply.clone()).filter(|reply| !reply.is_empty()));
         let is_refusal = |answer: &&Answer| answer.payload.windows(10).take(100).any(|text| text == b"\"error\":{\"");
         self.refusals += answers.iter().filter(is_refusal).count();
@@ -318,7 +329,7 @@ impl<'r, 'm> Run<'r, 'm> {
         });
     }
 
-    /// Passes the request of a copy to its origin, or the answer back. Both are in this home.
+    /// Passes a replication request to its origin stream, or the response back. Both streams are in this home.
     fn copy(&mut self, Answer { target, reply, headers, payload, .. }: Answer) {
         let tenant = self.tenant.key();
         match target {
@@ -357,7 +368,9 @@ impl<'r, 'm> Run<'r, 'm> {
 fn once(meter: &mut Meter<'_>, kind: Kind, turn: impl FnOnce()) {
     let mut turn = Some(turn);
     meter(kind, &mut || {
-        turn.take().into_iter().for_each(|turn| turn());
+        if let Some(turn) = turn.take() {
+            turn();
+        }
         0
     });
 }

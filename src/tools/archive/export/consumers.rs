@@ -1,4 +1,4 @@
-//! Exports the durable consumers of a stream, each with its position and its open messages.
+//! Exports the durable consumers of a stream, each with its position and its unfinished messages.
 
 use std::io::Write as _;
 
@@ -12,18 +12,18 @@ use crate::layout::{Files, List};
 use crate::records::{Consumer, Place, is_of_copy};
 use crate::store::Store;
 
-/// One answer about the place of a consumer.
+/// One page of the store's response about a consumer's position.
 #[derive(Deserialize)]
 struct Page {
     position: Value,
-    /// Lower bound for its next message that is not open.
+    /// Lower limit for the sequence of the consumer's next new message.
     next_new: u64,
     unfinished: Vec<Map<String, Value>>,
-    /// Beginning of the next page.
+    /// Sequence at which the next page begins; `None` on the last page.
     next_seq: Option<u64>,
 }
 
-/// Returns the consumers for the stream's description, and writes their open messages.
+/// Returns the consumers for the stream's description, and writes their unfinished messages to a file.
 pub(super) async fn export(
     store: &Store<'_>,
     files: &Files,
@@ -34,18 +34,25 @@ pub(super) async fn export(
     let (mut consumers, mut lost, mut inexact) = (Vec::new(), Vec::new(), Vec::new());
     let all = store.repeat(stream, || store.streams.list_consumers(stream)).await?;
     for info in all.iter().filter(|info| !info.json().get("config").is_some_and(is_of_copy)) {
-        let config = info.json().get("config").filter(|config| config.get("durable_name").is_some());
-        // Retained values get new sequences.
-        let Some(config) = config.filter(|_| stream != RETAINED_STREAM) else {
-            lost.push(info.name.as_str());
-            continue;
+        // An import gives retained messages new sequences, which would invalidate a consumer's position.
+        let config = match info.json().get("config") {
+            Some(config) if config.get("durable_name").is_some() && stream != RETAINED_STREAM => config,
+            _ => {
+                lost.push(info.name.as_str());
+                continue;
+            }
         };
         let place = export_place(store, files, stream, &info.name).await?;
-        inexact.extend(place.is_none().then_some(info.name.as_str()));
-        // The floor is 0 until the first delivery, wherever the consumer begins.
+        if place.is_none() {
+            inexact.push(info.name.as_str());
+        }
+        // The acknowledgement floor is 0 until the first delivery, regardless of the consumer's start sequence.
         let passed =
             if info.delivered.consumer_seq == 0 { info.delivered.stream_seq } else { info.ack_floor.stream_seq };
-        let next_seq = place.as_ref().map_or(passed + 1, |place| place.next_seq);
+        let next_seq = match &place {
+            Some(place) => place.next_seq,
+            None => passed + 1,
+        };
         consumers.push(Consumer { config: config.clone(), next_seq, place });
     }
 
@@ -63,10 +70,10 @@ pub(super) async fn export(
     Ok(consumers)
 }
 
-/// Returns `None` if the store does not tell the place.
+/// Writes a consumer's unfinished messages, and returns its position. Returns `None` if the store does not report it.
 async fn export_place(store: &Store<'_>, files: &Files, stream: &str, name: &str) -> Result<Option<Place>> {
     let Some(mut page) = page_from(store, stream, name, 0).await? else { return Ok(None) };
-    // A later page may show a later state. Messages behind this position are delivered in any case.
+    // A later page may reflect a later state. Messages after the first page's position are delivered in any case.
     let mut place = Place { next_seq: page.next_new, position: page.position.take(), unfinished: 0 };
     let looked = place.position.get("looked").and_then(Value::as_u64).unwrap_or(0);
     let mut lines = String::new();
@@ -108,7 +115,7 @@ fn is_refusal(error: &glocal_client::StreamError) -> bool {
         || matches!(error.kind(), Some(ErrorKind::NotPermitted | ErrorKind::ConsumerNotFound))
 }
 
-/// Names the first few of many.
+/// Lists the first five names, and counts the others.
 fn some(names: &[&str]) -> String {
     match names.split_at_checked(5) {
         Some((named, rest)) if !rest.is_empty() => format!("{} and {} more", named.join(", "), rest.len()),

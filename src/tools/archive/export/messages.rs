@@ -1,5 +1,5 @@
-//! Exports the messages of one stream. It asks for each by its sequence, so it needs no consumer, and takes no job from
-//! a queue.
+//! Exports the messages of one stream. The export requests each message by its sequence, so it needs no consumer and
+//! removes no job from a work queue.
 
 use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -17,16 +17,18 @@ use crate::line::{Chunk, Line, Lines};
 use crate::records::Description;
 use crate::store::Store;
 
-/// Number of requests at a time, which hides the round trips. Large messages need fewer.
+/// Maximum number of concurrent requests, which hide the round-trip time.
 const WINDOW: u64 = 64;
+/// Maximum estimated size of the responses to one window, in bytes. Large messages get a smaller window.
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// Time that the responses of one window should take. The store's other responses to this broker wait behind them.
 const WINDOW_DURATION: Duration = Duration::from_secs(10);
-/// Number of times that the export goes on with messages that have come meanwhile. In a bucket, they replace earlier
-/// ones.
+/// Maximum number of passes over a stream. Each further pass exports the messages that were published during the
+/// previous one. In a bucket, these messages replace earlier ones.
 const ROUNDS: usize = 3;
 
-/// Returns the number of messages in the file. `find` returns the place of a payload that another file has already.
+/// Exports the messages, and returns their number in the file. `find` returns the location of a payload that another
+/// file already contains.
 pub(super) async fn export(
     store: &Store<'_>,
     files: &Files,
@@ -76,23 +78,27 @@ pub(super) async fn export(
     Ok(count)
 }
 
-/// Opens the file behind its last whole message. Returns it with the number of its messages, and the last sequence.
+/// Opens the message file for appending, and truncates it after its last complete message. Returns the file, the number
+/// of its messages, and the last sequence.
 fn resume(files: &Files) -> Result<(OpenFile, u64, u64)> {
     let mut list = files.append(List::Messages)?;
     let mut lines = Lines::new(files.read(List::Messages)?);
     while let Ok(Some(_)) = lines.next_message() {}
-    let mut cut = || {
+    let mut truncate = || {
         list.file.set_len(lines.bytes)?;
+        // The last complete line may lack its newline.
         let mut last = [b'\n'];
-        lines.bytes.checked_sub(1).map(|at| list.file.read_exact_at(&mut last, at)).transpose()?;
+        if let Some(offset) = lines.bytes.checked_sub(1) {
+            list.file.read_exact_at(&mut last, offset)?;
+        }
         if last == [b'\n'] { Ok(()) } else { list.file.write_all(b"\n") }
     };
-    cut().map_err(ArchiveError::writing(&lines.path))?;
+    truncate().map_err(ArchiveError::writing(&lines.path))?;
     Ok((list, lines.count, lines.last_seq))
 }
 
-/// Returns the messages among the next `window` sequences, or the next one behind them, with the last sequence that
-/// this covers.
+/// Reads the messages in the next `window` sequences. If the last sequence was deleted, also reads the next existing
+/// message. Returns the messages and the last sequence covered.
 async fn read_after(
     store: &Store<'_>,
     stream: &str,

@@ -1,7 +1,8 @@
-//! Exports a bucket of objects. Each object is a file, and a second one has its name, its digest and its other facts.
+//! Exports a bucket of objects. Each object becomes one file. A second file holds its metadata (*facts*), such as its
+//! name and digest.
 //!
-//! The bucket's messages follow, so that an import can restore their sequences and times. The line of a chunk only
-//! names its place in the object's file.
+//! The bucket's messages are exported too, so that an import can restore their sequences and times. The line of a chunk
+//! holds no payload, only the chunk's location in the object's file.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -18,10 +19,10 @@ use crate::names::Kind;
 use crate::records::{Chunks, Description, Facts, Tally};
 use crate::store::Store;
 
-/// Name of an object, and the bytes of it that chunks have had so far.
+/// Name of an object, and the offset of its next chunk in bytes.
 type Cursor = (String, u64);
 
-/// Returns the number of objects in the directory.
+/// Exports the bucket, and returns the number of objects in the directory.
 pub(super) async fn export(
     store: &Store<'_>,
     files: &Files,
@@ -39,7 +40,9 @@ pub(super) async fn export(
     for facts in all_facts.all()? {
         let facts = facts?;
         tally.add(&facts);
-        cursors.extend(facts.link.is_none().then_some((facts.id, (facts.name, 0))));
+        if facts.link.is_none() {
+            cursors.insert(facts.id, (facts.name, 0));
+        }
     }
     let find = |message: &StoredMessage| find_chunk(&values, &mut cursors, message);
     let messages = messages::export(store, files, stream, description, find).await?;
@@ -72,6 +75,7 @@ async fn download_all(store: &Store<'_>, stream: &str, values: &Values, all_fact
     Ok(())
 }
 
+/// Returns true if the error affects only one object, so that the export can continue.
 const fn is_of_one_object(error: &BucketError) -> bool {
     matches!(error, BucketError::NoObject(_) | BucketError::Changed(_) | BucketError::Damaged { .. })
 }
@@ -106,7 +110,7 @@ async fn download(
     Ok(info.size)
 }
 
-/// Returns the place of a message's payload, if it is the next part of an exported object.
+/// Returns the location of a message's payload, if the payload is the next part of an exported object.
 fn find_chunk(
     values: &Values,
     cursors: &mut BTreeMap<String, Cursor>,

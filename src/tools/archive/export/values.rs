@@ -1,4 +1,4 @@
-//! Writes the present value of each key of a bucket as a file, from the bucket's exported messages.
+//! Writes the current value of each key of a bucket as a file, from the bucket's exported messages.
 
 use std::io::Write as _;
 
@@ -8,7 +8,7 @@ use crate::error::{ArchiveError, Result};
 use crate::layout::{Files, List};
 use crate::line::Lines;
 
-/// Headers of the messages that end a key.
+/// Headers that mark a key as deleted, purged or expired, unless their value is `PUT`.
 const ENDINGS: [&str; 2] = ["KV-Operation", "Nats-Marker-Reason"];
 
 pub(super) fn write(files: &Files) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Puts the consumers of an imported stream at their places.
+//! Recreates the consumers of an imported stream at their exported positions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::layout::List;
 use crate::line::Lines;
 use crate::records::{Consumer, Place, is_of_copy};
 
-/// Line of the file of open messages.
+/// One line of the file of unfinished messages.
 #[derive(Serialize, Deserialize)]
 struct Unfinished {
     #[serde(skip_serializing)]
@@ -25,7 +25,7 @@ struct Unfinished {
     until: Option<String>,
 }
 
-/// Checks that the file of open messages is whole. A consumer would take a missing one for acknowledged.
+/// Checks that the file of unfinished messages is complete. A consumer would treat a missing message as acknowledged.
 pub(super) fn check(job: &Job<'_>) -> Result<()> {
     let mut lacking = BTreeMap::from_iter(places(job).map(|(name, place)| (name, place.unfinished)));
     if lacking.values().all(|count| *count == 0) {
@@ -45,9 +45,13 @@ pub(super) fn check(job: &Job<'_>) -> Result<()> {
     }
 }
 
+/// Creates the consumers, and restores their unfinished messages if the store supports exact positions.
 pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
     for consumer in job.description.consumers.iter().filter(|consumer| !is_of_copy(&consumer.config)) {
-        let position = place_of(consumer).filter(|_| import.is_exact()).map(|place| &place.position);
+        let position = match place_of(consumer) {
+            Some(place) if import.is_exact() => Some(&place.position),
+            _ => None,
+        };
         import.add_consumer(&consumer.config, start_of(consumer), position).await?;
     }
     let placed = BTreeSet::from_iter(places(job).filter(|(_, place)| place.unfinished > 0).map(|(name, _)| name));
@@ -66,13 +70,16 @@ pub(super) async fn import(job: &Job<'_>, import: &Import) -> Result<()> {
     let (mut owner, mut batch) = (String::new(), Vec::new());
     loop {
         let next = lines.next_item::<Unfinished>()?;
-        let is_whole =
+        // A batch holds the messages of one consumer, up to the limit of one request.
+        let is_complete =
             batch.len() == MIGRATION_UNFINISHED_MAX || next.as_ref().is_none_or(|open| open.consumer != owner);
-        if is_whole && !batch.is_empty() {
+        if is_complete && !batch.is_empty() {
             import.add_unfinished(&owner, &std::mem::take(&mut batch)).await?;
         }
         let Some(open) = next else { return Ok(()) };
-        batch.extend(placed.contains(open.consumer.as_str()).then(|| json!(open)));
+        if placed.contains(open.consumer.as_str()) {
+            batch.push(json!(open));
+        }
         owner = open.consumer;
     }
 }
@@ -81,11 +88,13 @@ fn places<'j>(job: &'j Job<'_>) -> impl Iterator<Item = (&'j str, &'j Place)> {
     job.description.consumers.iter().filter_map(|consumer| Some((consumer.name(), place_of(consumer)?)))
 }
 
+/// Returns a consumer's exact position, unless the user has moved the consumer by editing its `next_seq`.
 fn place_of(consumer: &Consumer) -> Option<&Place> {
     consumer.place.as_ref().filter(|place| place.next_seq == consumer.next_seq)
 }
 
-/// Release 0.8.0 has exported the sequence 1 for a consumer without deliveries, whatever its start.
+/// Returns the sequence at which a consumer resumes. Release 0.8.0 exported 1 for a consumer without deliveries,
+/// regardless of its start sequence.
 fn start_of(consumer: &Consumer) -> u64 {
     consumer.next_seq.max(consumer.config.get("opt_start_seq").and_then(Value::as_u64).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Imports the messages of one stream with their sequences and times, by the requests of a migration.
+//! Imports the messages of one stream with their original sequences and times, using the store's migration API.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -13,10 +13,10 @@ use crate::error::{ArchiveError, Result};
 use crate::layout::{Files, List, missing};
 use crate::line::{Chunk, Lines};
 
-/// Imports a stream with this number of messages. Returns false if an earlier run has done so.
+/// Imports a stream whose file must have `count` messages. Returns false if an earlier run has already imported it.
 pub(super) async fn import(job: &Job<'_>, count: u64) -> Result<bool> {
     let Job { store, description, .. } = job;
-    // A later run continues behind the last stored message, so it could not add those that a damaged file has lacked.
+    // Verify the file first: a later run resumes after the last stored message, so it could not fill a gap.
     Lines::new(job.files.read(List::Messages)?).check(count)?;
     consumers::check(job)?;
 

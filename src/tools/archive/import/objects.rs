@@ -1,8 +1,8 @@
 //! Imports a bucket of objects. An unchanged export fills a new bucket with its messages, which keep their sequences
 //! and times.
 //!
-//! Otherwise each object is uploaded: into a bucket that exists, by a client that is no administrator, from an export
-//! of 0.8.0, or after somebody has changed the files.
+//! Otherwise each object is uploaded separately. This happens if the bucket already exists, if the client is not an
+//! administrator, if the export is from 0.8.0, or if the files were edited.
 
 use std::io::Read as _;
 
@@ -23,6 +23,7 @@ use crate::layout::{AllFacts, missing};
 use crate::names::Kind;
 use crate::records::{Facts, Tally};
 
+/// Size of the buffer for reading an object's file, in bytes.
 const READ_BYTES: usize = 128 * 1024;
 const DIFFERS: &str = "it differs from the exported object; to keep the change, remove sha256 from its facts";
 
@@ -61,7 +62,7 @@ async fn check(job: &Job<'_>, all_facts: Option<&AllFacts>) -> Result<Tally> {
     Ok(tally)
 }
 
-/// Opens the file of an object, unless its size shows already that it has changed.
+/// Opens the file of an object. Fails early if the file's size shows that it has changed.
 fn open(job: &Job<'_>, facts: &Facts) -> Result<OpenFile> {
     let file = job.files.values()?.ok_or_else(|| missing(&job.files.path("")))?.read(&facts.name)?;
     // An export of 0.8.0 has only the size of the bucket.
@@ -72,7 +73,7 @@ fn open(job: &Job<'_>, facts: &Facts) -> Result<OpenFile> {
     Ok(file)
 }
 
-/// Reads the file of an object, and compares its digest.
+/// Reads the file of an object, writes it to `upload` if there is one, and verifies its digest.
 async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Upload>) -> Result<()> {
     let (mut digest, mut buffer) = (Digest::new(&SHA256), vec![0; READ_BYTES]);
     while let bytes @ 1.. = object.file.read(&mut buffer).map_err(ArchiveError::reading(&object.path))? {
@@ -86,6 +87,7 @@ async fn copy(mut object: OpenFile, facts: &Facts, mut upload: Option<&mut Uploa
     if is_same { Ok(()) } else { Err(ArchiveError::damaged(&object.path, DIFFERS)) }
 }
 
+/// Returns true if the store refused the migration API for a reason that does not prevent ordinary uploads.
 fn allows_uploads(error: &MigrateError) -> bool {
     let MigrateError::Store { source, .. } = error else { return false };
     matches!(**source, StreamError::Request(RequestError::Denied(_)))
@@ -151,7 +153,7 @@ async fn upload(bucket: &ObjectStore, object: OpenFile, facts: &Facts) -> Result
     Ok(upload.finish().await.map(drop)?)
 }
 
-/// Stores a link as the clients of NATS do.
+/// Stores a link in the format that NATS clients use.
 async fn link(job: &Job<'_>, facts: Facts) -> Result<()> {
     let Facts { name, description, headers, metadata, time, link, .. } = facts;
     let bucket = Kind::of(job.name).1;

@@ -1,5 +1,5 @@
-//! Carries the recorded senders of messages over. A store takes only those of its own tenant, so they get that tenant's
-//! name.
+//! Rewrites the sender headers of imported messages. A store accepts only senders of its own tenant, so the exported
+//! tenant's name is replaced with that of the importing tenant.
 
 use bytes::Bytes;
 use glocal_core::limits::HEADERS_BYTES_MAX;
@@ -13,10 +13,11 @@ const HEADERS: [&str; 2] = [SENDER_HEADER, "Glocal-Dead-Sender"];
 pub(super) struct Senders {
     old_tenant: String,
     new_tenant: String,
-    /// False if the store takes no sender at all.
+    /// False if the store accepts no sender headers at all.
     is_taken: bool,
-    /// Numbers of the messages whose sender has got the new name, and of those that lose it.
+    /// Number of messages whose sender was renamed.
     renamed: u64,
+    /// Number of messages that lose their sender.
     lost: u64,
 }
 
@@ -25,6 +26,7 @@ impl Senders {
         Self { old_tenant: old_tenant.to_owned(), new_tenant: new_tenant.to_owned(), is_taken, renamed: 0, lost: 0 }
     }
 
+    /// Renames the senders in a message's headers, and counts the message if the store will drop its sender.
     pub(super) fn carry_over(&mut self, headers: &mut Bytes) {
         if self.is_taken && self.old_tenant != self.new_tenant {
             let renamed = self.rename(headers);
@@ -34,7 +36,10 @@ impl Senders {
             }
         }
         let is_own = |sender: &str| sender.split_once('/').is_some_and(|(tenant, _)| tenant == self.new_tenant);
-        self.lost += u64::from(!sender::claims_only(headers, |sender| self.is_taken && is_own(sender)));
+        let keeps_sender = sender::claims_only(headers, |sender| self.is_taken && is_own(sender));
+        if !keeps_sender {
+            self.lost += 1;
+        }
     }
 
     fn rename(&self, block: &[u8]) -> Vec<u8> {
@@ -54,6 +59,7 @@ impl Senders {
         renamed
     }
 
+    /// Reports the renamed and lost senders to the user.
     pub(super) fn tell(&self, Job { store, name, .. }: &Job<'_>) {
         if self.renamed > 0 {
             store.note(&format!(

@@ -1,5 +1,5 @@
-//! Classifies the errors of PostgreSQL. Some show that the database accepts no row now. No error shows that a row is at
-//! fault.
+//! Classifies the errors of PostgreSQL. Some errors show that the database currently accepts no rows at all. No single
+//! error proves that a row is at fault.
 
 use glocal_core::jetstream::forward::{Cause, Note, Sqlstate};
 use glocal_store::SessionError;
@@ -11,7 +11,7 @@ use crate::host::Problem;
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) scope: Scope,
-    /// Words for the forward's own log. They may quote a row.
+    /// Description for the forward's log only, because it may quote a row.
     pub(super) problem: Problem,
     pub(super) note: Note,
 }
@@ -23,7 +23,7 @@ pub(super) enum Scope {
     Database,
     /// Other rows may succeed.
     Unknown,
-    /// No partition takes the row.
+    /// No partition accepts the row.
     Partition,
 }
 
@@ -48,7 +48,7 @@ impl Failure {
 
     fn of_answer(answer: &DbError) -> Self {
         let code = answer.code();
-        // The server's function tells apart errors with one code, in every language.
+        // The name of the server's routine distinguishes errors that share a code, and does not depend on the locale.
         let raiser = match answer.routine() {
             Some("exec_stmt_raise") => Raiser::Raise,
             Some("ExecWithCheckOptions") => Raiser::UserCode,
@@ -60,10 +60,11 @@ impl Failure {
             Cause::Refused if answer.routine() == Some("ExecFindPartition") => {
                 (Scope::Partition, Some("add a partition for the present time, or a DEFAULT one"))
             }
-            Cause::Refused => (Scope::Unknown, advice(code).filter(|_| raiser == Raiser::Statement)),
+            Cause::Refused if raiser == Raiser::Statement => (Scope::Unknown, advice(code)),
+            Cause::Refused => (Scope::Unknown, None),
             _ => (Scope::Database, advice(code)),
         };
-        // The detail is left out, because it has the row with its payload.
+        // The error's detail is omitted, because it contains the row with its payload.
         let text = format!("{} (SQLSTATE {})", answer.message(), code.code());
         let problem = Problem { hint: hint.map(str::to_owned), ..Problem::plain(text) };
         Self { scope, problem, note: Note { cause, sqlstate: Sqlstate::parse(code.code()) } }
@@ -87,8 +88,8 @@ impl From<SessionError> for Failure {
     }
 }
 
-/// Returns [`Cause::Refused`] unless the error shows that the database is away, full, locked or read-only, or that the
-/// table lacks a privilege or a column.
+/// Returns [`Cause::Refused`] unless the error shows that the database is unreachable, full, locked or read-only, or
+/// that a privilege or a column is missing.
 fn cause_of(code: &SqlState, raiser: Raiser) -> Cause {
     let blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED];
     match code.code().get(..2) {
@@ -104,6 +105,7 @@ fn cause_of(code: &SqlState, raiser: Raiser) -> Cause {
     }
 }
 
+/// Returns a hint for the user, if the error code has a known remedy.
 fn advice(code: &SqlState) -> Option<&'static str> {
     Some(match *code {
         SqlState::DISK_FULL => "make room on the database's disk; the messages wait in their stream",

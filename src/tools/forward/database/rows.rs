@@ -1,7 +1,7 @@
 //! Turns deliveries into the values of an insert, with one array for each column. It does no I/O.
 //!
-//! No message can make these values invalid: headers and payload are bytes, names have no NUL, and each number has a
-//! value in its column.
+//! No message can make these values invalid: headers and payload are bytes, names have no NUL, and every number maps to
+//! a valid value of its column.
 
 use std::time::{Duration, SystemTime};
 
@@ -33,7 +33,7 @@ pub(super) struct Rows<'m> {
 }
 
 impl<'m> Rows<'m> {
-    /// Returns `None` if a delivery lacks its time. The source queues no such delivery.
+    /// Builds the columns of a batch. Returns `None` if a delivery has no timestamp; the source never queues one.
     pub(super) fn of(batch: &'m [Pulled]) -> Option<Self> {
         let mut rows = Self::default();
         for pulled in batch {
@@ -46,7 +46,8 @@ impl<'m> Rows<'m> {
             rows.site.push(origin.site.unwrap_or_else(|| SiteName::HOME.to_owned()));
             rows.sender.push(sender_in(message.header_block()));
             rows.subject.push(message.subject());
-            rows.headers.push(Some(message.header_block()).filter(|block| !block.is_empty()));
+            let block = message.header_block();
+            rows.headers.push(if block.is_empty() { None } else { Some(block) });
             rows.payload.push(message.payload());
         }
         Some(rows)
@@ -78,18 +79,18 @@ fn time_of(time_ns: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_micros(time_ns / 1000)
 }
 
-/// Returns a hash of the identity, so that the key is short whatever the subject is. `docs/internals/formats.md` fixes
-/// it.
+/// Returns a hash of the message's identity, so that the key is short for any subject. `docs/internals/formats.md`
+/// specifies the hash, so it must not change.
 fn id_of(origin: &Origin) -> Vec<u8> {
     sha256(origin.id().as_bytes()).into_iter().take(ID_BYTES).collect()
 }
 
-/// Returns the sender that a store has recorded, unless it is no text for PostgreSQL.
+/// Returns the sender that a store has recorded, unless it is not valid as PostgreSQL text.
 fn sender_in(block: &[u8]) -> Option<String> {
     let mut lines = block.split(|byte| *byte == b'\n');
     let value = lines.find_map(|line| line.strip_prefix(SENDER_HEADER.as_bytes())?.strip_prefix(b":"))?;
     let sender = std::str::from_utf8(value).ok()?.trim();
-    (!sender.contains('\0')).then(|| sender.to_owned())
+    if sender.contains('\0') { None } else { Some(sender.to_owned()) }
 }
 
 #[cfg(test)]

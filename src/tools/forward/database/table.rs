@@ -1,7 +1,8 @@
-//! The table of a forward: finds or makes it, and inserts into it. Each call blocks its thread.
+//! The table of a forward: finds or creates it, and inserts into it. Each call blocks its thread.
 //!
-//! A user may have made the table, with partitions, or for a role that may only insert. So the catalogue decides how a
-//! repeat is found. No statement needs the state of its session, so a pooler may stand in between.
+//! A user may have created the table, for example with partitions, or for a role that may only insert. The system
+//! catalogue therefore determines how duplicates are detected. No statement depends on session state, so a connection
+//! pooler can be used.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ use crate::host::Problem;
 
 pub(super) const TABLE: &str = "glocal_messages";
 
-/// Settings of each transaction, whatever the role and the database have. The commit waits for the disk and for a
-/// synchronous standby, and a warning is the only sign that somebody has cancelled that wait.
+/// Settings for each transaction, which override those of the role and the database. The commit waits for the disk and
+/// for a synchronous standby. Warnings are enabled, because a warning is the only sign that this wait was cancelled.
 const PINS: &str = "pg_catalog.concat(\
     pg_catalog.set_config('synchronous_commit', \
       CASE pg_catalog.current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true), \
@@ -32,8 +33,8 @@ const SEARCH_PATH: &str = "\
     SELECT pg_catalog.quote_ident(name), pg_catalog.to_regclass(pg_catalog.format('%I.glocal_messages', name)) IS NOT NULL \
     FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) WITH ORDINALITY AS schemas (name, place) ORDER BY place";
 
-/// Query for the [`Facts`]. A unique index finds repeats if it has `id`, and otherwise only columns that follow from
-/// the identity.
+/// Query for the [`Facts`]. A unique index detects duplicates if it includes `id`, and its other columns are all
+/// determined by the message's identity.
 const FACTS: &str = "\
     WITH own AS (SELECT pg_catalog.to_regclass($1) AS oid), \
     keys AS (\
@@ -59,11 +60,11 @@ pub(super) struct Table {
     insert: String,
     /// Text of the query for the rows of a batch that the table lacks; `None` if the role cannot see all keys.
     find_missing: Option<String>,
-    /// True if it was made just now.
+    /// True if [`Self::open`] created the table.
     pub(super) is_new: bool,
-    /// Its schema, as an identifier of SQL.
+    /// The table's schema, as an SQL identifier.
     pub(super) schema: String,
-    /// Flaws of its view.
+    /// Warnings about the table's view.
     pub(super) warnings: Vec<String>,
 }
 
@@ -86,16 +87,16 @@ struct Facts {
     has_row_security: bool,
     /// True if a crash would empty the table, or a partition.
     is_unlogged: bool,
-    /// Columns of an index that finds repeats.
+    /// Columns of an index that detects duplicates.
     key: Option<String>,
-    /// The same, if the role may read them. Only then can an insert name them.
+    /// Columns of an index that detects duplicates, if the role may read them. Only then can an insert name them.
     readable_key: Option<String>,
-    /// True if an index refuses other rows than repeats.
+    /// True if another index can reject rows that are not duplicates.
     has_other_keys: bool,
 }
 
 impl Table {
-    /// Finds and checks the table. It makes the table and the view if they are missing.
+    /// Finds and checks the table. Creates the table and the view if they are missing.
     pub(super) fn open(session: Arc<Session>, history: &History) -> Result<Self, Failure> {
         let path = session.query(SEARCH_PATH, &[])?;
         let path: Vec<_> = path.iter().filter_map(|row| row.try_get(0).ok().zip(row.try_get(1).ok())).collect();
@@ -117,7 +118,7 @@ impl Table {
         Ok(Self { is_new, warnings: view::ensure(&table.session, &name), ..table })
     }
 
-    /// Checks the table again after a failure. It makes nothing, and never falls back to the table of another schema.
+    /// Checks the table again after a failure. Creates nothing, and never falls back to the table of another schema.
     pub(super) fn reopen(session: Arc<Session>, schema: String) -> Result<Self, Failure> {
         let facts = Facts::read(&session, &table_in(&schema))?;
         facts.check_encoding()?;
@@ -127,9 +128,10 @@ impl Table {
     fn prepare(session: Arc<Session>, schema: String, facts: &Facts) -> Result<Self, Failure> {
         let name = table_in(&schema);
         let insert = facts.insert(&name)?;
-        // This wait has a limit, so a locked table does not collect the inserts of one attempt after the other.
+        // Waiting for the lock has a timeout, so that inserts from successive attempts do not pile up on a locked
+        // table.
         session.script(&format!("SELECT {PINS}; LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE"))?;
-        // An insert of no rows shows a missing column or right before the first message.
+        // An insert of no rows detects a missing column or privilege before the first message.
         session.execute(&insert, &Rows::default().values())?;
         Ok(Self {
             session,
@@ -157,7 +159,7 @@ impl Table {
         Ok(Inserted { added, discarded, newest_ns: rows.newest_ns() })
     }
 
-    /// Returns the positions of the rows that are no duplicates, although the insert has not added them.
+    /// Returns the positions of the rows that the insert has not added, although they are not duplicates.
     fn discarded(&self, rows: &Rows<'_>, not_added: u64) -> Result<Vec<usize>, Failure> {
         let Some(query) = &self.find_missing else { return Ok(Vec::new()) };
         let missing = self.session.query(query, &rows.values());
@@ -169,15 +171,15 @@ impl Table {
         Ok(missing.iter().filter_map(|row| usize::try_from(row.try_get::<_, i64>(0).ok()?).ok()).collect())
     }
 
-    /// Waits until a synchronous standby has all earlier commits. A batch of repeats writes nothing, and so waits for
-    /// nobody. But its rows may be those of a commit whose own wait was cut short.
+    /// Waits until a synchronous standby has all earlier commits. A batch of only duplicates writes nothing, so its
+    /// commit does not wait. But its rows may come from an earlier commit whose wait was interrupted.
     fn await_standby(&self) -> Result<(), Failure> {
         let write = format!(
             "SELECT {PINS}, pg_catalog.pg_logical_emit_message(true, 'glocal', ''::text) \
              WHERE pg_catalog.current_setting('synchronous_standby_names') <> ''"
         );
         match self.session.execute(&write, &[]) {
-            // Some providers keep this function from their users.
+            // Some hosting providers do not allow this function.
             Err(SessionError::Refused(answer)) if *answer.code() == SqlState::INSUFFICIENT_PRIVILEGE => Ok(()),
             result => Ok(result.map(drop)?),
         }
@@ -189,8 +191,8 @@ pub(crate) fn table_in(schema: &str) -> String {
     format!("{schema}.{TABLE}")
 }
 
-/// Chooses among the rows of [`SEARCH_PATH`]. A new forward takes the first schema, because a table in a later one may
-/// belong to somebody else. A forward that has run before keeps its table.
+/// Chooses a schema among the rows of [`SEARCH_PATH`]. A new forward takes the first schema, because a table in a later
+/// one may belong to another user. A forward that has run before keeps its table.
 fn choose_schema<'p>(path: &[(&'p str, bool)], history: &History) -> Option<&'p str> {
     let recorded = path.iter().find(|(schema, _)| history.schema.as_deref() == Some(*schema));
     let visible = path.iter().find(|(_, has_table)| *has_table && history.is_used);
@@ -217,7 +219,7 @@ impl Facts {
     }
 
     fn check_encoding(&self) -> Result<(), Failure> {
-        // SQL_ASCII keeps any bytes.
+        // SQL_ASCII stores any bytes unchanged.
         if matches!(self.encoding.as_str(), "UTF8" | "SQL_ASCII") {
             return Ok(());
         }
@@ -227,7 +229,7 @@ impl Facts {
         ))
     }
 
-    /// Returns the statement that inserts a batch, unless the table would lose or double messages.
+    /// Returns the statement that inserts a batch. Fails if the table would lose or duplicate messages.
     fn insert(&self, name: &str) -> Result<String, Failure> {
         if !self.has_table {
             let hint = "finish its restore, or start the command again to get an empty one";
@@ -259,7 +261,10 @@ impl Facts {
 
     /// Returns the query for the positions of the rows of a batch whose keys the table lacks.
     fn find_missing(&self, name: &str) -> Option<String> {
-        let key = self.readable_key.as_ref().filter(|_| !self.has_row_security)?;
+        if self.has_row_security {
+            return None;
+        }
+        let key = self.readable_key.as_ref()?;
         Some(format!(
             "SELECT place - 1 FROM ROWS FROM ({}) WITH ORDINALITY AS batch ({COLUMNS}, place) \
              LEFT JOIN (SELECT {key}, true AS is_stored FROM {name}) AS kept USING ({key}) WHERE is_stored IS NULL",

@@ -1,5 +1,4 @@
-//! The view `glocal_json`: creates it, or warns of the flaws of one that 0.9.0 has created. Each call blocks its
-//! thread.
+//! Creates the view `glocal_json`, or warns about the flaws of a view from 0.9.0. Each call blocks its thread.
 //!
 //! An existing view is never changed. Its readers may lack privileges on the table, and indexes may depend on its
 //! function.
@@ -10,12 +9,12 @@ use tokio_postgres::types::Type;
 
 use crate::log::shortened;
 
-/// Parses a payload, without a byte order mark and the NULs that end a C string. Besides wrong syntax and encoding,
-/// `jsonb` refuses `\u0000`, huge numbers and deep nesting. The result is then NULL.
+/// SQL function that parses a payload as JSON. It strips a byte order mark and trailing NULs. Besides invalid syntax
+/// and encoding, `jsonb` rejects `\u0000`, huge numbers and deep nesting. The result is then NULL.
 const FUNCTION: &str = include_str!("function.sql");
 
-/// Query for the views of a table, and for one that has taken the name in the first schema. A row has the schema, true
-/// for `security_invoker`, and true for the function of 0.9.0.
+/// Query for the views of a table, and for any relation named `glocal_json` in the first schema. Each row has the
+/// schema, true if `security_invoker` is set, and true if the function is that of 0.9.0.
 const VIEWS: &str = "\
     SELECT relnamespace::regnamespace::text, \
       relkind <> 'v' OR EXISTS (SELECT FROM pg_catalog.pg_options_to_table(reloptions) \

@@ -1,8 +1,9 @@
-//! Lets other subjects pass one that the receiving tenant refuses, as by a rule or for lack of a stream.
+//! Lets other subjects overtake a subject that the receiving tenant refuses, for example by a rule or for lack of a
+//! stream.
 //!
-//! A refused message returns to its stream as [undecided](crate::undecided). Later messages of its subject follow it
-//! without being sent, so each subject keeps its order. When the receiver takes the subject again, the forward
-//! *rewinds*: it begins again with the oldest unacknowledged message.
+//! A refused message returns to its stream as [undecided](crate::undecided). Later messages of its subject are returned
+//! too, without being sent, so each subject keeps its order. When the receiver accepts the subject again, the forward
+//! *rewinds*: it restarts from the oldest unacknowledged message.
 
 use std::time::Duration;
 
@@ -14,18 +15,21 @@ use crate::queue::{LEASE, Queue};
 
 /// Time for which refusals must last before other subjects pass. A restart of the receiver should not change the order.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Limits for the undecided messages, because their stream delivers all of them again in each lease.
+/// Maximum number of undecided messages. The limit is needed because the stream redelivers all of them after each
+/// lease.
 const UNDECIDED_MAX: usize = 4096;
+/// Maximum total size of the undecided messages, in bytes.
 const UNDECIDED_BYTES_MAX: usize = 4 << 20;
-/// Smallest window while messages are returned unsent. No confirmation makes it grow then.
+/// Minimum window while messages are returned unsent. There are no confirmations then that would make it grow.
 const WINDOW_MIN: usize = 256;
 
-/// State of the search for messages that the receiver takes.
+/// State of the search for messages that the receiver accepts.
 pub(super) struct Bypass<'f> {
     queue: &'f Queue,
     log: &'f Log<'f>,
     refused_since: Option<Instant>,
-    /// True if the limits were reached in vain. The forward then waits with its first message until one is stored.
+    /// True if the limits were reached before any message was stored. The forward then retries only its first message,
+    /// until one is stored.
     is_exhausted: bool,
     must_rewind: bool,
 }
@@ -35,8 +39,8 @@ impl<'f> Bypass<'f> {
         Self { queue, log, refused_since: None, is_exhausted: false, must_rewind: false }
     }
 
-    /// Rewinds if that is due, and returns the first messages that must not pass an undecided one. None may be in
-    /// flight.
+    /// Returns to their stream the leading messages that must not overtake an undecided one, and rewinds if that is
+    /// due. No message may be in flight.
     pub(super) async fn prepare(&mut self) {
         // The later messages of a subject must not keep waiting for a deleted one.
         if self.has_undecided() && self.queue.undecided.borrow_mut().forget_overdue(Instant::now()) {
@@ -71,12 +75,12 @@ impl<'f> Bypass<'f> {
         self.queue.undecided.borrow_mut().record_write(is_new, Instant::now());
     }
 
-    /// Records that the receiver is out of reach.
+    /// Records that the receiver is unreachable.
     pub(super) const fn record_outage(&mut self) {
         self.refused_since = None;
     }
 
-    /// Takes the refused first message from the queue. Returns false if it must stay, and wait.
+    /// Removes the refused first message from the queue. Returns false if the message must stay for a retry.
     pub(super) async fn pass_first(&mut self, problem: &Problem) -> bool {
         let has_lasted = self.refused_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
         if !has_lasted || self.is_exhausted || self.must_rewind {
@@ -97,7 +101,7 @@ impl<'f> Bypass<'f> {
             .test_undecided(0, |undecided, first| undecided.first_of(first.subject).is_some_and(|seq| seq < first.seq))
     }
 
-    /// Returns the first message to its stream. At the limits, it returns false, and a rewind is due.
+    /// Returns the first message to its stream. If a limit is reached, requests a rewind instead, and returns false.
     async fn defer_first(&mut self) -> bool {
         let is_full = self.queue.test_undecided(0, |undecided, first| {
             let is_at_limit = undecided.len() >= UNDECIDED_MAX || undecided.bytes() >= UNDECIDED_BYTES_MAX;
@@ -113,7 +117,7 @@ impl<'f> Bypass<'f> {
         }
         if let Some(entry) = self.queue.remove(0) {
             self.queue.undecided.borrow_mut().defer(&entry.refused(), Instant::now());
-            // With one delay for all, they return in their order, and within the time that a rewind waits for leases.
+            // All messages get the same delay, so they are redelivered in order, and within a rewind's wait for leases.
             entry.lease.retry(LEASE).await;
             // The source must get past these messages before their delay is over.
             self.queue.set_window(self.queue.window().max(WINDOW_MIN));
@@ -121,7 +125,7 @@ impl<'f> Bypass<'f> {
         true
     }
 
-    /// Makes a rewind due, after which all messages are judged anew.
+    /// Clears the undecided messages and requests a rewind, so that all messages are tried again.
     fn rewind_all(&mut self) {
         self.queue.undecided.take();
         self.must_rewind = true;

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use super::{Feed, Link};
 
-/// Longest time until the first message arrives: interest has to cross the mesh.
+/// Timeout for the first message. The subscription must first propagate across the mesh.
 pub const FIRST: Duration = Duration::from_secs(10);
 /// Time between two tries of the first message.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 /// Silence after which no further copy of the first message is expected.
 const SILENCE: Duration = Duration::from_millis(20);
 
-/// Reason why nothing can be measured. Other errors are those of the client library, or only text.
+/// Reason why a measurement cannot start. All other errors come from the client library, or are plain text.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The two ends belong to different tenants, so no message can arrive.
@@ -65,7 +65,7 @@ pub fn fits(link: &Link, size: usize, flag: &'static str) -> Result<(), LoadErro
     if size <= max { Ok(()) } else { Err(LoadError::TooLarge { flag, size, max }) }
 }
 
-/// Publishes until a message arrives, then takes further ones that are on their way.
+/// Publishes until a message arrives, and then drains the messages that are still in transit.
 pub async fn first(link: &Link, feed: &mut Feed, subject: &str, size: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + FIRST;
     let payload = vec![0; size];

@@ -19,11 +19,15 @@ use super::{ConnectionPurpose, Counts, Endpoint, Feed, Link, first, fits, same_t
 use crate::limits::BENCH_WINDOW_BYTES;
 use crate::spread::per_second;
 
-/// Number of publishes of an acknowledged class that may always be in flight.
+/// Minimum window of unacknowledged publishes, even for large messages.
 const WINDOW_MIN: usize = 8;
 /// Time until a publisher with a lost connection tries again.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// Maximum number of arrivals that are added to the shared counter in one update.
+const ARRIVALS_BATCH_MAX: u64 = 1024;
+/// Lower limit for a duration that is used as a divisor, in seconds.
+const SECONDS_MIN: f64 = 1e-6;
 /// Messages of every tenant's flood.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
@@ -112,7 +116,7 @@ impl Flood {
         Ok(Self { name: from.name.clone(), subject, shape, publishers, subscriber, arrivals, failed, going, tasks })
     }
 
-    /// Returns the tenant if the protocol tells it.
+    /// Returns the tenant, if the protocol reports it.
     pub fn tenant(&self) -> Option<String> {
         self.subscriber.tenant()
     }
@@ -163,7 +167,9 @@ impl Flood {
     /// Stops publishing and listening, and discards buffered messages.
     pub fn end(&mut self) {
         self.going.store(false, Ordering::Relaxed);
-        self.tasks.drain(..).for_each(|task| task.abort());
+        for task in self.tasks.drain(..) {
+            task.abort();
+        }
     }
 }
 
@@ -185,12 +191,12 @@ pub struct Flooded {
 
 impl Flooded {
     fn delivered_per_s(&self) -> f64 {
-        self.delivered as f64 / self.delivered_seconds.max(1e-6)
+        self.delivered as f64 / self.delivered_seconds.max(SECONDS_MIN)
     }
 
     /// Returns the payload bytes per second that publishers passed to their connections.
     pub fn published_bytes_per_s(&self) -> f64 {
-        self.counts.published as f64 * self.size as f64 / self.seconds.max(1e-6)
+        self.counts.published as f64 * self.size as f64 / self.seconds.max(SECONDS_MIN)
     }
 
     /// Returns the payload bytes per second that arrived.
@@ -227,7 +233,7 @@ impl Flooded {
         json!({
             "name": self.name, "tenant": self.tenant, "from": self.from, "to": self.to, "seconds": self.seconds,
             "published": self.counts.published, "delivered": self.delivered,
-            "published_per_s": self.counts.published as f64 / self.seconds.max(1e-6),
+            "published_per_s": self.counts.published as f64 / self.seconds.max(SECONDS_MIN),
             "delivered_per_s": self.delivered_per_s(),
             "published_bytes_per_s": self.published_bytes_per_s(),
             "delivered_bytes_per_s": self.delivered_bytes_per_s(),
@@ -252,26 +258,26 @@ impl Flooded {
 }
 
 /// Returns the time in which the messages between two readings arrived: from the last arrival before the first reading
-/// to the last arrival before the second one. A part of a message is not counted, which matters when few large ones
-/// arrive. If nothing has arrived for longer than two messages take, the time ends at the second reading, so that a
-/// standstill counts.
+/// to the last arrival before the second one. This excludes partly received messages, which matters when few large ones
+/// arrive. If nothing has arrived for longer than two messages take, the time runs until the second reading, so that a
+/// stall lowers the rate.
 fn arriving(before: &Reading, after: &Reading) -> Duration {
     let whole = after.at.saturating_duration_since(before.at);
     let Ok(messages @ 1..) = u32::try_from(after.delivered.saturating_sub(before.delivered)) else { return whole };
     let from = before.arrived;
     let to = after.arrived;
-    let each = to.saturating_duration_since(from) / messages;
-    let still = after.at.saturating_duration_since(to);
+    let per_message = to.saturating_duration_since(from) / messages;
+    let idle = after.at.saturating_duration_since(to);
     // The last arrival may be long ago, before the flood began.
-    let from = if before.at.saturating_duration_since(from) > 2 * each { before.at } else { from };
-    let to = if still > 2 * each { after.at } else { to };
+    let from = if before.at.saturating_duration_since(from) > 2 * per_message { before.at } else { from };
+    let to = if idle > 2 * per_message { after.at } else { to };
     to.saturating_duration_since(from)
 }
 
 async fn count(mut feed: Feed, arrivals: Arc<Arrivals>) {
     while feed.next().await.is_some() {
         let mut arrived = 1;
-        while arrived < 1024 && feed.try_next().is_some() {
+        while arrived < ARRIVALS_BATCH_MAX && feed.try_next().is_some() {
             arrived += 1;
         }
         arrivals.add(arrived);

@@ -1,8 +1,8 @@
 //! A NATS client for benchmarks, over mutual TLS. It is as lean as the native client, so that its own cost does not
 //! distort the measurement.
 //!
-//! It checks that the broker belongs to the fabric, as the native client does. Its send buffer is bounded. It drops
-//! nothing: a full subscription stops reading.
+//! The client checks that the broker belongs to the fabric, as the native client does. Its send buffer is bounded. It
+//! drops no messages: when a subscription is full, the client stops reading.
 
 mod dial;
 mod read;
@@ -27,8 +27,8 @@ pub(super) use self::read::Item;
 use self::read::{Read, take};
 use super::{ConnectionPurpose, Counts, run_number};
 
-/// Batches of messages, each of one read, that a NATS subscription of a measurement buffers before it stops reading.
-/// With messages of the largest payload these are at most as many bytes as for a native subscription.
+/// Number of batches that a subscription buffers before the client stops reading. A batch holds the messages of one
+/// read. With the largest payloads, this buffers at most as many bytes as a native subscription.
 const BENCH_NATS_BATCHES: usize = 256;
 
 /// Time until a lost connection is dialled again.
@@ -40,7 +40,7 @@ const CLOSE_WAIT: Duration = Duration::from_secs(2);
 /// Number of the subscription for replies. Subscriptions of callers begin at 1.
 const INBOX_SID: usize = 0;
 
-/// Number of the first request. It subscribes to the inbox of all replies.
+/// Number of the first request, which also subscribes to the inbox for all replies.
 const FIRST_REQUEST: u64 = 1;
 
 /// Connection. Clones share it.
@@ -57,13 +57,19 @@ struct Shared {
     headers: Vec<u8>,
     inbox: String,
     out: Mutex<Out>,
+    /// Wakes the writer when the send buffer has data, or the connection is closing.
     filled: Notify,
+    /// Wakes publishers when the send buffer has space, or the state has changed.
     changed: Notify,
+    /// Filter and channel of each subscription. A subscription's id is its index plus one.
     feeds: Mutex<Vec<(String, mpsc::Sender<Vec<Item>>)>>,
+    /// Waiters for the PONGs of pending flushes, oldest first.
     pongs: Mutex<VecDeque<oneshot::Sender<()>>>,
     requests: Mutex<HashMap<u64, oneshot::Sender<Bytes>>>,
     info: Mutex<ServerInfo>,
+    /// Text of the last refusal or connection error.
     reason: Mutex<String>,
+    /// Number of the next request.
     numbers: AtomicU64,
     published: AtomicU64,
     refused: AtomicU64,
@@ -121,7 +127,7 @@ impl NatsLink {
         lock(&self.0.info).name.clone()
     }
 
-    /// Returns the largest payload besides the headers of this program, in bytes.
+    /// Returns the largest payload in bytes, excluding the headers that this client adds.
     pub fn payload_max(&self) -> usize {
         lock(&self.0.info).payload_max.saturating_sub(self.0.headers.len())
     }
@@ -212,7 +218,7 @@ impl NatsLink {
         answer.context("no reply in time")?
     }
 
-    /// Returns `true` if the connection is closed and does not come back.
+    /// Returns `true` if the connection is closed and will not reconnect.
     pub fn is_closed(&self) -> bool {
         lock(&self.0.out).state == State::Closed
     }
@@ -305,20 +311,22 @@ impl Shared {
         self.changed.notify_waiters();
     }
 
+    /// Records a lost connection, and fails its pending flushes and requests. Returns true if the client reconnects.
     fn lose(&self, reason: String) -> bool {
         *lock(&self.reason) = reason;
         lock(&self.pongs).clear();
         lock(&self.requests).clear();
         let mut out = lock(&self.out);
-        let goes_on = self.reconnect && out.state == State::Open;
-        out.state = if goes_on { State::Offline } else { State::Closed };
+        let reconnects = self.reconnect && out.state == State::Open;
+        out.state = if reconnects { State::Offline } else { State::Closed };
         out.bytes.clear();
         drop(out);
         self.changed.notify_waiters();
-        goes_on
+        reconnects
     }
 }
 
+/// Runs the reader and the writer of a connection, and reconnects if that is enabled.
 async fn supervise(shared: Arc<Shared>, mut connected: Connected) {
     loop {
         let (reader, writer) = tokio::io::split(connected.stream);
@@ -327,7 +335,7 @@ async fn supervise(shared: Arc<Shared>, mut connected: Connected) {
             reason = write_all(&shared, writer) => reason,
         };
         if !shared.lose(format!("{reason:#}")) {
-            // Subscribers learn that no more messages will come.
+            // Dropping the senders closes all subscriptions.
             lock(&shared.feeds).clear();
             return;
         }
@@ -374,7 +382,7 @@ async fn write_all(shared: &Shared, mut writer: WriteHalf<Stream>) -> anyhow::Er
     }
 }
 
-/// `buffer` has the bytes that were read before.
+/// Reads and dispatches operations until the connection fails. `buffer` holds the bytes left over from the handshake.
 async fn read_all(shared: &Shared, mut reader: ReadHalf<Stream>, mut buffer: BytesMut) -> anyhow::Error {
     buffer.reserve(READ_BYTES);
     let mut error_text = None;
@@ -401,7 +409,7 @@ async fn dispatch(shared: &Shared, read: Read) {
         *lock(&shared.reason) = text;
     }
     for _ in 0..read.pings {
-        // PONGs do not wait for space. A server asks only every few minutes.
+        // PONGs bypass the limit of the send buffer, because a server pings only every few minutes.
         lock(&shared.out).bytes.extend_from_slice(b"PONG\r\n");
         shared.filled.notify_one();
     }
@@ -409,7 +417,10 @@ async fn dispatch(shared: &Shared, read: Read) {
         if sid == INBOX_SID {
             for item in items {
                 let waiting = item.number.and_then(|number| lock(&shared.requests).remove(&number));
-                if let Some(waiting) = waiting.filter(|_| !item.is_no_responders) {
+                // On a no-responders notice, dropping the sender fails the request.
+                if let Some(waiting) = waiting
+                    && !item.is_no_responders
+                {
                     let _ = waiting.send(item.payload);
                 }
             }
@@ -436,7 +447,7 @@ pub struct NatsFeed {
 }
 
 impl NatsFeed {
-    /// Returns the next message; `None` when no more come.
+    /// Returns the next message, or `None` if the subscription is closed.
     pub async fn next(&mut self) -> Option<Item> {
         loop {
             if let Some(item) = self.batch.next() {

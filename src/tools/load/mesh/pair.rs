@@ -13,9 +13,9 @@ use crate::Progress;
 use crate::cpu::Cpu;
 use crate::spread::{cpu_json, cpu_lines, ends, median, per_second, rounds_json};
 
-/// Longest silence of the subscriber.
+/// Maximum time that the subscriber waits for the next message.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of messages in one turn of the window.
+/// Maximum number of messages for which window permits are acquired or released at once.
 const BURST: u32 = 64;
 
 /// Transfers between two connections. Each round transfers messages of each size in turn; the first round is a warm-up.
@@ -25,7 +25,7 @@ pub struct Pair {
     pub sizes: Vec<usize>,
     /// Messages of one size in one round.
     pub messages: u64,
-    /// Rounds that count.
+    /// Number of measured rounds, excluding the warm-up.
     pub rounds: u32,
     /// Maximum number of messages in flight.
     pub window: u32,
@@ -45,7 +45,7 @@ pub struct Figures {
 }
 
 impl Pair {
-    /// Measures all rounds, and the CPU of this program and of `brokers`.
+    /// Measures all rounds, and the CPU time of this process and of `brokers`.
     pub async fn measure(
         &self,
         publisher: &Link,
@@ -84,9 +84,9 @@ impl Pair {
         (subject, size): (&str, usize),
         done: &AtomicU64,
     ) -> anyhow::Result<()> {
-        let places = u32::try_from(self.window_bytes / size.max(1)).unwrap_or(u32::MAX).clamp(2, self.window.max(2));
-        let burst = BURST.min(places / 2);
-        let window = Arc::new(Semaphore::new(places as usize));
+        let permits = u32::try_from(self.window_bytes / size.max(1)).unwrap_or(u32::MAX).clamp(2, self.window.max(2));
+        let burst = BURST.min(permits / 2);
+        let window = Arc::new(Semaphore::new(permits as usize));
         let sending = {
             let publisher = publisher.clone();
             let window = Arc::clone(&window);
@@ -95,12 +95,12 @@ impl Pair {
             tokio::spawn(async move {
                 let payload = vec![0x2e; size];
                 while left > 0 {
-                    let now = u32::try_from(left).unwrap_or(u32::MAX).min(burst);
-                    window.acquire_many(now).await?.forget();
-                    for _ in 0..now {
+                    let batch = u32::try_from(left).unwrap_or(u32::MAX).min(burst);
+                    window.acquire_many(batch).await?.forget();
+                    for _ in 0..batch {
                         publisher.publish(&subject, &payload).await?;
                     }
-                    left -= u64::from(now);
+                    left -= u64::from(batch);
                 }
                 anyhow::Ok(())
             })

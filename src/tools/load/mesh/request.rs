@@ -19,7 +19,7 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// Time between two reports of progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 
-/// Sender of equal requests; clones share their results.
+/// Sender of identical requests. Clones share their results.
 #[derive(Clone, Debug)]
 pub struct Requester {
     link: Link,
@@ -31,7 +31,8 @@ pub struct Requester {
 }
 
 impl Requester {
-    /// Prepares requests of `size` bytes, and waits for the first reply: interest has to cross the mesh.
+    /// Prepares requests of `size` bytes, and retries until the first reply, because interest must first cross the
+    /// mesh.
     pub async fn start(link: Link, subject: String, size: usize, timeout: Duration) -> anyhow::Result<Self> {
         let payload = Bytes::from(vec![0x2e; size]);
         let deadline = Instant::now() + FIRST;
@@ -44,7 +45,7 @@ impl Requester {
         Ok(Self { link, subject, payload, timeout, ended: Arc::default(), results: Arc::default() })
     }
 
-    /// Sends one request; the time counts from `due`.
+    /// Sends one request. Its latency is measured from `due`.
     async fn ask(&self, due: Instant) {
         let answered = self.link.request(&self.subject, self.payload.clone(), self.timeout).await;
         self.results().add(answered, due.elapsed());
@@ -56,8 +57,8 @@ impl Requester {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends `count` requests when they are due, without waiting for answers. Then waits until all have ended. Returns
-    /// how late this thread woke.
+    /// Sends `count` requests when they are due, without waiting for responses. Then waits until all have completed.
+    /// Returns how late this thread woke.
     pub fn open_loop(&self, runtime: &Runtime, schedule: Schedule, count: u64, progress: Progress<'_>) -> Latency {
         let mut late = Latency::default();
         let mut reported_at = Instant::now();
@@ -73,14 +74,14 @@ impl Requester {
                 reported_at = Instant::now();
             }
         }
-        // Each request ends in time, by an answer or by its timeout.
+        // This loop terminates, because each request gets a response or times out.
         while self.ended.load(Ordering::Relaxed) < count {
             std::thread::sleep(Duration::from_millis(1));
         }
         late
     }
 
-    /// Sends `count` requests with `in_flight` of them at a time. Ends earlier at the given moment.
+    /// Sends `count` requests with `in_flight` of them at a time. Stops early at `until`.
     pub async fn closed_loop(
         &self,
         in_flight: u16,
@@ -115,7 +116,7 @@ impl Requester {
     }
 }
 
-/// Answers every request with its own payload, until the connection ends.
+/// Responds to every request by echoing its payload, until the connection closes.
 pub async fn respond(responder: Link, mut requests: Feed) {
     while let Some(request) = requests.next().await {
         if responder.answer(request).await.is_err() {

@@ -88,7 +88,7 @@ impl Idle {
         pid: Option<u32>,
         progress: Progress<'_>,
     ) -> anyhow::Result<Self> {
-        // The first session causes memory that is allocated only once.
+        // Open one session before measuring, so that one-time allocations are not counted.
         let first = place.connect(ConnectionPurpose::once(Class::Live)).await?;
         tokio::time::sleep(SETTLE).await;
         let before = pid.map(resident_bytes).transpose()?;

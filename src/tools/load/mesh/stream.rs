@@ -27,7 +27,7 @@ pub struct Stream {
     pub size: usize,
     /// Maximum number of messages of all publishers together.
     pub count: Option<u64>,
-    /// Longest time.
+    /// Maximum duration.
     pub duration: Option<Duration>,
     /// Messages per second of all publishers together; `None` for as fast as brokers accept them.
     pub rate: Option<f64>,
@@ -41,7 +41,7 @@ struct Part {
     flow: u16,
     /// Maximum number of messages.
     count: u64,
-    /// Latest end.
+    /// Deadline for publishing without a rate.
     until: Instant,
     clock: Clock,
     done: Arc<AtomicU64>,

@@ -1,4 +1,4 @@
-//! Reads a stream on the NATS server with JetStream's get requests, which leave no trace there.
+//! Reads a stream on the NATS server with JetStream's get requests, which create no state on the server.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -65,7 +65,7 @@ impl Gets {
         }
     }
 
-    /// Sends one get for each of the first unread sequences. Each asks for the first message at or after its sequence,
+    /// Sends one get for each of the first unread sequences. Each requests the first message at or after its sequence,
     /// so a gap of any length costs one round.
     async fn round(
         &mut self,
@@ -82,7 +82,9 @@ impl Gets {
         for answer in account.ask_all(&requests).await? {
             largest_bytes = largest_bytes.max(answer.payload.len() as u64);
             let message = if self.kind.is_direct { read_direct(stream, &answer)? } else { read(&request, &answer)? };
-            found.extend(message.map(|message| (message.seq, message)));
+            if let Some(message) = message {
+                found.insert(message.seq, message);
+            }
         }
         // Requests within a gap all get the same message, so the window follows the number of different ones.
         self.window = (4 * found.len() as u64).min(account.read_bytes() / largest_bytes).clamp(1, MIGRATION_GETS_MAX);
@@ -104,17 +106,17 @@ fn decode(Encoded { subject, seq, time, hdrs, data }: Encoded) -> Option<Message
 }
 
 fn read_direct(stream: &str, answer: &Delivery) -> Result<Option<Message>, MigrateError> {
-    // A stored message can have a status, and headers with the same names.
+    // Search from the end, because the stored message can itself have a status, and headers with the same names.
     let Some(at) = answer.headers.windows(ADDED.len()).rposition(|bytes| bytes == ADDED) else {
         return if answer.status() == Some(404) { Ok(None) } else { Err(MigrateError::NoJetStream) };
     };
-    let (own, added) = answer.headers.split_at(at);
+    let (original, added) = answer.headers.split_at(at);
     let added = Headers::decode(added);
-    // A mirror still has the jobs that its origin has finished.
+    // Reject a response from a mirror, which still has the jobs that its origin has finished.
     if added.value("Nats-Stream") != Some(stream) {
         return Err(MigrateError::Interrupted("has let a mirror answer a direct get"));
     }
-    let headers = if own == b"NATS/1.0" { Bytes::new() } else { [own, b"\r\n\r\n"].concat().into() };
+    let headers = if original == b"NATS/1.0" { Bytes::new() } else { [original, b"\r\n\r\n"].concat().into() };
     let message = || {
         let seq = added.value("Nats-Sequence")?.parse().ok()?;
         let ns = time_ns(added.value("Nats-Time-Stamp")?)?;

@@ -15,12 +15,12 @@ use crate::info::{OWN_DESCRIPTION, Stream};
 use crate::limits::{MIGRATION_ANSWER_BYTES_MAX, MIGRATION_ENVELOPE_BYTES};
 use crate::server::Delivery;
 
-/// Maximum number of messages that a migration asks the other server for at once: enough to hide its round trip.
+/// Maximum number of messages in one pull. It is large enough to hide the round trip to the server.
 const MIGRATION_READ_MESSAGES_MAX: u64 = 4096;
 
 /// Time after which the server deletes the consumer of a command that was killed, in nanoseconds.
 const CONSUMER_IDLE_NS: u64 = 60_000_000_000;
-/// Beginning of the last header of a message that comes without its payload.
+/// Start of the header that the server appends to a message when it omits the payload.
 const SIZE_LINE: &[u8] = b"\r\nNats-Msg-Size: ";
 
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Pulls {
             "headers_only": wanted == MessageParts::Headers,
             "inactive_threshold": CONSUMER_IDLE_NS.min(idle_ns_max),
             "mem_storage": true,
-            // With retention by interest, the server demands as many replicas as the stream has. The value 0 means
+            // With interest retention, the server requires as many replicas as the stream has. The value 0 requests
             // that.
             "num_replicas": u8::from(stream.is_log()),
         });
@@ -82,7 +82,7 @@ impl Pulls {
         // A pull cannot limit the size of one message, only that of all its messages together.
         let bytes_max = (2 * account.read_bytes()).min(stream.link_bytes_max.unwrap_or(u64::MAX));
         match self.pull(account, stream, self.batch_max, bytes_max).await {
-            // Mostly, the next message alone is larger.
+            // Usually this means that the next message alone exceeds `bytes_max`. Retry with that message only.
             Err(MigrateError::PullEnded(_)) => {}
             result => return result,
         }
@@ -102,13 +102,13 @@ impl Pulls {
     /// Deletes the consumer.
     pub(super) async fn close(self, account: &mut Account, stream: &Stream) -> Result<(), MigrateError> {
         match account.ask::<Value>(&format!("CONSUMER.DELETE.{}.{}", stream.name(), self.name), &Value::Null).await {
-            // The server deletes it by itself.
+            // A refusal is harmless, because the server deletes an idle consumer by itself.
             Ok(_) | Err(MigrateError::Api { .. } | MigrateError::Refused(_)) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// Returns the next message from a sequence on, without its payload.
+    /// Returns the first message at or after the sequence `first`, without its payload.
     async fn peek(
         account: &mut Account,
         stream: &Stream,
@@ -147,7 +147,7 @@ impl Pulls {
             bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
             let (number, message) = read_delivery(delivery).ok_or(MigrateError::Malformed("a delivery"))?;
             self.deliveries += 1;
-            // Without this check, a lost message would pass for a deleted one.
+            // Without this check, a lost message would be mistaken for a deleted one.
             if number != self.deliveries {
                 return Err(MigrateError::Interrupted("has lost a message on its way"));
             }
@@ -166,12 +166,12 @@ fn read_delivery(Delivery { subject, reply, headers, payload }: Delivery) -> Opt
     Some((delivery.parse().ok()?, Message { seq: seq.parse().ok()?, ns: ns.parse().ok()?, subject, headers, payload }))
 }
 
-/// Returns the size of the headers and the payload of a message that has come without its payload.
+/// Returns the stored size of a message's headers and payload, from a delivery without the payload.
 fn stored_bytes(headers: &[u8]) -> Option<u64> {
     let at = headers.windows(SIZE_LINE.len()).rposition(|bytes| bytes == SIZE_LINE)?;
     let size = std::str::from_utf8(headers.get(at + SIZE_LINE.len()..)?).ok()?;
-    let own_bytes = if at == "NATS/1.0".len() { 0 } else { at + "\r\n\r\n".len() };
-    size.trim().parse::<u64>().ok()?.checked_add(own_bytes as u64)
+    let header_bytes = if at == "NATS/1.0".len() { 0 } else { at + "\r\n\r\n".len() };
+    size.trim().parse::<u64>().ok()?.checked_add(header_bytes as u64)
 }
 
 #[cfg(test)]

@@ -1,17 +1,18 @@
-//! Chooses how a migration reads a stream from the NATS server without harm to it: through a temporary consumer, or by
-//! JetStream's get requests.
+//! Chooses how a migration reads a stream from the NATS server without affecting it: through a temporary consumer, or
+//! with JetStream's get requests.
 //!
-//! A consumer is fastest, but in a work queue it would take jobs, so a work queue is always read by gets. With
-//! retention by interest, a consumer holds messages while it exists, so gets come first there, too.
+//! A consumer is fastest, but in a work queue it would take jobs, so a work queue is always read with gets. With
+//! interest retention, a consumer retains messages while it exists, so gets are preferred there, too.
 //!
-//! The answer to a get is larger than its message, and a server closes a leaf node's link on which more than its
-//! `max_payload` arrives. So across such a link, gets need a bound for the size of every message. If the stream's total
-//! size gives none that fits, a stream with retention by interest is read through a consumer after all.
+//! The response to a get is larger than its message, and a server closes a leaf node's link when more than its
+//! `max_payload` arrives on it. Across that link, gets therefore need a limit on the size of every message. If the
+//! stream's total size implies no limit that fits, a stream with interest retention is read through a consumer after
+//! all.
 
 use crate::info::Stream;
 use crate::limits::{MIGRATION_ENVELOPE_BYTES, MIGRATION_GETS_MAX};
 
-/// Size that each stored message counts at least beside its headers and payload, in bytes.
+/// Minimum overhead that the server counts for each stored message, besides its headers and payload, in bytes.
 const OVERHEAD_BYTES_MIN: u64 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,41 +23,52 @@ pub(super) enum ReadMethod {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GetKind {
-    /// True for `DIRECT.GET`, which sends the message as it is. `STREAM.MSG.GET` sends base64, but only the leader
-    /// answers it.
+    /// True for `DIRECT.GET`, which returns the message unencoded. `STREAM.MSG.GET` returns base64, but is served only
+    /// by the leader.
     pub(super) is_direct: bool,
-    /// Upper bound for the size of an answer in bytes, or 0 if none is needed.
+    /// Maximum size of a response in bytes, or 0 if no limit is needed.
     pub(super) answer_bytes_max: u64,
-    /// True if that bound rests on a setting or on the operator's word. Older messages may break both.
+    /// True if that limit comes from a setting or from the operator. Older messages may exceed both.
     pub(super) is_promised: bool,
 }
 
-/// Returns the harmless ways to read about `count` sequences, the best one first. `promised_bytes` is the size that no
-/// message exceeds according to the operator.
+/// Returns the safe methods to read about `count` sequences, the best one first. `promised_bytes` is the maximum
+/// message size that the operator has stated.
 pub(super) fn ways(stream: &Stream, count: u64, promised_bytes: Option<u64>) -> Vec<ReadMethod> {
     let Some(link_bytes_max) = stream.link_bytes_max else {
-        let consumer = (stream.is_log() && count >= MIGRATION_GETS_MAX).then_some(ReadMethod::Consumer);
-        return consumer.into_iter().chain([ReadMethod::Gets(GetKind::default())]).collect();
+        let gets = ReadMethod::Gets(GetKind::default());
+        // A few messages are not worth the creation of a consumer.
+        if stream.is_log() && count >= MIGRATION_GETS_MAX {
+            return vec![ReadMethod::Consumer, gets];
+        }
+        return vec![gets];
     };
+    // Returns the first kind of get whose response fits the link, for messages of up to `message_bytes`.
     let gets = |message_bytes: u64, is_promised: bool| {
-        let plain = (false, message_bytes.div_ceil(3).saturating_mul(4));
-        let direct = stream.has("allow_direct").then_some((true, message_bytes));
-        let kinds = [plain].into_iter().chain(direct).map(|(is_direct, bytes)| GetKind {
-            is_direct,
-            answer_bytes_max: bytes.saturating_add(MIGRATION_ENVELOPE_BYTES),
-            is_promised,
-        });
-        kinds.into_iter().find(|kind| kind.answer_bytes_max <= link_bytes_max).map(ReadMethod::Gets)
+        let base64_bytes = message_bytes.div_ceil(3).saturating_mul(4);
+        for (is_direct, bytes) in [(false, base64_bytes), (true, message_bytes)] {
+            let answer_bytes_max = bytes.saturating_add(MIGRATION_ENVELOPE_BYTES);
+            let is_allowed = !is_direct || stream.has("allow_direct");
+            if is_allowed && answer_bytes_max <= link_bytes_max {
+                return Some(ReadMethod::Gets(GetKind { is_direct, answer_bytes_max, is_promised }));
+            }
+        }
+        None
     };
+    let mut methods = Vec::new();
+    if stream.is_log() {
+        methods.push(ReadMethod::Consumer);
+    }
+    // No message can be larger than the whole stream, less the overhead of all other messages.
     let others_bytes = stream.state.messages.saturating_sub(1).saturating_mul(OVERHEAD_BYTES_MIN);
-    let promised_bytes = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min();
-    let ways = [
-        stream.is_log().then_some(ReadMethod::Consumer),
-        gets(stream.state.bytes.saturating_sub(others_bytes), false),
-        stream.is_by_interest().then_some(ReadMethod::Consumer),
-        promised_bytes.and_then(|bytes| gets(bytes, true)),
-    ];
-    ways.into_iter().flatten().collect()
+    methods.extend(gets(stream.state.bytes.saturating_sub(others_bytes), false));
+    if stream.is_by_interest() {
+        methods.push(ReadMethod::Consumer);
+    }
+    if let Some(bytes) = promised_bytes.into_iter().chain(stream.limit("max_msg_size")).min() {
+        methods.extend(gets(bytes, true));
+    }
+    methods
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ pub(crate) struct ServerConnection {
     unsent: BytesMut,
     timeout: Duration,
     is_patient: bool,
-    /// Beginning of all reply subjects. The number of the request follows.
+    /// Prefix of all reply subjects. The number of the request follows it.
     inbox: String,
     requests: u64,
     pub(crate) greeting: DialledInfo,
@@ -122,7 +122,7 @@ impl ServerConnection {
             ServerName::try_from(server.host.clone()).map_err(|error| MigrateError::Tls(io::Error::other(error)))?;
         let handshake = TlsConnector::from(config).connect(name, self.socket);
         let socket = tokio::time::timeout(self.timeout, handshake).await.map_err(|_| silence())?.map_err(failure)?;
-        // Bytes in clear text must not pass for encrypted ones.
+        // Discard buffered clear text, so that it is not mistaken for encrypted data.
         Ok(Self { socket: Box::new(socket), received: BytesMut::new(), ..self })
     }
 
@@ -147,9 +147,8 @@ impl ServerConnection {
                 Err(error) => return Err(error),
             }
         }
-        let answers = format!("{}*", self.inbox);
-        encode_sub_into(&mut self.unsent, answers.as_bytes(), b"", b"1")
-            .map_err(|_| MigrateError::Malformed("an inbox"))
+        let filter = format!("{}*", self.inbox);
+        encode_sub_into(&mut self.unsent, filter.as_bytes(), b"", b"1").map_err(|_| MigrateError::Malformed("an inbox"))
     }
 
     /// Queues a request, and returns its number. The next call of [`Self::next`] sends it.
@@ -161,8 +160,8 @@ impl ServerConnection {
         Ok(self.requests)
     }
 
-    /// Returns the next message that the caller wants, with the number of the request that it answers. A stored message
-    /// has its own subject, and so no number.
+    /// Returns the next message that `is_wanted` accepts, with the number of the request that it responds to. A stored
+    /// message keeps its original subject, and so has no number.
     pub(crate) async fn next(
         &mut self,
         is_wanted: impl Fn(Option<u64>) -> bool,
@@ -197,7 +196,7 @@ impl ServerConnection {
                 counted_bytes = self.received.len();
                 deadline = Instant::now() + self.timeout;
             }
-            // A timeout does not end a call that is ready at once.
+            // Check the deadline explicitly, because `timeout_at` does not interrupt a future that is ready at once.
             if Instant::now() >= deadline {
                 return Err(silence());
             }
@@ -252,7 +251,7 @@ const fn silence() -> MigrateError {
     MigrateError::Interrupted("does not answer in time")
 }
 
-/// Tells a refusal by TLS, which no repetition mends, from a lost connection.
+/// Distinguishes a TLS failure, which a retry cannot fix, from a lost connection.
 fn failure(error: io::Error) -> MigrateError {
     let is_tls = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     if is_tls { MigrateError::Tls(error) } else { MigrateError::Connection(error) }

@@ -43,7 +43,7 @@ impl Login {
     pub fn of_credentials(text: &str) -> Result<Self, SetupError> {
         let seed = text.split_whitespace().filter(|word| word.starts_with("SU")).find_map(read_seed);
         let key = seed.and_then(|seed| Ed25519KeyPair::from_seed_unchecked(&seed).ok()).ok_or(SetupError::Seed)?;
-        // The base64 of each JSON object begins like this.
+        // A JWT has three parts, and begins with `ey`, the base64 of `{"`.
         let jwt = text.split_whitespace().find(|word| word.starts_with("ey") && word.split('.').count() == 3);
         Ok(Self::Key { key: Box::new(key), jwt: jwt.map(str::to_owned) })
     }
@@ -75,8 +75,10 @@ impl fmt::Debug for Login {
 fn read_seed(word: &str) -> Option<[u8; 32]> {
     let bytes = BASE32_NOPAD.decode(word.as_bytes()).ok()?;
     let (checked, checksum) = bytes.split_last_chunk::<2>()?;
-    let seed = checked.get(2..).filter(|_| crc16(checked) == u16::from_le_bytes(*checksum))?;
-    seed.try_into().ok()
+    if crc16(checked) != u16::from_le_bytes(*checksum) {
+        return None;
+    }
+    checked.get(2..)?.try_into().ok()
 }
 
 fn public_text(key: &Ed25519KeyPair) -> String {

@@ -21,7 +21,7 @@ pub const SYSTEM_CA_LISTS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Settings of TLS. A server that demands TLS gets it in any case.
+/// TLS settings. If the server requires TLS, it is used regardless of these settings.
 #[derive(Debug, Default)]
 pub struct Tls {
     /// True if a server without TLS is refused.
@@ -35,12 +35,12 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Returns true if any setting asks for TLS. The login must then never travel in clear text.
+    /// Returns true if any setting requests TLS. The login must then never be sent in clear text.
     pub(super) const fn is_wanted(&self) -> bool {
         self.is_required || self.is_first || self.ca.is_some() || self.identity.is_some()
     }
 
-    /// Reads the files.
+    /// Reads the certificate files, and builds the client configuration.
     ///
     /// # Errors
     /// [`SetupError::Tls`] with the name of the file.
@@ -79,7 +79,7 @@ impl Tls {
     fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, SetupError> {
         match &self.ca {
             Some(file) => certificates(file),
-            // Without a list, only a server with TLS fails.
+            // A missing system list is not an error here, because only a server with TLS needs it.
             None => Ok(SYSTEM_CA_LISTS.iter().find_map(|file| certificates(Path::new(file)).ok()).unwrap_or_default()),
         }
     }

@@ -1,4 +1,5 @@
-//! Check of the NATS server's certificate: by a CA, or as the very certificate that the operator has named.
+//! Verifies the NATS server's certificate: either a CA has signed it, or the operator has listed that exact
+//! certificate.
 
 use std::sync::Arc;
 
@@ -8,8 +9,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// `openssl req -x509` marks a self-signed certificate as a CA. The rules of the web refuse it for a server, and NATS
-/// clients accept it.
+/// Verifier that also accepts a listed certificate. `openssl req -x509` marks a self-signed certificate as a CA. The
+/// web PKI rejects it as a server certificate, but NATS clients accept it.
 #[derive(Debug)]
 pub(super) struct OrListed {
     pub(super) by_ca: Arc<WebPkiServerVerifier>,
@@ -26,7 +27,7 @@ impl ServerCertVerifier for OrListed {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.by_ca.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            // The period of validity is checked before the mark, and has errors of its own.
+            // The validity period is checked before the CA flag, and its errors have other variants.
             Err(Error::InvalidCertificate(CertificateError::Other(_))) if self.listed.contains(end_entity) => {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())

@@ -1,9 +1,9 @@
 //! Predicts how a migration changes each consumer's backlog. It compares the messages that the consumer gets in Glocal
 //! with those that it has not finished on the NATS server.
 //!
-//! The server tells how many messages are *open* (delivered and unacknowledged), but not which. So in Glocal the
-//! consumer starts at its acknowledgement floor, and gets the finished messages after that floor again: all that were
-//! delivered, less the open ones.
+//! The server reports how many messages are *open* (delivered and unacknowledged), but not which. In Glocal the
+//! consumer therefore starts at its acknowledgement floor, and gets the finished messages after that floor again. Their
+//! number is that of all delivered messages, less the open ones.
 
 use std::ops::RangeInclusive;
 
@@ -16,20 +16,20 @@ use crate::info::{Consumer, Purpose, Stream, time_ns};
 pub(super) struct ConsumerCounts<'s> {
     stream: &'s Stream,
     places: Vec<MovedConsumer<'s>>,
-    /// Number of messages that no consumer gets, and that a consumer of a work queue has passed.
+    /// Number of messages that no consumer will get, because no filter matches or a consumer has passed them.
     passed_over: u64,
 }
 
-/// Consumer that moves.
+/// Consumer that is migrated.
 struct MovedConsumer<'s> {
     consumer: &'s Consumer,
     filters: Vec<RawFilter>,
-    /// Sequences among which it may get messages that it does not need.
+    /// Range of sequences in which the consumer may get messages that it does not need.
     doubtful: RangeInclusive<u64>,
     start_ns: u64,
-    /// Number of messages among these that it needs.
+    /// Number of messages in that range that the consumer needs.
     needed: u64,
-    /// Number of messages among these that it gets.
+    /// Number of messages in that range that the consumer gets in Glocal.
     given: u64,
 }
 
@@ -47,13 +47,16 @@ impl<'s> ConsumerCounts<'s> {
         }
         let is_log = self.stream.is_log();
         let ranges = self.places.iter().map(|place| &place.doubtful).filter(|range| !is_log || !range.is_empty());
-        let start = ranges.clone().map(|range| *range.start()).min().filter(|_| is_log).unwrap_or(first);
+        let start = match ranges.clone().map(|range| *range.start()).min() {
+            Some(start) if is_log => start,
+            _ => first,
+        };
         let end = ranges.map(|range| *range.end()).max().unwrap_or(0);
         start.max(first)..=end.min(last)
     }
 
     pub(super) fn add(&mut self, message: &Message) {
-        // The pass that copies refuses a message with an invalid subject, and names it.
+        // The copying pass refuses a message with an invalid subject, and reports it.
         let Ok(subject) = RawName::parse(message.subject.as_bytes()) else { return };
         let (mut is_matched, mut is_given) = (false, false);
         for place in self.places.iter_mut().filter(|place| place.matches(subject)) {

@@ -1,5 +1,5 @@
-//! The folders of `glocal enrol` with which the proxy connects. It reads them at each dial, and renews one certificate
-//! at a time.
+//! Manages the folders that `glocal enrol` has created, with the certificates that the proxy connects with. The proxy
+//! reads a folder for each dial, and renews one certificate at a time.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,19 +24,20 @@ use crate::ProxyError;
 use crate::error::explain;
 use crate::passwords::folder_of;
 
-/// Longest wait for the controller while a device or the start waits.
+/// Timeout for a request to the controller. It is short, because a device or the startup is waiting.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// File with the broker that the controller has named, for a start in a cut.
+/// File that caches the broker's address from the controller, so that the proxy can start during an outage.
 pub const BROKER: &str = ".broker";
-/// Pause between two rounds of renewals, and the shortest one after a refused certificate.
+/// Pause between two rounds of renewals.
 const ROUND: Duration = Duration::from_secs(3_600);
+/// Minimum pause between two rounds, even if a refused certificate requests an early one.
 const EARLY_ROUND: Duration = Duration::from_secs(30);
 
 pub(super) struct Devices {
     directory: PathBuf,
     logins: Arc<Logins>,
     report: Arc<Report>,
-    /// Asks for an early round.
+    /// Requests an early round of renewals, after a certificate was refused.
     pub(super) refused: Notify,
     /// The first failure of the last round of renewals.
     failed_renewal: Mutex<Option<String>>,
@@ -44,7 +45,9 @@ pub(super) struct Devices {
 
 /// Reason why a login's folder is not used.
 pub(super) enum Unusable {
+    /// The folder cannot be used until the operator fixes it.
     Lasting(String),
+    /// The controller could not confirm the client's permissions. A later attempt may succeed.
     Unchecked(String),
 }
 
@@ -55,7 +58,9 @@ impl Devices {
             return Err(ProxyError::OneDevice(directory));
         }
         let devices = Self { directory, logins, report, refused: Notify::new(), failed_renewal: Mutex::default() };
-        devices.lacking().iter().for_each(|text| devices.warn(text));
+        if let Some(text) = devices.lacking() {
+            devices.warn(&text);
+        }
         Ok(devices)
     }
 
@@ -66,13 +71,15 @@ impl Devices {
         [self.lacking(), self.failed_renewal.lock().clone(), ended].into_iter().flatten().map(warning).collect()
     }
 
-    /// Names the logins without a folder.
+    /// Returns a warning that lists the logins without a folder, if there are any.
     fn lacking(&self) -> Option<String> {
         let all = self.logins.all();
         let names = some(all.iter().map(|login| &login.name).filter(|name| !self.folder(name).join(KEY).exists()));
         let advice = "for a name that no client can have, enrol another, and link its folder with 'ln -s'";
-        (!names.is_empty())
-            .then(|| format!("these logins are refused until 'glocal enrol' has made their folders: {names}; {advice}"))
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!("these logins are refused until 'glocal enrol' has made their folders: {names}; {advice}"))
     }
 
     fn warn(&self, text: &str) {
@@ -87,8 +94,7 @@ impl Devices {
         device_options(&self.folder(name))
     }
 
-    /// Returns the files of a login, unless they are known to be an administrator's. A broker since 0.9.0 checks that,
-    /// too.
+    /// Returns the credentials of a login, and refuses those of an administrator. Brokers since 0.9.0 check that, too.
     pub(super) async fn credentials(&self, name: &str) -> Result<ConnectOptions, Unusable> {
         let options = self.options(name);
         let folder = self.folder(name);
@@ -99,18 +105,18 @@ impl Devices {
             )));
         }
         let chain = Chain::of(&options).map_err(|error| Unusable::Lasting(explain(&error)))?;
-        // No controller knows the clients of a tenant's own CA.
+        // A client from a tenant's own CA has no controller that could check it.
         if chain.controller().is_some() && !is_marked_as_device(&folder, &chain) {
             self.check_permissions(name, &chain).await?;
         }
         Ok(options)
     }
 
-    /// Makes a request that the controller answers only for administrators.
+    /// Checks that a login is not an administrator, with a request that the controller allows only for administrators.
     async fn check_permissions(&self, name: &str, chain: &Chain) -> Result<(), Unusable> {
-        let ask = async { Controller::of(&self.options(name))?.get::<serde_json::Value>(api::TOKENS).await };
-        let answer = tokio::time::timeout(TIMEOUT, ask).await;
-        let is_device = match answer {
+        let request = async { Controller::of(&self.options(name))?.get::<serde_json::Value>(api::TOKENS).await };
+        let response = tokio::time::timeout(TIMEOUT, request).await;
+        let is_device = match response {
             Ok(Ok(_)) => false,
             Ok(Err(EnrollError::Refused(_))) => true,
             Ok(Err(error)) => return Err(Unusable::Unchecked(format!("its rights were never checked: {error}"))),
@@ -118,12 +124,12 @@ impl Devices {
                 return Err(Unusable::Unchecked("its rights were never checked: the controller is silent".to_owned()));
             }
         };
-        // In a read-only folder, each dial asks again.
-        let _ = mark_as_device(&self.folder(name), is_device.then_some(chain));
-        let refusal = || {
-            Unusable::Lasting("its certificate is an administrator's; enrol the device under another name".to_owned())
-        };
-        is_device.then_some(()).ok_or_else(refusal)
+        // The mark caches the result. In a read-only folder it cannot be written, so each dial repeats the check.
+        let _ = mark_as_device(&self.folder(name), if is_device { Some(chain) } else { None });
+        if is_device {
+            return Ok(());
+        }
+        Err(Unusable::Lasting("its certificate is an administrator's; enrol the device under another name".to_owned()))
     }
 
     /// Returns the only MQTT port of the devices' region.
@@ -167,14 +173,15 @@ impl Devices {
         loop {
             let is_complete = self.renew_all().await;
             tokio::time::sleep(EARLY_ROUND).await;
+            // Retry after 5 minutes if the controller was unreachable.
             let pause = if is_complete { ROUND } else { ROUND / 12 };
             let _ = tokio::time::timeout(pause, self.refused.notified()).await;
         }
     }
 
-    /// Returns false if the controller has not answered.
+    /// Renews the certificates that are due. Returns false if the controller did not respond.
     async fn renew_all(&self) -> bool {
-        // One call tells for all folders with the same CA and roots that there was no rekey.
+        // One check for a rekey covers all folders with the same CAs and roots.
         let mut current = BTreeSet::new();
         let mut ends = Vec::new();
         let mut has_controller = true;

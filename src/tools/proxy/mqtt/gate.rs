@@ -1,8 +1,8 @@
-//! Takes new connections, from the accept to the check of the password.
+//! Handles new connections, from the accept to the password check.
 //!
-//! All this work, which strangers can cause, runs on one thread. So a flood takes at most one core, and no time of the
-//! threads that relay. A connection holds a place in a pool of handshakes meanwhile, in which the network with most
-//! places gives way.
+//! Unauthenticated clients can cause all of this work, so it runs on one dedicated thread. A flood then takes at most
+//! one core, and no time from the threads that relay. Meanwhile each connection holds a slot in a pool of handshakes.
+//! If the pool is full, the network with the most slots loses one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -31,10 +31,10 @@ use crate::ACCEPT_PAUSE;
 use crate::limits::PROXY_DEVICE_GREETINGS_MAX;
 
 const MQTT: Service = Service { name: "MQTT", subprotocols: &["mqtt", "mqttv3.1"] };
-/// Delay of the answer to a wrong password. A client that guesses keeps its places meanwhile, so it is the one that
-/// gives way.
+/// Delay of the response to a wrong password. A client that guesses passwords holds its slots meanwhile, so it is the
+/// first to be evicted.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(500);
-/// Size of the unsent records of one connection, in bytes.
+/// Maximum size of the unsent TLS records of one connection, in bytes.
 const TLS_BUFFER_BYTES: usize = 16 * 1024;
 
 /// Kind of a port.
@@ -51,13 +51,13 @@ pub enum Port {
 }
 
 impl Port {
-    /// Returns true if it needs a certificate.
+    /// Returns true if the port needs a certificate.
     #[must_use]
     pub const fn has_tls(self) -> bool {
         matches!(self, Self::Tls | Self::Wss)
     }
 
-    /// Returns true if web pages can reach it.
+    /// Returns true if the port uses WebSocket, so that web pages can reach it.
     #[must_use]
     pub const fn is_websocket(self) -> bool {
         matches!(self, Self::Ws | Self::Wss)
@@ -74,7 +74,8 @@ impl Port {
         }
     }
 
-    /// Returns the protocol of a connection that begins with this byte, if it is not the port's.
+    /// Detects a wrong protocol from a connection's first byte, and returns its name. 0x16 begins a TLS handshake, `G`
+    /// an HTTP GET, and 0x10 an MQTT CONNECT.
     fn misfit(self, first: u8) -> Option<&'static str> {
         match first {
             0x16 if !self.has_tls() => Some("TLS"),
@@ -93,7 +94,7 @@ pub(super) struct Gate {
     pub(super) report: Arc<Report>,
 }
 
-/// The thread of the gate. It must end before its runtime, whose timers it uses, so dropping this waits for it.
+/// The thread of the gate. It must exit before the runtime whose timers it uses, so dropping this value joins it.
 pub(super) struct Running {
     stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
@@ -102,7 +103,9 @@ pub(super) struct Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.stop.cancel();
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 
@@ -132,7 +135,7 @@ impl Gate {
                 Some(place) => drop(spawn_local(Rc::clone(&self).greet(port, stream, place))),
                 None => self.report.refuse(Reason::Full, remote, "too many logins of its network are under way"),
             }
-            // The connections that have a place go first, so a burst waits in the listener's backlog.
+            // Connections that already have a slot run first, so a burst waits in the listener's backlog.
             tokio::task::yield_now().await;
         }
     }
@@ -155,8 +158,8 @@ impl Gate {
         }
     }
 
-    /// Makes the port's handshakes. Returns `None` for a check of health, which sends nothing, and for a refused
-    /// origin.
+    /// Performs the port's TLS and WebSocket handshakes. Returns `None` for a health check, which sends nothing, and
+    /// for a refused origin.
     async fn wrap(&self, port: Port, tcp: TcpStream, place: &HandshakeSlot) -> io::Result<Option<Stream>> {
         tcp.set_nodelay(true)?;
         let mut first = [0];
@@ -170,13 +173,13 @@ impl Gate {
                 port.scheme()
             )));
         }
-        let mut stream: Stream = match self.certificate.as_ref().filter(|_| port.has_tls()) {
-            Some(certificate) => {
+        let mut stream: Stream = match &self.certificate {
+            Some(certificate) if port.has_tls() => {
                 let handshake =
                     certificate.acceptor().accept_with(tcp, |tls| tls.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
                 Box::new(handshake.await.map_err(|error| io::Error::other(format!("TLS has failed: {error}")))?)
             }
-            None => Box::new(tcp),
+            _ => Box::new(tcp),
         };
         if !port.is_websocket() {
             return Ok(Some(stream));

@@ -1,5 +1,5 @@
-//! The logins in force. They follow their file. A connection ends when its login leaves the file, or its password no
-//! longer fits.
+//! The current logins, which are reloaded when their file changes. A connection is closed when its login is removed
+//! from the file, or its password no longer matches.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -19,21 +19,21 @@ use crate::limits::PROXY_LOGIN_DIALS_MAX;
 use crate::passwords::{self, Hash, Passwords, Refused};
 use crate::{Notify, ProxyError};
 
-/// Number of refused lines that are named.
+/// Maximum number of refused lines that are logged individually.
 const LINES_SHOWN: usize = 10;
 
-/// Turn to check the password of an open connection. New hashes for all logins then take one core.
+/// Serialises the password checks of open connections, so that rehashing all logins takes at most one core.
 static CHECKING: Semaphore = Semaphore::const_new(1);
 
 pub(super) struct Login {
     pub(super) name: String,
-    /// `None` once the login has left the file.
+    /// Hash of the password; `None` once the login has been removed from the file.
     hash: watch::Sender<Option<Hash>>,
     pub(super) connections: AtomicUsize,
     pub(super) dials: Semaphore,
 }
 
-/// A right password. It is kept, because a new hash may be one of the same password with another salt.
+/// A verified password. It is kept, because a new hash may be that of the same password with another salt.
 pub(super) struct Proof {
     pub(super) login: Arc<Login>,
     hash: watch::Receiver<Option<Hash>>,
@@ -43,9 +43,10 @@ pub(super) struct Proof {
 pub(super) struct Logins {
     file: PathBuf,
     pub(super) watch: WatchedFiles,
-    /// In the order of their names.
+    /// All logins, sorted by name.
     all: Mutex<Arc<[Arc<Login>]>>,
     flaws: Mutex<Flaws>,
+    /// Hasher that picks a decoy login for an unknown name.
     decoys: RandomState,
     tell: Notify,
 }
@@ -59,7 +60,7 @@ struct Flaws {
 }
 
 impl Proof {
-    /// Waits until the password no longer admits its login.
+    /// Waits until the login is removed, or the password no longer matches.
     pub(super) async fn ended(&mut self) {
         while self.hash.changed().await.is_ok() {
             let Some(hash) = self.hash.borrow_and_update().clone() else { return };
@@ -98,18 +99,19 @@ impl Logins {
         flaws.of_file.clone().into_iter().chain(of_lines.map(warning)).collect()
     }
 
-    /// Checks a password. The error has the login's name if it exists. An unknown name costs as much as some known one.
+    /// Checks a password. The error has the login's name if the login exists. An unknown name is checked against a
+    /// decoy login, so that timing does not reveal which names exist.
     pub(super) fn check(&self, user: &str, password: &[u8]) -> Result<Proof, Option<String>> {
         let all = self.all();
         let known = all.binary_search_by(|login| login.name.as_str().cmp(user)).ok();
         let decoy = usize::try_from(self.decoys.hash_one(user) >> 32).unwrap_or(0) % all.len().max(1);
         let login = all.get(known.unwrap_or(decoy)).ok_or(None)?;
         let mut hash = login.hash.subscribe();
-        let present = hash.borrow_and_update().clone();
-        if present.is_some_and(|present| present.is_of(password)) && known.is_some() {
+        let current = hash.borrow_and_update().clone();
+        if current.is_some_and(|current| current.is_of(password)) && known.is_some() {
             return Ok(Proof { login: Arc::clone(login), hash, password: password.to_vec().into() });
         }
-        Err(known.map(|_| login.name.clone()))
+        Err(if known.is_some() { Some(login.name.clone()) } else { None })
     }
 
     pub(super) async fn follow_file(self: Arc<Self>) {
@@ -139,11 +141,14 @@ impl Logins {
         }
     }
 
-    /// A mistake in one line must keep no device out and no removed login in, so the other lines count.
+    /// Replaces the logins with those in `text`. Invalid lines are skipped, because one mistake must neither lock out
+    /// other devices nor keep a removed login valid.
     fn take(&self, text: &str) {
         let Passwords { hashes, refused } = Passwords::parse(text);
         let named = Vec::from_iter(refused.iter().take(LINES_SHOWN).map(|line| self.describe(line)));
-        named.iter().for_each(|line| (self.tell)("warning", line));
+        for line in &named {
+            (self.tell)("warning", line);
+        }
         if refused.len() > named.len() {
             (self.tell)("warning", &format!("{} further lines give no login", refused.len() - named.len()));
         }
@@ -168,7 +173,10 @@ impl Logins {
             new.push(login);
         }
         *self.all.lock() = new.into();
-        old.values().for_each(|login| drop(login.hash.send_replace(None)));
+        // The remaining logins were removed from the file. This closes their connections.
+        for login in old.values() {
+            login.hash.send_replace(None);
+        }
     }
 }
 

@@ -26,7 +26,7 @@ use tokio::net::TcpListener;
 use super::Parts;
 use crate::ACCEPT_PAUSE;
 
-/// Maximum number of open requests for its metrics.
+/// Maximum number of concurrent requests to the metrics port.
 const PROXY_METRICS_REQUESTS_MAX: usize = 16;
 
 const PREFIX: &str = "glocal_proxy";
@@ -94,7 +94,9 @@ fn gauges(Parts { logins, certificate, report, .. }: &Parts) -> Registry {
     ];
     let mut registry = Registry::with_prefix(PREFIX);
     for (name, help, value) in gauges {
-        value.into_iter().for_each(|value| registry.register(name, help, ConstGauge::new(value)));
+        if let Some(value) = value {
+            registry.register(name, help, ConstGauge::new(value));
+        }
     }
     registry
 }

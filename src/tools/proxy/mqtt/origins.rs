@@ -1,13 +1,14 @@
-//! Decides which web pages may open a WebSocket. Programs send an `Origin`, too, and need no entry in the list.
+//! Decides which web pages may open a WebSocket. Applications other than browsers also send an `Origin`, but need no
+//! entry in the list.
 
 use glocal_net::websocket::Caller;
 
 /// Entry of the list that admits every page.
 const ANY: &str = "*";
-/// Origin that libraries of microcontrollers send. No page from a network has it.
+/// Origin that libraries for microcontrollers send. No page that is loaded from a network has it.
 const FILE: &str = "file://";
 
-/// Returns an entry of the list as browsers and programs send it.
+/// Normalises an entry of the list to the form that clients send.
 ///
 /// # Errors
 /// The rule that the text breaks.
@@ -26,7 +27,7 @@ pub fn parse_origin(text: &str) -> Result<String, String> {
     Ok(format!("{scheme}://{}", without_usual_port(scheme, host)))
 }
 
-/// Returns the first origin of a request that is neither listed, nor one of a program.
+/// Returns the first origin of a request that is neither listed, nor that of a non-browser application.
 pub(super) fn foreign<'r>(caller: Caller<'r>, listed: &[String]) -> Option<&'r [u8]> {
     let is_allowed = |origin: &str| {
         let entry = parse_origin(origin).unwrap_or_default();
@@ -35,15 +36,20 @@ pub(super) fn foreign<'r>(caller: Caller<'r>, listed: &[String]) -> Option<&'r [
     caller.origins.iter().copied().find(|origin| !is_allowed(&String::from_utf8_lossy(origin)))
 }
 
-/// Returns true for the address that the client has dialled, which paho sends. The proxy serves no page that could have
-/// it.
+/// Returns true if the origin is the address that the client has dialled, which paho sends. The proxy serves no web
+/// page, so no page can have this origin.
 fn is_own(origin: &str, caller: Caller<'_>) -> bool {
-    let address = origin.split_once("://").map_or(origin, |(_, address)| address);
+    let address = match origin.split_once("://") {
+        Some((_, address)) => address,
+        None => origin,
+    };
     // A reverse proxy often passes the host on without its port.
-    let host =
-        address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(address, |(host, _)| host);
+    let host = match address.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => address,
+    };
     let mut dialled = caller.forwarded_hosts.iter().chain([&caller.host]);
-    dialled.any(|dialled| [address, host].iter().any(|own| own.as_bytes().eq_ignore_ascii_case(dialled)))
+    dialled.any(|dialled| [address, host].iter().any(|candidate| candidate.as_bytes().eq_ignore_ascii_case(dialled)))
 }
 
 fn without_usual_port<'h>(scheme: &str, host: &'h str) -> &'h str {

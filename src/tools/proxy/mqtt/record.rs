@@ -1,4 +1,5 @@
-//! Keeps the proxy's record beside its broker up to date.
+//! Keeps the proxy's *record* up to date: a file in the broker's directory with the proxy's options and current
+//! problems.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
@@ -12,9 +13,9 @@ use glocal_protocol::proxies::{self, DIRECTORY, FILE_MODE, Record, lock_of};
 use super::{Parts, Proxy, Settings};
 use crate::ProxyError;
 
-/// Pause between two looks at the problems.
+/// Interval at which the problems are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The broker holds the lock for a moment when it looks whether the proxy runs.
+/// Number of attempts to take the lock. The broker holds it briefly when it checks whether the proxy is running.
 const LOCK_ATTEMPTS: usize = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -66,7 +67,7 @@ fn write(file: &Path, record: &Record) -> io::Result<()> {
     draft.replace()
 }
 
-/// Deletes the records that this proxy has left with other ports.
+/// Deletes the records that earlier runs of this proxy have left with other ports.
 fn forget_earlier(directory: &Path, own: &Record) {
     let is_own =
         |record: &Record| absolute(directory.join(DIRECTORY).join(&record.logins)).is_ok_and(|path| path == own.logins);
@@ -78,14 +79,15 @@ fn forget_earlier(directory: &Path, own: &Record) {
     }
 }
 
-/// Writes only changes, because sites run on flash. A failed write is repeated at the next look.
+/// Updates the record when the problems change. It writes only changes, because sites run on flash storage. A failed
+/// write is retried at the next poll.
 async fn follow(parts: Parts, file: PathBuf, mut written: Record, _lock: File) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (parts, file, earlier) = (parts.clone(), file.clone(), written.clone());
         let update = move || {
             let record = Record { problems: parts.troubles(), ..earlier.clone() };
-            (record != earlier && write(&file, &record).is_ok()).then_some(record)
+            if record != earlier && write(&file, &record).is_ok() { Some(record) } else { None }
         };
         if let Ok(Some(record)) = tokio::task::spawn_blocking(update).await {
             written = record;

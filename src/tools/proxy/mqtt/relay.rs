@@ -1,4 +1,4 @@
-//! Connects a device that has shown its password to the broker, and relays their bytes.
+//! Connects an authenticated device to the broker, and relays their bytes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,31 +24,32 @@ use super::report::{Reason, Report};
 use crate::error::explain;
 use crate::limits::{PROXY_DEVICE_GREETINGS_MAX, PROXY_DIALS_MAX};
 
-/// Maximum number of connections with a right password, if the process has two file descriptors for each.
+/// Maximum number of authenticated connections, if the process has two file descriptors for each.
 const PROXY_DEVICES_MAX: usize = 50_000;
 /// Longest wait for the broker's `CONNACK`, in milliseconds. A takeover or a busy store can delay it.
 const PROXY_CONNACK_MS_MAX: u64 = 30_000;
-/// Longest time for which one side takes no byte, in milliseconds. The broker's limits are far shorter, so this ends
-/// only connections whose close the proxy cannot see behind their unread bytes.
+/// Maximum time for which a write may block, in milliseconds. The broker's limits are far shorter, so this closes only
+/// connections whose close the proxy cannot see behind their unread bytes.
 const PROXY_STALL_MS_MAX: u64 = 300_000;
 
-/// Time for the last bytes of one direction after the other has ended. A close with unread bytes would reset the
-/// connection.
+/// Time for the last bytes of one direction after the other has closed. Closing a socket with unread bytes would reset
+/// the connection.
 const LINGER: Duration = Duration::from_secs(2);
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Sizes of a direction's buffer in bytes: while messages are small, and after a read has filled that.
+/// Sizes of a direction's buffer in bytes: the small one by default, and the large one after a read has filled it.
 const BUFFER_BYTES: [usize; 2] = [1024, 16 * 1024];
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
 pub(super) type Stream = Box<dyn Duplex>;
 
-/// Connection of a device with a right password.
+/// Connection of an authenticated device.
 pub(super) struct Device {
     pub(super) stream: Stream,
     pub(super) remote: SocketAddr,
     pub(super) version: Version,
-    /// Its first bytes for the broker.
+    /// First bytes for the broker: the device's `CONNECT` with the proxy's user name as its login, and any bytes after
+    /// it.
     pub(super) greeting: Vec<u8>,
 }
 
@@ -89,15 +90,15 @@ impl Relay {
         let _ = timeout(LINGER, closed).await;
     }
 
-    /// Serves a device until either side closes, or its login ends.
+    /// Serves a device until either side closes, or its login is revoked.
     pub(super) async fn serve(self: Arc<Self>, mut device: Device, mut proof: Proof) {
         let login = Arc::clone(&proof.login);
-        // A login takes at most as many places as it leaves to the others.
+        // A login takes at most as many slots as it leaves to the others.
         let own = login.connections.fetch_add(1, Ordering::Relaxed);
-        let place = (own < self.places.available_permits()).then(|| self.places.try_acquire().ok()).flatten();
+        let place = if own < self.places.available_permits() { self.places.try_acquire().ok() } else { None };
         let result = if place.is_some() {
             self.report.open.fetch_add(1, Ordering::Relaxed);
-            // A token of its own, so that the wake-ups of connections share no lock.
+            // Each connection has a child token, so that their wake-ups share no lock.
             let stop = self.stop.child_token();
             let result = tokio::select! {
                 biased;
@@ -116,7 +117,7 @@ impl Relay {
         };
         if let Err(Refusal(reason, code, text)) = result {
             self.report.refuse(reason, device.remote, &format!("{}: {text}", login.name));
-            // A device without a place must not hold a descriptor while it is slow to close.
+            // A device without a slot must not hold a descriptor while it is slow to close.
             let patience = if place.is_some() { LINGER } else { Duration::ZERO };
             let _ = timeout(patience, turn_away(&mut device.stream, Some(device.version), code)).await;
         }
@@ -148,7 +149,7 @@ impl Relay {
         timeout(Duration::from_millis(PROXY_CONNACK_MS_MAX), dial).await.map_err(late)?
     }
 
-    /// A stored session belongs to one broker, so each dial begins with the first.
+    /// Dials the brokers in order. A stored session belongs to one broker, so each dial starts with the first.
     async fn dial_in_order(&self, options: &ConnectOptions) -> Result<MqttLink, ConnectError> {
         let mut result = Err(ConnectError::NoAddress);
         for broker in &self.brokers {
@@ -186,7 +187,7 @@ impl Relay {
         let (from_broker, to_broker) = tokio::io::split(broker);
         let mut up = pin!(pipe(from_device, to_broker, &self.report.from_devices_bytes));
         let mut down = pin!(pipe(from_broker, to_device, &self.report.to_devices_bytes));
-        // A write to a device that has closed can fail while its last messages are still on their way to the broker.
+        // A write to a device that has closed can fail while its last messages are still in transit to the broker.
         let _ = tokio::select! {
             () = &mut up => timeout(LINGER, down).await,
             () = &mut down => timeout(LINGER, up).await,
@@ -194,7 +195,7 @@ impl Relay {
     }
 }
 
-/// Copies bytes until the reader ends, and then closes the writer.
+/// Copies bytes until the reader reaches its end, and then closes the writer.
 async fn pipe(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, count: &AtomicU64) {
     let stall = Duration::from_millis(PROXY_STALL_MS_MAX);
     let [small, large] = BUFFER_BYTES;

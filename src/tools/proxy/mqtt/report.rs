@@ -1,5 +1,5 @@
-//! The log lines and figures of the MQTT proxy. Neither has a password or an unknown user name, which may be a password
-//! in the wrong field.
+//! The log lines and metrics of the MQTT proxy. They never contain a password, or an unknown user name, which may be a
+//! password in the wrong field.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -23,7 +23,7 @@ pub(super) enum Reason {
     Protocol,
     Origin,
     Silent,
-    /// Too many logins are under way.
+    /// Too many logins are in progress.
     Full,
     /// Too many devices are connected. It shares its label with `Full`.
     Crowded,
@@ -38,9 +38,9 @@ struct Refusals {
     /// Start of the second in which `lines` were written.
     since: Option<Instant>,
     lines: u64,
-    /// Number of refusals without a line since the last one.
+    /// Number of refusals that were not logged since the last logged one.
     unnamed: u64,
-    /// Text of the last one with a line, and the number of accepted connections at that time.
+    /// Text of the last logged refusal, and the number of accepted connections at that time.
     last: (String, u64),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Report {
     pub(super) from_devices_bytes: AtomicU64,
     pub(super) to_devices_bytes: AtomicU64,
     pub(super) failed_renewals: AtomicU64,
-    /// End of the first certificate of a login, in seconds since 1970; 0 if there is none.
+    /// Earliest expiry of the logins' certificates, in seconds since 1970; 0 if there is none.
     pub(super) first_expiry: AtomicI64,
 }
 
@@ -70,7 +70,7 @@ impl Report {
         }
     }
 
-    /// Counts a refusal, and names it in the log unless a flood has used up the lines for its reason.
+    /// Counts a refusal, and logs it unless the rate limit for its reason is reached.
     pub(super) fn refuse(&self, reason: Reason, remote: SocketAddr, text: &str) {
         let mut all = self.refusals.lock();
         let Some((refusals, label)) = all.iter_mut().zip(LABELS).nth(reason as usize) else { return };
@@ -101,16 +101,15 @@ impl Report {
         LABELS.into_iter().zip(self.refusals.lock().iter().map(|refusals| refusals.count)).collect()
     }
 
-    /// Returns the recent refusals that no stranger can cause.
+    /// Returns the recent refusals that no unauthenticated client can cause.
     pub(super) fn troubles(&self) -> Vec<ProxyProblem> {
         let all = self.refusals.lock();
         let recent = |reason: Reason| {
             let refusals = all.get(reason as usize)?;
-            refusals
-                .since
-                .filter(|since| since.elapsed() < Duration::from_millis(PROBLEM_LASTING_MS))
-                .map(|_| &refusals.last)
+            let since = refusals.since?;
+            if since.elapsed() < Duration::from_millis(PROBLEM_LASTING_MS) { Some(&refusals.last) } else { None }
         };
+        // A refusal by the broker is no longer a problem once a later connection has been accepted.
         let of_broker =
             recent(Reason::Broker).filter(|(_, accepted)| *accepted == self.accepted.load(Ordering::Relaxed));
         let found = [(of_broker, true), (recent(Reason::Certificate), false), (recent(Reason::Crowded), false)];

@@ -1,8 +1,8 @@
-//! The certificate of the proxy's TLS ports. It is the operator's, and follows its files, so a renewal needs no
-//! restart.
+//! The certificate of the proxy's TLS ports. The operator provides it. It is reloaded when its files change, so a
+//! renewal needs no restart.
 //!
-//! The devices judge it, so the proxy only checks that it belongs to its key. Mosquitto's manual makes one of X.509
-//! version 1.
+//! The devices verify the certificate, so the proxy only checks that it matches its key. A stricter check would reject
+//! the X.509 version 1 certificates that Mosquitto's manual creates.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use crate::error::explain;
 use crate::server_config::proxy_server_config;
 use crate::{Notify, ProxyError};
 
-/// Time before its end from which the proxy warns. Automatic renewals come earlier.
+/// Time before the certificate's expiry at which the proxy starts to warn. Automatic renewals happen earlier.
 const ENDS_SOON_SECONDS: i64 = 14 * 86_400;
-/// Pause between two such warnings in the log.
+/// Interval between two expiry warnings in the log.
 const WARNING_PAUSE: Duration = Duration::from_secs(3_600);
 
 pub(super) struct ServerCertificate {
@@ -37,7 +37,7 @@ pub(super) struct ServerCertificate {
     key: PathBuf,
     pub(super) watch: WatchedFiles,
     in_force: Mutex<Loaded>,
-    /// Reason why the present files are not in force.
+    /// Reason why the current files could not be loaded.
     refusal: Mutex<Option<String>>,
     tell: Notify,
 }
@@ -68,7 +68,9 @@ impl ServerCertificate {
 
     pub(super) async fn follow_files(self: Arc<Self>) {
         loop {
-            self.lapse().iter().for_each(|trouble| (self.tell)("warning", &trouble.text));
+            if let Some(trouble) = self.lapse() {
+                (self.tell)("warning", &trouble.text);
+            }
             if tokio::time::timeout(WARNING_PAUSE, self.watch.changed()).await.is_ok() {
                 self.read_again();
             }
@@ -115,7 +117,7 @@ fn read(chain_file: &Path, key_file: &Path) -> Result<Loaded, ProxyError> {
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)
         .map_err(|_| ProxyError::WeakKey(key_file.to_owned()))?;
 
-    let own = |(position, der): (usize, &CertificateDer<'_>)| {
+    let match_key = |(position, der): (usize, &CertificateDer<'_>)| {
         let leaf = pki::parse(der)
             .ok()
             .filter(|leaf| key.public_key().is_some_and(|public| *public == *leaf.public_key().raw))?;
@@ -126,7 +128,8 @@ fn read(chain_file: &Path, key_file: &Path) -> Result<Loaded, ProxyError> {
         ))
     };
     let other_key = || ProxyError::OtherKey { key: key_file.to_owned(), chain: chain_file.to_owned() };
-    let (position, begins, ends) = chain.iter().enumerate().find_map(own).ok_or_else(other_key)?;
+    let (position, begins, ends) = chain.iter().enumerate().find_map(match_key).ok_or_else(other_key)?;
+    // TLS requires the leaf first, wherever it is in the file.
     chain.get_mut(..=position).unwrap_or_default().rotate_right(1);
     let config = proxy_server_config(CertifiedKey::new(chain, key)).map_err(ProxyError::of_file(chain_file))?;
     Ok(Loaded { acceptor: TlsAcceptor::from(config), begins, ends })

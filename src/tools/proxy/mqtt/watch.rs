@@ -1,4 +1,4 @@
-//! Notices changes of the files that a running proxy reads.
+//! Detects changes of the files that a running proxy reads, by polling their metadata.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -23,23 +23,23 @@ impl WatchedFiles {
         Self { known: Mutex::new(stamps(&files)), files }
     }
 
-    /// Waits for a change, and then until the files rest. Editors and `mosquitto_passwd` leave a file empty for a
+    /// Waits for a change, and then until the files are stable. Editors and `mosquitto_passwd` leave a file empty for a
     /// moment.
     pub(super) async fn changed(&self) {
         let mut last = stamps(&self.files);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let present = stamps(&self.files);
+            let current = stamps(&self.files);
             let mut known = self.known.lock();
-            if present == last && present != *known {
-                *known = present;
+            if current == last && current != *known {
+                *known = current;
                 return;
             }
-            last = present;
+            last = current;
         }
     }
 
-    /// Makes the present state count as a change.
+    /// Makes [`Self::changed`] report a change, even if the files are the same.
     pub(super) fn force(&self) {
         self.known.lock().clear();
     }

@@ -39,17 +39,17 @@ impl Refusal {
     }
 }
 
-/// Returns the proxy's `INFO`, from the JSON in that of a broker.
+/// Builds the proxy's `INFO` line from the JSON of a broker's `INFO`.
 pub(super) fn info(of_broker: &[u8], address: SocketAddr, client_id: u64, needs_password: bool) -> String {
     let mut info: Map<String, Value> = serde_json::from_slice(of_broker).unwrap_or_default();
     // The client's session begins later, and perhaps at another broker.
-    let own = json!({
+    let overrides = json!({
         "server_id": "glocal-proxy", "server_name": "glocal-proxy", "host": address.ip(), "port": address.port(),
         "client_id": client_id, "auth_required": needs_password,
     });
     info.remove("client_ip");
-    if let Value::Object(own) = own {
-        info.extend(own);
+    if let Value::Object(overrides) = overrides {
+        info.extend(overrides);
     }
     format!("INFO {}\r\n", Value::Object(info))
 }
@@ -57,11 +57,12 @@ pub(super) fn info(of_broker: &[u8], address: SocketAddr, client_id: u64, needs_
 /// Checks a client's first line, and returns the line for the broker.
 pub(super) fn connect(line: &[u8], password: Option<&str>) -> Result<String, Refusal> {
     let (name, json) = line.split_at_checked("CONNECT".len()).ok_or(Refusal::NoConnect)?;
-    let options =
-        serde_json::from_slice::<Map<String, Value>>(json).ok().filter(|_| name.eq_ignore_ascii_case(b"CONNECT"));
-    let mut options = options.ok_or(Refusal::NoConnect)?;
+    if !name.eq_ignore_ascii_case(b"CONNECT") {
+        return Err(Refusal::NoConnect);
+    }
+    let mut options = serde_json::from_slice::<Map<String, Value>>(json).map_err(|_| Refusal::NoConnect)?;
     if let Some(password) = password {
-        // The comparison of hashes hides the length of the password, too.
+        // Comparing hashes in constant time also hides the length of the password.
         let hash = |text: &str| glocal_pki::sha256(text.as_bytes());
         let is_right = |sent: &str| verify_slices_are_equal(&hash(sent), &hash(password)).is_ok();
         if !["pass", "auth_token"].iter().filter_map(|key| options.get(*key)?.as_str()).any(is_right) {
@@ -72,7 +73,7 @@ pub(super) fn connect(line: &[u8], password: Option<&str>) -> Result<String, Ref
     Ok(format!("CONNECT {}\r\n", Value::Object(options)))
 }
 
-/// Returns `-ERR` with any text.
+/// Returns an `-ERR` line. The text is escaped, so it may be arbitrary.
 pub(super) fn error(text: &str) -> String {
     format!("-ERR '{}'\r\n", printable(text.as_bytes()))
 }

@@ -20,18 +20,19 @@ use super::greeting::{self, Refusal};
 use crate::Notify;
 use crate::error::explain;
 
-/// Longest time until a client of a proxy has sent `CONNECT`, in milliseconds: more than nats-server's 2 s, for busy
-/// machines.
+/// Timeout for a client's `CONNECT`, in milliseconds. It exceeds nats-server's 2 s, to allow for busy machines.
 const PROXY_GREETING_MS_MAX: u64 = 10_000;
-/// Longest time for which a proxy dials for a client that stays after its refusal, in milliseconds: the time that
-/// nats.js waits.
+/// Maximum time for which the proxy redials for a refused client that stays connected, in milliseconds. This is the
+/// time that nats.js waits.
 const PROXY_REDIAL_MS_MAX: u64 = 20_000;
 
-/// Line with which a client asks whether its `CONNECT` was accepted.
+/// Line that a client sends after `CONNECT`, to learn whether it was accepted.
 const PING: &[u8] = b"PING\r\n";
 /// Pause between two dials for one client.
 const REDIAL_PAUSE: Duration = Duration::from_secs(1);
 
+/// Number of refusals from which only every power of two is logged.
+const REFUSALS_ALL_LOGGED_MAX: u64 = 16;
 /// State that all clients share.
 pub struct Relay {
     options: ConnectOptions,
@@ -45,8 +46,10 @@ pub struct Relay {
 
 /// Results of the latest dials.
 struct Brokers {
-    /// JSON of the latest `INFO`. A client gets it before any dial, so a stranger costs the brokers nothing.
+    /// JSON of the latest `INFO`. A client gets it before any dial, so an unauthenticated client costs the brokers
+    /// nothing.
     info: Vec<u8>,
+    /// True if the last dial failed.
     are_away: bool,
 }
 
@@ -70,7 +73,7 @@ impl Relay {
         *self.password.lock() = Some(password);
     }
 
-    /// Serves a client until either side closes. `eviction` ends one that has not sent `CONNECT`.
+    /// Serves a client until either side closes. `eviction` disconnects a client that has not sent `CONNECT` yet.
     pub(super) async fn serve(self: Arc<Self>, stream: TcpStream, eviction: oneshot::Receiver<()>) {
         // NATS clients batch their writes themselves.
         let _ = stream.set_nodelay(true);
@@ -93,10 +96,10 @@ impl Relay {
         }
     }
 
-    /// Counts a client without a session. The warnings become rarer, so that a stranger cannot fill a log.
+    /// Counts a refused client. Warnings become exponentially rarer, so that an attacker cannot fill the log.
     pub(super) fn count_refusal(&self, reason: &str) {
         let count = self.refusals.fetch_add(1, Ordering::Relaxed) + 1;
-        if count < 16 || count.is_power_of_two() {
+        if count < REFUSALS_ALL_LOGGED_MAX || count.is_power_of_two() {
             (self.tell)("warning", &format!("{reason} (refusal {count})"));
         }
     }
@@ -107,7 +110,7 @@ impl Relay {
         let info = greeting::info(&self.brokers.lock().info, self.address, id, self.password.lock().is_some());
         client.write_all(info.as_bytes()).await?;
         let mut line = Vec::new();
-        // A check of health connects and sends nothing. That is no refusal.
+        // A health check connects and sends nothing. It is not counted as a refusal.
         if client.take(NATS_GREETING_BYTES_MAX as u64).read_until(b'\n', &mut line).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -132,7 +135,7 @@ impl Relay {
             .map(drop)
     }
 
-    /// Dials until a broker answers, for a refused client that has sent `PING` and nothing else.
+    /// Dials until a broker responds, for a refused client that has sent `PING` and nothing else.
     ///
     /// Most clients close after the refusal, and try again soon. nats.js waits for its `PONG`, also on a closed
     /// connection.
@@ -153,7 +156,7 @@ impl Relay {
         }
     }
 
-    /// Opens a session. Tells the operator when the brokers are lost, and when they are back.
+    /// Opens a session. Notifies the operator when the brokers become unreachable, and when they are reachable again.
     async fn dial(&self) -> Option<NatsSession> {
         let dialled = self.options.dial_nats().await;
         let mut brokers = self.brokers.lock();

@@ -2,8 +2,8 @@
 //! printed, generated at random and mutated.
 //!
 //! An input is the word `store` and a list of steps, `TIMES VERB [OPTION=NUMBER…]`, separated by `;`:
-//! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step concerns the first stream or consumer, or with
-//! `each=1` the one with the number of the repetition. [`Verb`] says what `kind` and `count` mean.
+//! `store 1 stream republish=1 ; 2000 sub ; 1000 pub size=1`. A step applies to the first stream or consumer, or with
+//! `each=1` to the one with the number of the repetition. [`Verb`] documents the options `kind` and `count`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,6 +14,7 @@ use crate::random::Random;
 /// Beginning of the text form.
 pub const PREFIX: &str = "store ";
 
+/// Operation of a step. "Kinds" lists the values of the option `kind`, starting at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     /// Creates a stream with `count` more subjects. Kinds: log, work queue, interest, bucket, with small limits.
@@ -31,9 +32,9 @@ pub(super) enum Verb {
     Pub,
     /// Publishes an atomic batch of `count` messages, with the kinds of `Pub`.
     Batch,
-    /// Asks for `count` messages.
+    /// Pulls `count` messages.
     Pull,
-    /// Answers a delivery. Kinds: `+ACK`, `+TERM`, `-NAK`.
+    /// Acknowledges a delivery. Kinds: `+ACK`, `+TERM`, `-NAK`.
     Ack,
     /// Stores a retained message on `count` topics in turn.
     Retain,
@@ -41,9 +42,9 @@ pub(super) enum Verb {
     Page,
     /// Reads `count` messages directly. Kinds: from the start, the last of each subject.
     Get,
-    /// Asks about a stream. Kinds: plain, with its subjects, with its deleted messages.
+    /// Requests a stream's info. Kinds: plain, with its subjects, with its deleted messages.
     Info,
-    /// Asks for a list. Kinds: streams, their names, consumers, their names, figures.
+    /// Requests a list. Kinds: streams, stream names, consumers, consumer names, statistics.
     List,
     /// Purges a stream. Kinds: all, by subject, all but `count`.
     Purge,
@@ -120,7 +121,9 @@ impl Step {
         let verb = random.pick(verbs).copied().or_else(|| random.pick(&VERBS).map(|(_, verb)| *verb));
         let times = if random.chance(40) { 1 } else { 1 << random.below(13) };
         let mut step = Self { times, verb: verb.unwrap_or(Verb::Pub), options: Default::default() };
-        (0..random.below(6)).for_each(|_| step.change_option(random));
+        for _ in 0..random.below(6) {
+            step.change_option(random);
+        }
         step
     }
 

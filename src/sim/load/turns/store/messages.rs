@@ -83,13 +83,16 @@ impl Repetition<'_> {
         self.of_kind(["again.>".to_owned(), "$JS.EVENT.ADVISORY.>".to_owned(), near + "y"])
     }
 
+    /// Returns the index of the stream or consumer that this repetition applies to.
     fn number(self) -> usize {
         if self.step.option("each") > 0 { self.at } else { 0 }
     }
 
-    /// Returns the choice of the step's kind. Higher kinds are the same as the first.
+    /// Returns the entry of `choices` that the step's `kind` option selects, or the first entry if `kind` is out of
+    /// range.
     fn of_kind<T: Default, const N: usize>(self, choices: [T; N]) -> T {
-        let kind = Some(self.step.option("kind")).filter(|kind| *kind < N).unwrap_or(0);
+        let requested = self.step.option("kind");
+        let kind = if requested < N { requested } else { 0 };
         choices.into_iter().nth(kind).unwrap_or_default()
     }
 
@@ -97,16 +100,21 @@ impl Repetition<'_> {
         0..self.step.option("count").min(LIST_ITEMS)
     }
 
-    /// Adds the settings of the options `size` and `republish` to those of a stream.
+    /// Completes a stream's configuration with its name, the options `size` and `republish`, and the settings in
+    /// `more`.
     fn configured(self, name: &str, mut config: Value, more: Value) -> Value {
-        let republish = json!({ "src": ">", "dest": format!("again.{name}.>") });
-        let republish = Some(republish).filter(|_| self.step.option("republish") > 0);
+        let republish = if self.step.option("republish") > 0 {
+            Some(json!({ "src": ">", "dest": format!("again.{name}.>") }))
+        } else {
+            None
+        };
         extend(&mut config, json!({ "name": name, "republish": republish, "metadata": self.metadata() }));
         extend(&mut config, more);
         config
     }
 
     fn metadata(self) -> Value {
+        // Each entry takes about 12 bytes of JSON.
         let keys = 0..self.step.option("size").min(METADATA_BYTES) / 12;
         keys.map(|key| (format!("k{key}"), json!("v"))).collect()
     }
@@ -154,7 +162,7 @@ impl Repetition<'_> {
         json!({ "stream_name": stream, "config": config })
     }
 
-    /// Returns message number `at`. `more` are further lines of its headers.
+    /// Returns message number `at`. `more` holds additional header lines.
     fn publish(self, at: usize, more: &str) -> Message {
         let id = format!("Nats-Msg-Id: {}-{at}\r\n", self.at);
         let kinds = ["", &id, "Nats-Rollup: sub\r\n", "Nats-TTL: 1s\r\n", "Nats-Expected-Last-Subject-Sequence: 0\r\n"];
@@ -195,6 +203,7 @@ const fn plain(subject: String, payload: Vec<u8>) -> Message {
     Message { subject, headers: String::new(), payload }
 }
 
+/// Merges the fields of `more` into `object`, and removes all fields that are null.
 fn extend(object: &mut Value, more: Value) {
     if let (Value::Object(object), Value::Object(more)) = (object, more) {
         object.extend(more);

@@ -24,10 +24,10 @@ use crate::mesh::LoadError;
 /// Encrypted connection to a server.
 pub(crate) type Stream = tokio_rustls::client::TlsStream<PastInfo>;
 
-/// A connection whose CONNECT the server has taken.
+/// A connection whose CONNECT the server has accepted.
 pub(crate) struct Connected {
     pub(crate) stream: Stream,
-    /// Bytes that were read behind the first PONG. nats-server sends a further INFO there, which may be incomplete.
+    /// Bytes that were read after the first PONG. nats-server sends a further INFO there, which may be incomplete.
     pub(crate) unread: BytesMut,
 }
 
@@ -58,14 +58,15 @@ impl ServerInfo {
     }
 }
 
-/// Bytes to and from a server, without the INFO that it may send in clear.
+/// TCP stream that strips the clear-text INFO, which a server may send before the TLS handshake.
 #[derive(Debug)]
 pub(crate) struct PastInfo {
     tcp: TcpStream,
-    /// INFO, if it came.
+    /// The clear-text INFO, if the server sent one.
     info: BytesMut,
     /// Bytes that were read but not passed on yet.
     rest: BytesMut,
+    /// True once only TLS records can follow.
     is_past: bool,
 }
 
@@ -120,7 +121,7 @@ impl AsyncWrite for PastInfo {
     }
 }
 
-/// Connects and waits until the server has taken CONNECT.
+/// Connects and waits until the server has accepted CONNECT.
 pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<(Connected, ServerInfo), LoadError> {
     let host = address.host();
     let dialled = async {
@@ -141,8 +142,8 @@ pub(crate) async fn dial(address: &Address, options: &ConnectOptions) -> Result<
     dialled.map_err(|source| LoadError::Nats { host: host.to_owned(), port: address.port(), source })
 }
 
-/// Sends CONNECT and waits for the PONG after it. `buffer` holds the bytes that came in clear text, and afterwards
-/// those behind the PONG.
+/// Sends CONNECT and waits for the PONG after it. On entry, `buffer` holds the bytes that arrived in clear text. On
+/// return, it holds the bytes after the PONG.
 async fn exchange_connect(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     buffer: &mut BytesMut,

@@ -23,7 +23,7 @@ pub struct Item {
     pub reply: String,
     /// Last token of the subject if it is a number. Replies identify their request by it.
     pub number: Option<u64>,
-    /// True if the server says that there is no responder.
+    /// True if the message is a no-responders notice.
     pub is_no_responders: bool,
 }
 
@@ -32,13 +32,13 @@ pub struct Item {
 pub(crate) struct Read {
     /// Messages by the number of their subscription, in order.
     pub(crate) batches: Vec<(usize, Vec<Item>)>,
-    /// Permissions violations; the session goes on.
+    /// Permissions violations, after which the session stays open.
     pub(crate) refusals: Vec<String>,
     /// Other errors; the server closes after them.
     pub(crate) errors: Vec<String>,
-    /// PINGs to answer.
+    /// Number of PINGs that need a response.
     pub(crate) pings: usize,
-    /// PONGs.
+    /// Number of PONGs.
     pub(crate) pongs: usize,
     /// Minimum number of bytes that the next operation still lacks.
     pub(crate) missing: usize,
@@ -73,10 +73,10 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
                 list.push(String::from_utf8_lossy(text).into_owned());
             }
             ServerOp::Msg { subject, sid, reply, headers, payload } => {
-                // The payload is the last part, before the line's end.
+                // The payload is the last part of the operation, before the final CR LF.
                 let end = used - 2;
-                let sid = decimal(sid).and_then(|sid| usize::try_from(sid).ok());
-                found.extend(sid.map(|sid| BufferedMessage {
+                let Some(sid) = decimal(sid).and_then(|sid| usize::try_from(sid).ok()) else { continue };
+                found.push(BufferedMessage {
                     sid,
                     payload: end - payload.len()..end,
                     item: Item {
@@ -85,7 +85,7 @@ pub(crate) fn take(buffer: &mut BytesMut) -> anyhow::Result<Read> {
                         number: subject.rsplit(|byte| *byte == b'.').next().and_then(decimal),
                         is_no_responders: payload.is_empty() && headers.starts_with(b"NATS/1.0 503"),
                     },
-                }));
+                });
             }
         }
     };
