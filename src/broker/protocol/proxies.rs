@@ -1,8 +1,9 @@
-//! The *records* that each `glocal proxy` for MQTT keeps beside its broker. The broker's status has their problems, and
-//! its backup their files.
+//! Reads the *records* in which each `glocal proxy` for MQTT describes its configuration and its problems. The broker
+//! shows these problems in its status, and includes the proxy's files in its backup.
 //!
-//! A proxy talks to strangers, so its record is not trusted. It holds the lock of a second file while it runs.
-//! The package's proxies have their own user. The broker's user is in their group, which may read the records.
+//! A proxy accepts unauthenticated connections, so its record is not trusted. A running proxy holds the lock of a
+//! second file. Proxies that the package installs run as a separate user. The broker's user is a member of their group,
+//! which may read the records.
 
 use std::fs::{File, Permissions, TryLockError};
 use std::io;
@@ -19,19 +20,19 @@ const PROXY_RECORD_BYTES_MAX: u64 = 64 * 1024;
 
 /// Directory of the records, in `state_dir`.
 pub const DIRECTORY: &str = "proxies";
-/// Mode of that directory.
+/// Mode of [`DIRECTORY`].
 const DIRECTORY_MODE: u32 = 0o750;
 /// Mode of a record and of its lock file.
 pub const FILE_MODE: u32 = 0o640;
 /// The `state_dir` of the package's broker.
 pub const SERVICE_DIRECTORY: &str = "/var/lib/glocal";
-/// Directory of the package's proxies, which cannot reach that one. It has their records.
+/// Directory in which the package's proxies keep their records, because they cannot access [`SERVICE_DIRECTORY`].
 pub const SERVICE_PROXY_DIRECTORY: &str = "/var/lib/glocal-proxy";
 
-/// The file `NAME.json`. Relative paths begin at its directory.
+/// Content of a proxy's file `NAME.json`. Relative paths are relative to the directory of that file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The proxy's arguments, without those for the following files.
+    /// The proxy's arguments, except those that name the files in the fields below.
     pub options: Vec<String>,
     /// File of logins.
     pub logins: PathBuf,
@@ -39,14 +40,14 @@ pub struct Record {
     pub devices: PathBuf,
     /// Certificate and key of the ports with TLS.
     pub tls: Option<(PathBuf, PathBuf)>,
-    /// Its present problems.
+    /// Current problems of the proxy.
     pub problems: Vec<ProxyProblem>,
 }
 
 /// Problem of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyProblem {
-    /// True if it keeps all devices of a port out.
+    /// True if the problem prevents all devices of a port from connecting.
     pub is_critical: bool,
     /// The cause, and the next step.
     pub text: String,
@@ -55,16 +56,16 @@ pub struct ProxyProblem {
 /// A record in a directory.
 #[derive(Debug)]
 pub struct RecordFile {
-    /// Name of the proxy, after its first port.
+    /// Name of the proxy, which is derived from its first port.
     pub name: String,
-    /// The file.
+    /// Path of the record.
     pub file: PathBuf,
-    /// `None` if it cannot be read.
+    /// Content of the file, or `None` if it cannot be read.
     pub record: Option<Record>,
 }
 
 impl RecordFile {
-    /// Returns true if its proxy runs.
+    /// Returns true if the record's proxy is running, which its lock shows.
     #[must_use]
     pub fn is_running(&self) -> bool {
         open(&lock_of(&self.file)).is_some_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
@@ -97,7 +98,7 @@ pub fn of_broker(state_dir: &Path) -> Vec<RecordFile> {
     all
 }
 
-/// Returns the records in [`DIRECTORY`] of a directory, by their names.
+/// Returns the records in the subdirectory [`DIRECTORY`] of `directory`, sorted by name.
 #[must_use]
 pub fn below(directory: &Path) -> Vec<RecordFile> {
     let entries = directory.join(DIRECTORY).read_dir().into_iter().flatten().flatten();
@@ -105,7 +106,7 @@ pub fn below(directory: &Path) -> Vec<RecordFile> {
         let name = file.file_name()?.to_str()?.strip_suffix(".json").filter(|name| is_name(name))?.to_owned();
         Some(RecordFile { name, record: read(&file), file })
     };
-    // Each has a lock, and perhaps restored files.
+    // Each proxy has up to three entries: its record, its lock file, and possibly restored files.
     let mut all: Vec<_> = entries.take(3 * PROXY_RECORDS_MAX).filter_map(|entry| find(entry.path())).collect();
     all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     all

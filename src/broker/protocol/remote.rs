@@ -1,15 +1,15 @@
-//! The request with which a command at the controller asks another broker for a report, and its responses.
+//! Types with which a command at the controller requests a report from another broker, and the controller's responses.
 
 use serde::{Deserialize, Serialize};
 
-/// A question for another broker. The command repeats it with the same id until it is answered or refused.
+/// Query for another broker. The command resends it with the same id until it gets the report or a refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remote {
     /// `<region>/<name>` of the broker.
     pub broker: String,
     /// Random number that the command has chosen.
     pub id: u64,
-    /// The wanted report.
+    /// The requested report.
     pub query: Query,
 }
 
@@ -17,24 +17,24 @@ pub struct Remote {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Progress {
-    /// There is no answer yet, for the reason in this text.
+    /// The broker has not responded yet. The text gives the reason.
     Waiting(String),
-    /// The broker's answer, which should be the JSON that its own socket would give. It is wrapped in a string, so that
-    /// a hostile broker cannot speak in the controller's name.
+    /// The broker's response, which should be the JSON that its own socket would return. The JSON is wrapped in a
+    /// string, so that a hostile broker cannot impersonate the controller.
     Answered(String),
 }
 
-/// All that the controller's operator can ask of another broker. Unlike the requests of the local socket, none changes
-/// anything.
+/// Reports that the controller's operator can request from another broker. Unlike the requests on the local socket, all
+/// of them are read-only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Query {
-    /// Its status, for one tenant or for all.
+    /// The broker's status, for one tenant or for all.
     Status(Option<String>),
-    /// Its edges, for one tenant or for all.
+    /// The broker's edges, for one tenant or for all.
     Edges(Option<String>),
-    /// Its routes, for one tenant or for all.
+    /// The broker's routes, for one tenant or for all.
     Routes(Option<String>),
-    /// So many of the last lines of its log.
+    /// The given number of lines from the end of the broker's log.
     Log(usize),
 }

@@ -13,26 +13,26 @@ const ALL_TENANTS: &str = "*";
 
 /// Request of an operator. [`fmt::Display`] writes its line without the line end, and [`FromStr`] reads it.
 ///
-/// A tenant is one word. Without one, a request concerns all tenants.
+/// A tenant id is a single word. A request without a tenant id applies to all tenants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// `status [tenant]`. The answer is a [`super::status::Status`].
+    /// `status [tenant]`. The response is a [`super::status::Status`].
     Status(Option<String>),
-    /// `edges [tenant]`. The answer is a [`super::edges::Edges`].
+    /// `edges [tenant]`. The response is a [`super::edges::Edges`].
     Edges(Option<String>),
-    /// `routes [tenant]`. The answer is a [`super::routes::Routes`].
+    /// `routes [tenant]`. The response is a [`super::routes::Routes`].
     Routes(Option<String>),
-    /// `log <lines>`. The answer is a [`super::Log`].
+    /// `log <lines>`. The response is a [`super::Log`].
     Log(usize),
-    /// `remote <JSON>`, at the controller. The answer is a [`super::remote::Progress`].
+    /// `remote <JSON>`, at the controller. The response is a [`super::remote::Progress`].
     Remote(Remote),
-    /// `page`. The answer is an [`super::Invitation`].
+    /// `page`, which opens the dashboard. The response is an [`super::Invitation`].
     Page,
-    /// `reload`. The answer is a [`crate::bundle::Report`].
+    /// `reload`. The response is a [`crate::bundle::Report`].
     Reload,
-    /// `ask <tenant or *> <JSON>`. The question names its answer.
+    /// `ask <tenant or *> <JSON>`. Each variant of [`Question`] documents its response.
     Ask(Option<String>, Question),
-    /// `stream <JSON>`. The action names its answer.
+    /// `stream <JSON>`. Each variant of [`streams::Action`] documents its response.
     Stream(streams::Command),
 }
 
@@ -63,7 +63,7 @@ impl FromStr for Request {
         }
         if let Some(rest) = line.strip_prefix("ask ") {
             let (tenant, json) = rest.split_once(' ').unwrap_or_default();
-            let tenant = (tenant != ALL_TENANTS).then(|| tenant.to_owned());
+            let tenant = if tenant == ALL_TENANTS { None } else { Some(tenant.to_owned()) };
             return Ok(Self::Ask(tenant, parse_question(json.as_bytes())?));
         }
         let mut words = line.split_whitespace();

@@ -18,18 +18,18 @@ pub struct Status {
     pub role: String,
     /// Name of the fabric.
     pub fabric: String,
-    /// Version of the program.
+    /// Version of the binary.
     pub version: String,
     /// Number that grows with every start.
     pub incarnation: u64,
     /// Seconds since the start.
     pub uptime_s: u64,
-    /// True while the broker leaves.
+    /// True while the broker shuts down gracefully.
     pub lame_duck: bool,
-    /// Its problems, the worst first. A broker before release 0.9.0 has no such list.
+    /// The broker's problems, the most severe first. Absent if the broker is older than release 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems: Option<Vec<Problem>>,
-    /// Number of further problems. Absent without that list.
+    /// Number of problems that `problems` omits. Absent if `problems` is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problems_omitted: Option<usize>,
     /// At a controller, the numbers of brokers by their states. Absent in a report for one tenant.
@@ -37,13 +37,13 @@ pub struct Status {
     pub summary: Option<Summary>,
     /// Bundle in force.
     pub bundle: BundleStatus,
-    /// Refused files, and a bundle that cannot be stored. The broker tries them again. Empty in a report for one
-    /// tenant.
+    /// Files that were refused, and a bundle that could not be stored. The broker retries them. Empty in a report for
+    /// one tenant.
     #[serde(default)]
     pub pending: Vec<String>,
     /// Advice if the broker's certificate is not valid yet, expires soon, or has expired.
     pub certificate: Option<String>,
-    /// Problems of the controller, or of the contact to it. Empty in a report for one tenant.
+    /// Problems of the controller, or of the connection to it. Empty in a report for one tenant.
     #[serde(default)]
     pub enrolment: Vec<String>,
     /// Names that two running brokers use. Empty in a report for one tenant.
@@ -64,21 +64,21 @@ pub struct Status {
     /// True while the store refuses messages because its disk is full.
     #[serde(default)]
     pub disk_full: bool,
-    /// Damaged rows that the store has met since the broker's start. Absent without any, and in a report for one
-    /// tenant.
+    /// Number of damaged rows that the store has found since the broker's start. Absent if there are none, and in a
+    /// report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_rows: Option<u64>,
-    /// A line for each queue of MQTT messages for another store that has lately dropped some.
+    /// A line for each queue of MQTT messages for another store that has recently dropped messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropping_queues: Vec<String>,
-    /// A line for each limit of stored MQTT sessions that is nearly used up, and for a client that was lately refused
-    /// room.
+    /// A line for each limit of stored MQTT sessions that is nearly reached, and for a client that was recently refused
+    /// storage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub session_shortages: Vec<String>,
     /// A line for each stream about which a home and a site disagree.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub site_gaps: Vec<String>,
-    /// Streams that this site lacks although their home still asks for them, as `<tenant>/<stream>`.
+    /// Streams that this site lacks although the home still expects them, as `<tenant>/<stream>`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expected_streams: Vec<String>,
     /// Sites that are known to have no MQTT message for this home, as `<tenant>/<site>`.
@@ -102,10 +102,10 @@ pub struct Status {
     /// A line for each tenant whose streams are still here, although this broker is neither its home nor a site.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_streams: Vec<String>,
-    /// The most urgent sources and mirrors here that are not `current`. Absent if the store has not answered in time.
+    /// The most urgent local sources and mirrors that are not `current`. Absent if the store has not responded in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_copies: Option<Vec<WaitingCopy>>,
-    /// Absent unless the broker is a site.
+    /// Forecast of how long the site can operate without its link. Absent unless the broker is a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,
     /// A line for each refusal of the operating system that makes this broker slower, with the next step.
@@ -114,10 +114,10 @@ pub struct Status {
     /// A line for each tenant whose devices at this site publish for a stream of the home, with the next step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_advice: Vec<String>,
-    /// A line for each device whose connections an error ends again and again.
+    /// A line for each device whose connections repeatedly close with an error.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_devices: Vec<String>,
-    /// The tenants with clients whose certificates end soon, the most urgent one first.
+    /// Tenants whose client certificates expire soon, the most urgent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ending_certificates: Vec<EndingCertificates>,
     /// Number of sessions.
@@ -125,11 +125,11 @@ pub struct Status {
     /// Number of MQTT sessions without a connection, which `sessions` leaves out. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions_parked: Option<usize>,
-    /// Queued bytes that are charged. A report for one tenant contains only its own.
+    /// Queued bytes that count against the memory limits. A report for one tenant counts only that tenant's bytes.
     pub memory_used_bytes: usize,
-    /// Limit of these bytes for the broker.
+    /// Limit of queued bytes for the broker.
     pub memory_bytes_max: usize,
-    /// Limit of these bytes for one tenant.
+    /// Limit of queued bytes for one tenant.
     pub tenant_memory_bytes_max: usize,
     /// Subscriptions of local sessions.
     pub subscriptions: usize,
@@ -146,7 +146,7 @@ pub struct BundleStatus {
     pub epoch: u64,
     /// Version within the epoch.
     pub version: u64,
-    /// End of its validity, in seconds since 1970.
+    /// Expiry time, in seconds since 1970.
     pub expires: i64,
     /// `fresh`, `ageing`, `grace` or `dead`.
     pub state: String,
@@ -184,20 +184,20 @@ pub enum Scope {
         /// Serial number in hexadecimal.
         serial: String,
     },
-    /// All certificates of a name that were issued before a time.
+    /// All certificates of an identity that were issued before a time.
     IssuedBefore {
-        /// Region of the name.
+        /// Region of the identity.
         region: String,
-        /// Agent of the name; `null` for all of the region.
+        /// Last part of the identity; `null` for all identities in the region.
         agent: Option<String>,
         /// Seconds since 1970.
         before: i64,
     },
-    /// A kind of a later release.
+    /// A scope that a later release has added.
     Unknown {},
 }
 
-/// State of a broker in its cell. The operators' page shows the same.
+/// State of a broker in its cell. The dashboard shows the same data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cell {
     /// `active` or `standby`.
@@ -218,41 +218,41 @@ pub struct Cell {
     pub problem: Option<String>,
 }
 
-/// Source or mirror that is stopped, or behind its origin.
+/// Source or mirror whose replication has stopped, or lags behind its origin.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WaitingCopy {
     /// Tenant id.
     pub tenant: String,
-    /// Name of the stream that copies.
+    /// Name of the stream that receives the replicated messages.
     pub stream: String,
     /// Name of the origin.
     pub origin: String,
     /// Site of the origin, or `home`.
     pub site: String,
-    /// Word for the state, such as `copying` or `full`.
+    /// State of the replication, such as `copying` or `full`.
     pub state: String,
-    /// Reason why it is stopped; `null` while it is connecting or copying.
+    /// Reason why replication has stopped; `null` while it is connecting or running.
     pub cause: Option<String>,
-    /// Messages that the origin had left for it at the last contact.
+    /// Number of messages that remained to be replicated at the last contact with the origin.
     pub lag: u64,
 }
 
-/// Time for which a site can go on without its link. The metrics and the operators' page show the same.
+/// Forecast of how long a site can operate without its link. The metrics and the dashboard show the same data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outlook {
-    /// Time until which the broker takes new sessions unless something is renewed, in seconds since 1970.
+    /// Time until which the broker accepts new sessions without a renewal, in seconds since 1970.
     pub new_sessions_until: i64,
-    /// `bundle` or `certificate`: the one that ends at that time.
+    /// The limit that expires at `new_sessions_until`: `bundle` or `certificate`.
     pub limited_by: String,
-    /// Time until which open sessions can stay, in seconds since 1970.
+    /// Time until which existing sessions can stay open, in seconds since 1970.
     pub open_sessions_until: i64,
     /// Bytes that the store can add before its disk counts as full; `null` while it has no files.
     pub disk_room_bytes: Option<u64>,
-    /// Seconds until then at the present growth of the store; `null` if it does not grow, or was not measured yet.
+    /// Seconds until the disk is full at the store's current growth; `null` without growth or without a measurement.
     pub disk_lasts_s: Option<u64>,
     /// True once the growth was measured for five minutes.
     pub settled: bool,
-    /// The sites that this broker is, the one whose quota ends first at the top.
+    /// The sites on this broker, beginning with the one that will exhaust its quota first.
     pub sites: Vec<SiteOutlook>,
 }
 
@@ -265,9 +265,9 @@ pub struct SiteOutlook {
     pub site: String,
     /// Size of the stored messages; `null` while the streams are not available.
     pub stored_bytes: Option<u64>,
-    /// Limit of this size.
+    /// Limit of `stored_bytes`.
     pub quota_bytes: u64,
-    /// Present growth of this size; `null` if it was not measured yet.
+    /// Current growth of `stored_bytes`; `null` if it was not measured yet.
     pub growth_bytes_per_hour: Option<u64>,
     /// Seconds until the quota is used up at this growth; `null` without growth.
     pub quota_lasts_s: Option<u64>,
@@ -275,7 +275,7 @@ pub struct SiteOutlook {
     pub settled: bool,
 }
 
-/// One edge in short.
+/// Summary of one edge.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EdgeSummary {
     /// State of its bridge.
@@ -315,7 +315,7 @@ pub struct TenantStatus {
     pub edge_terms: String,
     /// Queued bytes that are charged to the tenant.
     pub memory_used_bytes: usize,
-    /// Limit of these bytes: the lower one of bundle and configuration.
+    /// Limit of `memory_used_bytes`: the lower of the limits in the bundle and in the configuration.
     pub memory_bytes_max: usize,
     /// Classes whose counters are not all zero.
     pub classes: Vec<ClassCounts>,
@@ -343,7 +343,7 @@ pub struct ClassCounts {
 /// State of a broker that the plan drains for maintenance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// True if no route between other brokers passes through it any more.
+    /// True if no route between other brokers passes through this broker any more.
     pub may_stop: bool,
     /// Tenants that have no other path.
     pub in_transit: Vec<String>,

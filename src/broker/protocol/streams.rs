@@ -2,7 +2,8 @@
 //! socket.
 //!
 //! Exports pass through the socket, so the broker never opens a path that a request names. The bytes of an import
-//! follow its request line. An export and the progress of a check come before the answer, as [`Interim`] lines.
+//! follow its request line. The data of an export and the progress of a check precede the response, as [`Interim`]
+//! lines.
 
 use std::fmt;
 
@@ -18,7 +19,7 @@ pub struct Command {
     pub tenant: Option<String>,
     /// Content of the key file for an export or import, or `None` for the master key.
     pub key: Option<String>,
-    /// True if an import takes the export of another store of the tenant.
+    /// True if an import accepts an export from another store of the tenant.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub other_store: bool,
 }
@@ -34,32 +35,32 @@ impl fmt::Debug for Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Replace a key. When the old one is not needed any more, the answer is [`Done`], or [`TenantCount`] for the
+    /// Replace a key. The response is sent once the old key is no longer needed: [`Done`], or [`TenantCount`] for the
     /// master key.
     Rotate,
-    /// Delete all streams. The answer is [`Done`].
+    /// Delete all streams. The response is [`Done`].
     Erase,
-    /// Send an export. The answer is [`Exported`].
+    /// Send an export. The response is [`Exported`].
     Export,
-    /// Stop serving the tenant, and then send an export. The answer is [`Exported`].
+    /// Stop serving the tenant, and then send an export. The response is [`Exported`].
     Close,
-    /// Receive an export for a tenant without rows. The answer is [`Done`].
+    /// Receive an export for a tenant without rows. The response is [`Done`].
     Import,
-    /// Receive an export that replaces the tenant's rows. The answer is [`Done`].
+    /// Receive an export that replaces the tenant's rows. The response is [`Done`].
     Replace,
-    /// Verify the stored rows. The answer is [`Checked`].
+    /// Verify the stored rows. The response is [`Checked`].
     Check,
-    /// Let another broker of the cell take over. The answer is [`HandedOver`].
+    /// Let another broker of the cell take over. The response is [`HandedOver`].
     Handover,
-    /// Go on without the streams of a lost store. The answer is [`Confirmed`].
+    /// Continue without the streams of a lost store. The response is [`Confirmed`].
     Confirm,
-    /// Delete the rows whose head is missing. The answer is [`TenantCount`].
+    /// Delete the rows whose head is missing. The response is [`TenantCount`].
     DeleteOrphans,
-    /// List what a backup must save. The answer is a [`super::backup::Inventory`].
+    /// List the data that a backup must save. The response is a [`super::backup::Inventory`].
     Inventory,
 }
 
-/// Line that precedes the answer.
+/// Line that precedes the final response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Interim {
@@ -75,35 +76,35 @@ pub enum Interim {
     },
 }
 
-/// Answer to a command that has changed one tenant.
+/// Response to a command that has changed one tenant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Done {
     /// Tenant id.
     pub tenant: String,
 }
 
-/// Answer to a command that has changed the whole store.
+/// Response to a command that has changed the whole store.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct TenantCount {
-    /// Number of tenants that it has changed.
+    /// Number of tenants that the command has changed.
     pub tenants: usize,
 }
 
-/// Answer to [`Action::Handover`].
+/// Response to [`Action::Handover`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HandedOver {
     /// Broker that has taken over.
     pub active: String,
 }
 
-/// Answer to [`Action::Confirm`].
+/// Response to [`Action::Confirm`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Confirmed {
-    /// Tenants that go on without their earlier streams.
+    /// Tenants that continue without their earlier streams.
     pub confirmed: Vec<String>,
 }
 
-/// Answer after the last piece of an export.
+/// Response that follows the last piece of an export.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Exported {
     /// Tenant id.
@@ -111,12 +112,12 @@ pub struct Exported {
     /// Number of damaged places.
     #[serde(default)]
     pub damaged: u64,
-    /// The first of them.
+    /// Details of the first damaged places.
     #[serde(default)]
     pub findings: Vec<Finding>,
 }
 
-/// Answer to [`Action::Check`].
+/// Response to [`Action::Check`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Checked {
     /// False if the broker has no store, so that nothing was checked.
@@ -127,7 +128,7 @@ pub struct Checked {
     pub rows: u64,
     /// Number of damaged places.
     pub damaged: u64,
-    /// The first of them.
+    /// Details of the first damaged places.
     pub findings: Vec<Finding>,
 }
 

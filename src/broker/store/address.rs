@@ -6,7 +6,10 @@ use std::ops::Range;
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::KeyRange;
 
-pub(crate) const ADDRESS_BYTES: usize = 8 + Key::BYTES;
+/// Size of the space number with which every address begins.
+const SPACE_BYTES: usize = size_of::<u64>();
+
+pub(crate) const ADDRESS_BYTES: usize = SPACE_BYTES + Key::BYTES;
 pub(crate) type Address = [u8; ADDRESS_BYTES];
 
 /// Range with the address of every row.
@@ -14,7 +17,7 @@ pub(crate) const ALL: Range<Address> = [0; ADDRESS_BYTES]..[u8::MAX; ADDRESS_BYT
 
 pub(crate) fn address(space: u64, key: Key) -> Address {
     let mut address = [0; ADDRESS_BYTES];
-    let (front, back) = address.split_at_mut(8);
+    let (front, back) = address.split_at_mut(SPACE_BYTES);
     front.copy_from_slice(&space.to_be_bytes());
     back.copy_from_slice(&key.encode());
     address
@@ -24,7 +27,7 @@ pub(crate) fn addresses(space: u64, range: KeyRange) -> Range<Address> {
     address(space, range.start)..address(space, range.end)
 }
 
-/// Returns the next address, for the end of a range.
+/// Returns the next higher address, for use as the exclusive end of a range.
 pub(crate) fn after(mut address: Address) -> Address {
     for byte in address.iter_mut().rev() {
         *byte = byte.wrapping_add(1);
@@ -39,7 +42,7 @@ pub(crate) fn space_of(address: &Address) -> u64 {
     address.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-/// Returns the key of an address in this space.
+/// Returns the key of an address, or `None` if the address is not a valid key in `space`.
 pub(crate) fn key_in(space: u64, address: &Address) -> Option<Key> {
     Key::decode(address.strip_prefix(&space.to_be_bytes())?)
 }
@@ -60,5 +63,5 @@ pub(crate) fn keys_in(space: u64, range: &Range<Address>) -> KeyRange {
 pub(crate) fn sole_kind(range: &Range<Address>) -> Option<Kind> {
     let space = space_of(&range.start);
     let (start, end) = (key_in(space, &range.start)?, key_in(space, &range.end)?);
-    ((start.kind, start.stream) == (end.kind, end.stream)).then_some(start.kind)
+    if (start.kind, start.stream) == (end.kind, end.stream) { Some(start.kind) } else { None }
 }

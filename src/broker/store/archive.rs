@@ -8,9 +8,10 @@
 //! last     empty
 //! ```
 //!
-//! So a reader detects records that are changed, missing, reordered or taken from another export. Version 1 has the
-//! same layout, but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name of the store.
-//! Version 4 adds the rows of MQTT sessions. Each is written only if it is needed.
+//! The associated data lets a reader detect records that are changed, missing, reordered or taken from another export.
+//! Version 1 has the same layout, but fewer kinds of rows. Version 3 adds the rows of sources and mirrors, and the name
+//! of the store. Version 4 adds the rows of MQTT sessions. An export uses version 3 or 4 only if its content requires
+//! that version.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const FIRST_MAGIC: [u8; 16] = *b"glocal-streams-1";
 /// [`MAGIC`] without its version.
 const MAGIC_PREFIX: &[u8] = b"glocal-streams-";
 
-/// Name of the store in the export of streams that their broker no longer serves. No site can have it.
+/// Store name in an export of streams that their broker no longer serves. It is not a valid site name.
 pub(crate) const FORMER_STORE: &str = "?";
 
 /// Writer or reader of an export.
@@ -43,19 +44,19 @@ pub(crate) struct Archive<'a, F> {
     records: u64,
 }
 
-/// Store that takes an export.
+/// Store into which an export is imported.
 #[derive(Clone, Copy, Debug)]
 pub struct ImportTarget<'a> {
-    /// Name of its site, or `home`.
+    /// Name of the site, or `home`.
     pub store: &'a str,
-    /// Its generation in the bundle.
+    /// Generation of the store in the bundle.
     pub generation: u32,
     /// True if the export may come from another store of the tenant.
     pub takes_other_store: bool,
 }
 
 impl ImportTarget<'_> {
-    /// Returns the home of a generation, which takes only exports of a home.
+    /// Returns the target for a home with this generation. It accepts only exports from a home.
     #[must_use]
     pub const fn home(generation: u32) -> Self {
         Self { store: SiteName::HOME, generation, takes_other_store: false }
@@ -174,13 +175,13 @@ impl<'a, F: Read> Archive<'a, F> {
 
     fn read_record(&mut self) -> Result<Bytes, StoreError> {
         let length = u32::from_be_bytes(read_array(&mut self.file)?) as usize;
-        // The length is not authenticated, so it needs a bound before the allocation.
+        // The length is not authenticated, so it must be limited before the allocation.
         if length > EXPORT_RECORD_BYTES_MAX {
             return Err(damaged());
         }
         let mut sealed = vec![0; length];
         self.file.read_exact(&mut sealed).map_err(interrupted)?;
-        // In a later record, an unknown key is damage.
+        // An unknown key in the first record means a wrong key file. In a later record, it means damage.
         if self.records == 0 && !self.key.knows(&sealed) {
             return Err(refused("is encrypted with another key; name its key file with --key-file"));
         }

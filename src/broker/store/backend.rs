@@ -13,8 +13,8 @@ use crate::limits::STORE_RESERVE_BYTES;
 use crate::postgres::{self, Changes, Postgres};
 use crate::{Keys, StoreError};
 
-/// Store of encrypted rows. Its *writer* is the caller of `open`, `measure` and all that writes: no two may run at
-/// once.
+/// Store of encrypted rows. A caller of `open`, `measure` or any method that writes is the store's *writer*. There must
+/// be only one writer at a time.
 #[derive(Debug)]
 pub(crate) enum Backend {
     Embedded(Box<Embedded>),
@@ -51,17 +51,17 @@ impl Backend {
         self.embedded().is_some_and(Embedded::is_absent)
     }
 
-    /// Returns true if new messages must be refused. PostgreSQL tells of a full disk only by a failed commit.
+    /// Returns true if new messages must be refused. PostgreSQL reports a full disk only through a failed commit.
     pub(crate) fn is_full(&self) -> bool {
         self.embedded().is_some_and(Embedded::is_full)
     }
 
-    /// Returns true if the rest of the reserve is for acknowledgements and deletions alone.
+    /// Returns true if the remaining disk reserve may be used only for acknowledgements and deletions.
     pub(crate) fn is_at_reserve(&self) -> bool {
         self.embedded().is_some_and(|files| files.is_full() && files.disk.reserve.bytes() < STORE_RESERVE_BYTES / 2)
     }
 
-    /// Finds out if the disk is full.
+    /// Measures the free disk space, and updates the result of [`Self::is_full`].
     pub(crate) fn measure(&self) {
         if let Self::Embedded(files) = self {
             files.measure();
@@ -70,10 +70,13 @@ impl Backend {
 
     /// Returns an error if a space may not write these rows because of damage.
     pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
-        self.embedded().map_or(Ok(()), |files| files.admit(space, rows))
+        match self {
+            Self::Embedded(files) => files.admit(space, rows),
+            Self::Postgres(_) => Ok(()),
+        }
     }
 
-    /// Stores heads and changes of spaces durably, all or none.
+    /// Stores heads and changes of spaces durably and atomically.
     pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], edits: Edits) -> Result<(), StoreError> {
         match self {
             Self::Embedded(files) => files.write(heads, edits),
@@ -108,7 +111,7 @@ impl Backend {
         }
     }
 
-    /// Runs the checkpoint that [`Lag::is_due`] announces. It may run beside the writer.
+    /// Runs the checkpoint that [`Lag::is_due`] announces. The checkpoint may run concurrently with the writer.
     pub(crate) fn move_frozen(&self) {
         match self {
             Self::Embedded(files) => files.move_frozen(),
@@ -119,9 +122,11 @@ impl Backend {
     /// Waits for the checkpoint that a change of a head or of the garbage has caused. The caller must not be the
     /// writer, so that commits continue meanwhile. In a cell, such a change is a checkpoint itself.
     pub(crate) fn await_checkpoint(&self) {
-        // An earlier checkpoint may come first.
+        // Up to two checkpoints are needed, because an earlier one may still be pending.
         for _ in 0..2 {
-            if let Some(files) = self.embedded().filter(|files| files.lag.is_due()) {
+            if let Some(files) = self.embedded()
+                && files.lag.is_due()
+            {
                 files.move_frozen();
             }
         }
@@ -135,8 +140,8 @@ impl Backend {
         }
     }
 
-    /// Returns the state after the last commit. It must be short-lived, and must end before its thread writes or waits
-    /// for the writer.
+    /// Returns the state after the last commit. The snapshot must be short-lived, and must be dropped before its thread
+    /// writes or waits for the writer.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         match self {
             Self::Embedded(files) => files.snapshot().map(Snapshot::Embedded),
@@ -152,7 +157,7 @@ pub(crate) enum Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
-    /// Makes reads go to the file, so that they find damage in pages that redb has in its cache.
+    /// Makes reads bypass redb's cache, so that they also find damage in pages that are cached.
     pub(crate) fn without_cache(mut self) -> Self {
         if let Self::Embedded(files) = &mut self {
             files.skips_cache = true;
@@ -205,7 +210,8 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Returns a number that no space with rows exceeds, unless a head or the list of garbage names it.
+    /// Returns an upper limit for the numbers of spaces with rows. A space that a head or the garbage list names may
+    /// exceed it.
     pub(crate) fn last_space(&self) -> Result<u64, StoreError> {
         match self {
             Self::Embedded(files) => Ok(files.spaces()?.last().copied().unwrap_or(0)),

@@ -1,9 +1,9 @@
 //! Checks and repairs the internal tables of redb, the embedded database: the map of pages in use, and the lists of
 //! freed pages.
 //!
-//! No commit is possible while one of their pages is damaged. redb's own check reads the whole file and refuses it for
-//! any damaged row. So each opening verifies only these few pages. If one is damaged, it removes the tables from the
-//! header, and redb rebuilds them from the rows.
+//! No commit is possible while a page of these tables is damaged. redb's own check reads the whole file, and refuses
+//! the file if any row is damaged. The store therefore verifies only these few pages when it opens the database. If one
+//! is damaged, the store removes the tables from the header, and redb rebuilds them from the rows.
 
 use std::io::{self, ErrorKind};
 
@@ -11,7 +11,7 @@ use redb::{BackendError, StorageBackend};
 
 use crate::page::{HEADER_BYTES, Header, Page};
 
-/// Returns the header of a database whose own tables are damaged.
+/// Verifies the checksums of redb's internal tables. Returns the header if a page is damaged, and `None` otherwise.
 pub(crate) fn find_damage(file: &impl StorageBackend) -> Result<Option<Header>, BackendError> {
     let file_bytes = file.len()?;
     let header = read_header(file)?;

@@ -1,9 +1,9 @@
-//! Lets a checkpoint yield the processor while small tenants share the store with a flood.
+//! Makes a checkpoint yield the processor while tenants with little traffic share the store with one that floods it.
 //!
-//! A low priority is not enough: once the thread runs, the kernel may leave it the core until its next tick, 4 ms
-//! later. So the checkpoint yields after each short slice of work. That costs nothing while a core is free. On an
-//! overloaded machine it would let the log run full, so each checkpoint has an *allowance* of time that it may give
-//! away.
+//! A low priority is not enough: the kernel may let a running thread keep its core until the next tick, 4 ms later. So
+//! the checkpoint yields after each short slice of work, which costs nothing while a core is free. On an overloaded
+//! machine, unlimited yielding would let the log fill up. Each checkpoint therefore has an *allowance*: the total time
+//! that it may yield.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -12,16 +12,19 @@ use parking_lot::Mutex;
 
 use crate::limits::{CHECKPOINT_SLICE_US, CHECKPOINT_YIELD_US_MAX};
 
+/// Decides when the running checkpoint yields, and tracks its allowance.
 #[derive(Debug, Default)]
 pub(crate) struct Courtesy {
+    /// True if the next checkpoints should yield.
     is_shared: AtomicBool,
+    /// Remaining allowance of the running checkpoint.
     allowance_us: AtomicU64,
     /// End of the last pause.
     resumed_at: Mutex<Option<Instant>>,
 }
 
 impl Courtesy {
-    /// Says if the next checkpoints should yield.
+    /// Sets whether the next checkpoints should yield.
     pub(crate) fn set_shared(&self, is_shared: bool) {
         self.is_shared.store(is_shared, Ordering::Relaxed);
     }
@@ -32,7 +35,7 @@ impl Courtesy {
         self.allowance_us.store(allowance_us, Ordering::Relaxed);
     }
 
-    /// Lowers the allowance of the running checkpoint, because others wait for its end.
+    /// Lowers the allowance of the running checkpoint, because other work waits for it to finish.
     pub(crate) fn limit(&self, allowance_us: u64) {
         self.allowance_us.fetch_min(allowance_us, Ordering::Relaxed);
     }

@@ -1,9 +1,8 @@
-//! Manages the files of the embedded store, and a reserve of disk space that lets deletions go on when the disk is
+//! Manages the files of the embedded store, and a reserve of disk space that lets deletions continue when the disk is
 //! full.
 //!
-//! The database copies each page that it changes, so it needs free space even to delete. A reserve file holds such
-//! space. A write that finds the disk full takes a piece of the reserve and tries again. Pieces are small, because
-//! other programs can take them, too.
+//! The database copies each page that it changes, so it needs free space even to delete. A reserve file holds this
+//! space. A write that finds the disk full releases a piece of the reserve and retries.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice, Seek, SeekFrom, Write};
@@ -18,8 +17,9 @@ use rustix::fs::{Advice, FallocateFlags};
 
 use crate::limits::{FREED_BYTES_MAX, STORE_RESERVE_BYTES};
 
+/// Space that one retry releases from the reserve. It is small, because other processes can use the space too.
 const PIECE_BYTES: u64 = 64 * 1024;
-/// Free space from which a failed write of a broker's own file has another cause than the disk.
+/// With at least this much free space, a full disk is not the reason why the broker failed to write a file.
 const AMPLE_BYTES: u64 = STORE_RESERVE_BYTES / 4;
 
 /// Directory of a store.
@@ -102,7 +102,7 @@ impl Disk {
 /// at once: ext4 with `discard` takes 20 ms for a segment.
 fn shorten(path: &Path) -> io::Result<()> {
     let metadata = path.symlink_metadata()?;
-    // Another name may still need the content.
+    // Another hard link may still need the content.
     if metadata.is_file() && metadata.nlink() == 1 {
         let file = options().open(path)?;
         for steps in (1..metadata.len() / FREED_BYTES_MAX).rev() {
@@ -137,7 +137,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Repeats a write while the disk is full and the reserve has space to give.
+    /// Runs `write`. While the disk is full, releases a piece of the reserve and retries, until the reserve is empty.
     pub(crate) fn support<T>(&self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
@@ -152,8 +152,8 @@ impl Reserve {
     }
 }
 
-/// Writes files without which a broker cannot start. While `write` fails and the disk of `state_dir` is nearly full, it
-/// is repeated with space from the store's reserve. The store takes unused space back.
+/// Writes files without which a broker cannot start. While `write` fails and the disk of `state_dir` is nearly full,
+/// releases space from the store's reserve and retries. The store later reclaims the unused space.
 ///
 /// # Errors
 /// The last error of `write`.
@@ -164,9 +164,9 @@ pub fn with_reserve<T, E>(state_dir: &Path, mut write: impl FnMut() -> Result<T,
     let mut piece_bytes = PIECE_BYTES;
     loop {
         let result = write();
-        // The bound ends the attempts even if the store refills the reserve meanwhile.
-        let may_repeat = result.is_err() && piece_bytes <= STORE_RESERVE_BYTES && reserve.bytes() > 0 && is_short();
-        if !may_repeat || reserve.release(piece_bytes).is_err() {
+        // The limit on `piece_bytes` stops the retries even if the store refills the reserve meanwhile.
+        let may_retry = result.is_err() && piece_bytes <= STORE_RESERVE_BYTES && reserve.bytes() > 0 && is_short();
+        if !may_retry || reserve.release(piece_bytes).is_err() {
             return result;
         }
         piece_bytes *= 2;
@@ -269,7 +269,7 @@ impl DataFile {
     }
 }
 
-/// File of the database. Its lock keeps other processes away from the whole store.
+/// File of the database. Its lock excludes other processes from the whole store.
 #[derive(Debug)]
 pub(crate) struct Backend(DataFile);
 
@@ -329,7 +329,7 @@ pub(crate) fn is_nearly_full(path: &Path, reusable_bytes: u64) -> bool {
     needed.saturating_mul(100) > usable.saturating_mul(STORE_DISK_PERCENT_MAX)
 }
 
-/// Returns the bytes that can be added before [`is_nearly_full`] returns true, or `None` if the disk does not tell.
+/// Returns the bytes that can be added before [`is_nearly_full`] returns true, or `None` if `statvfs` fails.
 pub(crate) fn room_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
     let disk = rustix::fs::statvfs(path).ok()?;
     let used = disk.f_blocks.saturating_sub(disk.f_bfree);
@@ -338,7 +338,7 @@ pub(crate) fn room_bytes(path: &Path, reusable_bytes: u64) -> Option<u64> {
     Some(bytes(allowed).saturating_sub(bytes(used).saturating_sub(reusable_bytes)))
 }
 
-/// Returns the free bytes on the disk of a file.
+/// Returns the free bytes on the disk of a file, or `u64::MAX` if `statvfs` fails.
 pub(crate) fn available_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }

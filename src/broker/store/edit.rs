@@ -17,18 +17,18 @@ pub(crate) struct Edit {
     pub(crate) written: Vec<Row>,
 }
 
-/// Changes in their order, each with the number of its space.
+/// Changes in the order in which they apply, each with the number of its space.
 pub(crate) type Edits = Vec<(u64, Edit)>;
 
 /// Kinds of rows that a store or an export has. Earlier releases cannot decode the keys of later kinds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kinds {
-    /// Those of 0.5.0.
+    /// The kinds of release 0.5.0.
     #[default]
     Streams,
-    /// Also sources and mirrors, since 0.6.0.
+    /// The earlier kinds, plus sources and mirrors. Release 0.6.0 added them.
     Sources,
-    /// Also MQTT sessions.
+    /// The earlier kinds, plus MQTT sessions.
     Sessions,
 }
 
@@ -47,7 +47,7 @@ impl Edit {
         self.deleted.is_empty() && self.written.is_empty()
     }
 
-    /// Returns the kinds of rows that a reader of the changes must know.
+    /// Returns the kinds of rows that a reader of the changes must support.
     pub(crate) fn kinds(&self) -> Kinds {
         let deleted = self.deleted.iter().map(|range| range.start);
         deleted.chain(self.written.iter().map(|row| row.key)).map(|key| Kinds::of(key.kind)).max().unwrap_or_default()
@@ -58,7 +58,7 @@ impl Edit {
         4 + 2 * Key::BYTES * self.deleted.len() + rows
     }
 
-    /// Appends the encoding. The caller must refuse one of more than 4 GiB.
+    /// Appends the encoded edit to `out`. The caller must refuse an edit of more than 4 GiB.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&length(self.deleted.len()));
         for range in &self.deleted {
@@ -111,20 +111,25 @@ pub(crate) fn decode(mut bytes: Bytes) -> Option<Edits> {
     Some(edits)
 }
 
-/// Returns a checksum against damage. It is no protection against an attacker.
+/// Returns a checksum that detects accidental damage. It does not protect against an attacker.
 #[expect(clippy::cast_possible_truncation, reason = "each half of the hash is a hash")]
 pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     XxHash3_128::oneshot(bytes) as u64
 }
 
+/// Encodes a length or a count as a big-endian `u32`, saturating at `u32::MAX`.
 pub(crate) fn length(length: usize) -> [u8; 4] {
     u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes()
 }
 
 fn take(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
-    (length <= bytes.len()).then(|| bytes.split_to(length))
+    if length > bytes.len() {
+        return None;
+    }
+    Some(bytes.split_to(length))
 }
 
+/// Removes a length-prefixed value from the front of `bytes`. Returns `None` if the value is truncated.
 pub(crate) fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32().ok()?;
     take(bytes, length as usize)

@@ -5,14 +5,14 @@
 //! small commit can therefore replace or drop all rows of a tenant.
 //!
 //! A commit appends its changes to the [log](crate::log), syncs once, and puts them into the
-//! [memtable](crate::memtable). Readers merge the memtable with the tables of `streams.redb`. A [checkpoint] moves it
-//! into the tables, while a new one takes the [commits](commit). Large values are in [segments](crate::segment), whose
-//! dead space a [compaction] gives back.
+//! [memtable](crate::memtable). Readers merge the memtable with the tables of `streams.redb`. A [checkpoint] moves the
+//! memtable into the tables, while a new memtable receives the [commits](commit). Large values are in
+//! [segments](crate::segment), whose dead space a [compaction] reclaims.
 //!
 //! The main locks of [`Embedded`] are [ranked], which fixes their order.
 //!
-//! **After any failed write,** the state in memory counts for nothing, and the store is [opened](opening) again from
-//! its files.
+//! **After any failed write,** the state in memory is discarded, and the store is [opened](opening) again from its
+//! files.
 
 mod aging;
 mod checkpoint;
@@ -73,7 +73,7 @@ struct Changes {
     edits: Edits,
     /// True if a checkpoint should follow at once.
     is_urgent: bool,
-    /// True if the commit must be a checkpoint, although the log could take it.
+    /// True if the commit must be a checkpoint, even if the log has capacity for it.
     is_checkpoint: bool,
     /// True if no further commit is expected.
     is_last: bool,
@@ -95,16 +95,16 @@ struct Files {
     layout: Layout,
     log: Log,
     ledger: Ledger,
-    /// Segment for the values that commits write, unless one has borrowed it.
+    /// Segment for the values that commits write. `None` if there is none, or while a commit has borrowed it.
     appender: Option<Appender>,
-    /// The same for checkpoints.
+    /// Segment for the values that checkpoints write.
     spill: Option<Appender>,
-    /// Reference count for each segment, which its [`UnlinkedValues`]es share.
+    /// Reference count for each segment, shared by the segment's batches of [`UnlinkedValues`].
     pins: BTreeMap<u64, Arc<()>>,
     logged: Logged,
     checkpoint: Checkpoint,
     stamper: Stamper,
-    /// True if the files have taken new space since a commit last looked at the disk. The log takes none.
+    /// True if the files have grown since a commit last measured the disk. The log has a fixed size.
     has_grown: bool,
 }
 
@@ -128,20 +128,21 @@ impl Files {
 /// Commits in the active memtable.
 #[derive(Debug, Default)]
 struct Logged {
-    /// Time of the first one.
+    /// Time of the first commit.
     since: Option<Instant>,
-    /// Time at which a checkpoint was last found to free little.
+    /// Time of the last check that found that a checkpoint would free little space.
     reviewed_at: Option<Instant>,
-    /// Their weight in rows, see [`crate::limits::LOGGED_MEMTABLES_MAX`].
+    /// Weight of the commits in rows, see [`crate::limits::LOGGED_MEMTABLES_MAX`].
     rows: u64,
-    /// Bytes that they have written to segments.
+    /// Bytes that the commits have written to segments.
     segment_bytes: u64,
-    /// True if they should reach the tables although the memtable is not full.
+    /// True if a checkpoint should store the commits although the memtable is not full.
     is_urgent: bool,
 }
 
-/// Store of encrypted rows. Its *writer* is the caller of `open`, `write`, `checkpoint` and `measure`: no two may run
-/// at once. [`Self::move_frozen`] and [`Self::separate`] run beside it.
+/// Store of encrypted rows. A caller of `open`, `write`, `checkpoint` or `measure` is the store's *writer*, and there
+/// must be only one writer at a time. [`Self::move_frozen`] and [`Self::separate`] may run concurrently with the
+/// writer.
 #[derive(Debug)]
 pub(crate) struct Embedded {
     /// Path of the database.
@@ -164,7 +165,7 @@ pub(crate) struct Embedded {
     pub(crate) copies: Arc<PageCopies>,
     quarantine: Ranked<Quarantine, { ranked::QUARANTINE }>,
     compactor: Ranked<Compactor, { ranked::COMPACTOR }>,
-    /// Segments that were missing or cut off at the last opening or checkpoint, with the bytes that rows need of them.
+    /// Segments that were missing or truncated at the last opening or checkpoint, each with its live bytes.
     incomplete: Mutex<Vec<(u64, u64)>>,
     /// Segments for which the database had no count at the last opening. They are never deleted.
     unknown: Mutex<Vec<u64>>,
@@ -240,9 +241,12 @@ impl Embedded {
         Some(DiskUse { used_bytes, room_bytes: disk::room_bytes(&self.path, reusable_bytes)? })
     }
 
-    /// Returns the limits for the room that the disk had at the last measurement.
+    /// Returns the limits, adjusted to the free disk space at the last measurement.
     fn fitted_limits(&self) -> Limits {
-        self.measured.lock().map_or(self.limits, |disk| self.limits.within(disk.room_bytes))
+        match *self.measured.lock() {
+            Some(disk) => self.limits.within(disk.room_bytes),
+            None => self.limits,
+        }
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -250,22 +254,21 @@ impl Embedded {
         matches!(*self.failure.lock(), Some(Corrupted(_) | Database { .. } | NewerVersion(_)))
     }
 
-    /// Returns the segments that were missing or cut off when the store was opened, and still are.
+    /// Returns the segments that were missing or truncated when the store was opened, and still are.
     pub(crate) fn incomplete_segments(&self) -> Vec<u64> {
         let incomplete = self.incomplete.lock().clone();
         let is_back = |number, live| self.disk.segment(number).metadata().is_ok_and(|file| file.len() >= live);
         incomplete.into_iter().filter(|(number, live)| !is_back(*number, *live)).map(|(number, _)| number).collect()
     }
 
-    /// Returns the segments that the database did not know when the store was opened, and that still exist.
+    /// Returns the segments that were not in the database when the store was opened, and that still exist.
     pub(crate) fn unknown_segments(&self) -> Vec<u64> {
         let mut unknown = self.unknown.lock().clone();
         unknown.retain(|number| self.disk.segment(*number).exists());
         unknown
     }
 
-    /// Returns an error if a space may not write these rows: they belong on a damaged page, and too many wait for it
-    /// already.
+    /// Returns an error if these rows belong on a damaged page, and the quarantine already holds too many rows.
     pub(crate) fn admit(&self, space: u64, rows: &[Row]) -> Result<(), StoreError> {
         if self.quarantine.lock().refuses(space, rows) { Err(self.damaged_page()) } else { Ok(()) }
     }
@@ -284,7 +287,8 @@ impl Embedded {
         self.attempt(|| Ok(Tree::last(&pages)?))
     }
 
-    /// The store works without copies, so they take no room on a full disk, and their failure stops nothing.
+    /// Updates the copies of the shared pages. The store works without these copies, so they are skipped on a full
+    /// disk, and a failure is only logged.
     fn copy_shared_pages(&self, tree: &Tree, is_thorough: bool) {
         if !self.is_full()
             && let Err(error) = tree.copy_shared_pages(is_thorough)
@@ -297,7 +301,7 @@ impl Embedded {
         self.files.lock().as_mut().map(work).ok_or(StoreError::NotOpen)
     }
 
-    /// Refills the reserve, and finds out if the disk is full or a segment was deleted.
+    /// Refills the reserve, and checks whether the disk is full or a segment was deleted.
     pub(crate) fn measure(&self) {
         let sizes = self.files.lock().as_ref().map(|files| files.sizes);
         if let Some(sizes) = sizes {
@@ -331,8 +335,10 @@ impl Embedded {
     /// The file is sparse, and redb may fill its holes before it reuses free pages. So a half-empty file can fill the
     /// disk.
     fn needs_shrinking(&self, sizes: Sizes, is_full: bool) -> bool {
-        let least = sizes.live.max(STORE_RESERVE_BYTES);
-        self.reusable_bytes(sizes) > if is_full { least / 4 } else { least }
+        let base_bytes = sizes.live.max(STORE_RESERVE_BYTES);
+        // On a full disk, a smaller gain justifies the pause.
+        let threshold_bytes = if is_full { base_bytes / 4 } else { base_bytes };
+        self.reusable_bytes(sizes) > threshold_bytes
     }
 
     /// Estimates the free space inside the database.
@@ -340,9 +346,11 @@ impl Embedded {
         free.min(self.allocated_bytes().saturating_sub(live))
     }
 
-    /// Returns the space that the database takes. The length of a sparse file says nothing about it.
+    /// Returns the disk space that the database occupies. The file is sparse, so its length is not a measure of that.
     fn allocated_bytes(&self) -> u64 {
-        self.path.metadata().map_or(0, |file| file.blocks() * 512)
+        /// Unit of `st_blocks`, regardless of the file system's block size.
+        const STAT_BLOCK_BYTES: u64 = 512;
+        self.path.metadata().map_or(0, |file| file.blocks() * STAT_BLOCK_BYTES)
     }
 
     /// Returns the state after the last commit. No page is reused and no segment deleted while it exists, so it must be
@@ -356,7 +364,8 @@ impl Embedded {
         Ok(Snapshot { store: self, view: self.view.lock().clone(), skips_cache: false })
     }
 
-    /// Calls redb. It unwinds at a damaged page, and refuses all work after an I/O error until it is opened again.
+    /// Runs `work` on redb, and converts its errors and panics. redb panics at a damaged page. After an I/O error, redb
+    /// refuses all work until it is opened again, so the store is marked as failed.
     pub(crate) fn attempt<T>(&self, work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
         let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("a page")));
         result.map_err(|cause| {

@@ -53,7 +53,7 @@ pub struct EncryptedStore {
 #[derive(Debug, Default)]
 struct Tenants {
     all: HashMap<TenantId, Tenant>,
-    /// Tenants in the running transaction. Their next term must wait for its end.
+    /// Tenants in the running transaction. They cannot begin a new term until the transaction finishes.
     writing: HashSet<TenantId>,
     /// True once [`Tenant::may_have_head`] is set for all stored tenants.
     are_listed: bool,
@@ -66,7 +66,7 @@ struct Tenant {
     generation: u32,
     /// False before the first term, and after an operator's command has ended a term.
     is_owned: bool,
-    /// False if the database certainly has nothing of this tenant.
+    /// False if the database certainly has no data of this tenant.
     may_have_head: bool,
     /// True if a commit was refused because of a damaged page, until `own` has reported that.
     has_met_damage: bool,
@@ -159,19 +159,24 @@ impl EncryptedStore {
 
     /// Begins a term of a tenant without rows. Returns `None` if I/O is necessary.
     pub(crate) fn own_empty(&self, tenant: &TenantId) -> Option<Result<Term, StoreError>> {
-        let verdict = self.master.recent().filter(|_| !self.stands_by())?;
+        let key_check = self.master.recent()?;
+        if self.stands_by() {
+            return None;
+        }
         let mut tenants = self.tenants.lock();
         if !tenants.is_empty(tenant) {
             return None;
         }
         let state = tenants.begin_term(tenant);
         let admitted = admit(tenant, None, state.generation);
-        Some(admitted.and(verdict).map(|()| state.term))
+        Some(admitted.and(key_check).map(|()| state.term))
     }
 
+    /// Begins a term of a tenant, and checks its generation and its keys.
     pub(crate) fn own(&self, tenant: &TenantId) -> Result<Term, StoreError> {
         let state = self.begin_term(tenant)?;
-        // Without this refusal, the home would repeat the change at once, and fail the next commit of all tenants, too.
+        // Without this error, the home would retry the change at once, which would fail the next commit for all
+        // tenants.
         if std::mem::take(&mut self.tenants.lock().entry(tenant).has_met_damage) {
             return Err(StoreError::Corrupted(format!(
                 "too many changes of '{tenant}' belong on a damaged page of streams.redb; restore a backup with \
@@ -180,7 +185,7 @@ impl EncryptedStore {
         }
         let head = admit(tenant, self.snapshot()?.head(tenant)?, state.generation)?;
 
-        // The home must learn of a wrong key now, before it accepts messages.
+        // A wrong key must be detected now, before the home accepts messages.
         self.master.check(&self.tables)?;
         if let Some(head) = head {
             self.master.open(tenant, &head)?;
@@ -191,11 +196,11 @@ impl EncryptedStore {
     /// Begins a term as soon as no commit of the old one can be stored any more.
     fn begin_term(&self, tenant: &TenantId) -> Result<Tenant, StoreError> {
         let mut tenants = self.tenants.lock();
-        // A tenant need not wait for a transaction that has only changes of others.
+        // A tenant need not wait for a transaction that changes only other tenants.
         if tenants.are_listed && !tenants.writing.contains(tenant) && self.tables.health().is_ok() {
             return Ok(tenants.begin_term(tenant));
         }
-        // The lock of the writer always comes first.
+        // The writer's lock must be taken before `tenants`.
         drop(tenants);
         let _writer = self.writer()?;
         Ok(self.tenants.lock().begin_term(tenant))
@@ -240,7 +245,7 @@ impl EncryptedStore {
     fn writer(&self) -> Result<FairMutexGuard<'_, Writer>, StoreError> {
         let mut writer = self.writer.lock();
         if let Err(error) = self.tables.health() {
-            // Opening is slow. Without a pause, each caller would repeat it.
+            // Opening is slow. Without a backoff, every caller would retry it.
             if writer.failed_at.is_some_and(|time| time.elapsed() < Duration::from_millis(STORE_RETRY_MS)) {
                 return Err(error);
             }
@@ -252,7 +257,7 @@ impl EncryptedStore {
             match self.tables.open() {
                 Ok(true) => self.forget(&mut writer),
                 Ok(false) => {}
-                // This answer costs nothing, and a takeover must not wait.
+                // A standby gets no backoff: its check is cheap, and a takeover must not be delayed.
                 Err(error @ StoreError::Standby(_)) => return Err(error),
                 Err(error) => {
                     writer.failed_at = Some(Instant::now());
@@ -317,8 +322,7 @@ fn not_stored(tenant: &TenantId) -> StoreError {
 
 /// Checks that a home of this generation may serve a tenant. Returns the head if the tenant has rows.
 ///
-/// A home starts empty only in generation 1. Otherwise the old and the new home could each write a history of their
-/// own.
+/// A home may start empty only in generation 1. Otherwise the histories of the old and the new home could diverge.
 fn admit(tenant: &TenantId, head: Option<TenantHead>, generation: u32) -> Result<Option<TenantHead>, StoreError> {
     let stored = head.as_ref().map_or(1, |head| head.generation);
     let is_closed = head.as_ref().is_some_and(|head| head.is_closed);

@@ -11,7 +11,7 @@ use glocal_stream::store::{CommitError, KeyRange, OwnError, ReadError, report};
 
 use crate::disk;
 
-/// Reason why the store did not do its work.
+/// Error of a store operation.
 ///
 /// The text of an error does not repeat its source. [`Self::report`] joins the two. Sources are shared, because the
 /// store returns the same failure to every caller until it has recovered.
@@ -80,7 +80,7 @@ pub enum StoreError {
         /// Error of the operating system.
         source: Arc<io::Error>,
     },
-    /// The database failed in a commit, which may be stored or not.
+    /// The database failed during a commit, so the commit may or may not be stored.
     #[error(transparent)]
     UnknownOutcome(Box<Self>),
     /// An earlier commit has failed, and the database has not been opened again since. Nothing was stored.

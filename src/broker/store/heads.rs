@@ -2,12 +2,12 @@
 //! leads to a tenant's rows: it has the tenant's encryption keys, and the number of its *space*. That number is the
 //! prefix of all its rows' keys.
 //!
-//! Encryption reveals damage in the value of a row, but of a head only the data keys are encrypted. One flipped bit
-//! elsewhere in it could make a tenant look empty. So each head has a checksum in a second table, and a tenant that is
-//! in only one of the two tables is damaged, not absent.
+//! Encryption reveals damage in the value of a row. In a head, however, only the data keys are encrypted, and one
+//! flipped bit in another field could make a tenant look empty. So each head has a checksum in a second table. A tenant
+//! that appears in only one of the two tables counts as damaged, not as absent.
 //!
-//! A third table, `garbage`, lists the spaces whose rows are to be deleted, as after an erasure. A missing head alone
-//! deletes nothing.
+//! A third table, `garbage`, lists the spaces whose rows are to be deleted, for example after an erasure. Rows are
+//! never deleted only because their head is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,6 +16,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableTable, Table, TableDefinition, WriteTransaction};
 
+/// Fields of a [`TenantHead`] as redb stores them: space, generation, `is_closed`, `is_rotating` and keys.
 type StoredHead<'a> = (u64, u32, bool, bool, &'a [u8]);
 
 pub(crate) const HEADS: TableDefinition<&str, StoredHead> = TableDefinition::new("heads");
@@ -90,7 +91,7 @@ fn find(
     checksums: &impl ReadableTable<&'static str, u64>,
     tenant: &str,
 ) -> Result<Entry, redb::Error> {
-    // redb panics if a name is no UTF-8, or if a flag is neither 0 nor 1.
+    // redb panics if a name is not UTF-8, or if a flag is neither 0 nor 1.
     let searched = catch_unwind(AssertUnwindSafe(|| {
         let checksum = checksums.get(tenant)?.map(|checksum| checksum.value());
         let head = heads.get(tenant)?.map(|stored| TenantHead::from_stored(stored.value()));
@@ -104,10 +105,13 @@ fn find(
     // The damaged name of another tenant may have misled the search in the B-tree. It cannot mislead a full scan.
     let checksum = walk_to(checksums, tenant)?.map(|checksum| checksum.value());
     let Some(stored) = walk_to(heads, tenant)? else { return Ok(Entry::of(tenant, None, checksum)) };
-    let head = catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value())));
-    Ok(head.map_or(Entry::Damaged, |head| Entry::of(tenant, Some(head), checksum)))
+    match catch_unwind(AssertUnwindSafe(|| TenantHead::from_stored(stored.value()))) {
+        Ok(head) => Ok(Entry::of(tenant, Some(head), checksum)),
+        Err(_) => Ok(Entry::Damaged),
+    }
 }
 
+/// Finds the value of a tenant with a full scan of the table.
 fn walk_to<'t, V: redb::Value + 'static>(
     table: &'t impl ReadableTable<&'static str, V>,
     tenant: &str,
@@ -121,7 +125,7 @@ fn walk_to<'t, V: redb::Value + 'static>(
     Ok(None)
 }
 
-/// Returns a stored name, or a replacement character for one that is no text.
+/// Returns a stored name, or a replacement character if the name is not UTF-8.
 fn name_of(name: &AccessGuard<'_, &'static str>) -> String {
     catch_unwind(AssertUnwindSafe(|| name.value().to_owned())).unwrap_or_else(|_| char::REPLACEMENT_CHARACTER.into())
 }
@@ -168,7 +172,7 @@ impl Heads {
         Ok(entries)
     }
 
-    /// Visits the sound heads until `is_wanted` returns true.
+    /// Returns true if any undamaged head satisfies `is_wanted`.
     pub(crate) fn any(&self, is_wanted: impl Fn(&str, &TenantHead) -> bool) -> Result<bool, redb::Error> {
         for entry in self.heads.iter()? {
             let name = name_of(&entry?.0);
@@ -195,7 +199,7 @@ impl Heads {
     }
 }
 
-/// The same three tables in a write transaction.
+/// Writable view of the tables of heads, checksums and garbage.
 pub(crate) struct HeadsMut<'t> {
     heads: Table<'t, &'static str, StoredHead<'static>>,
     checksums: Table<'t, &'static str, u64>,
@@ -229,9 +233,9 @@ impl<'t> HeadsMut<'t> {
     /// Adds checksums and garbage to the heads of format version 1, where every space without a head was garbage.
     /// `filled` are the spaces with rows.
     ///
-    /// A head may already have a damaged number of its space. So if a head with data keys names an empty space, or one
-    /// that another head names too, no space becomes garbage. If there are also rows without a head, that head gets no
-    /// checksum unless it is closed, and so counts as damaged.
+    /// The space number in a head may already be damaged. So no space becomes garbage if a head with data keys refers
+    /// to an empty space, or to the space of another head. If there are also rows without a head, such a head gets no
+    /// checksum unless it is closed, and therefore counts as damaged.
     pub(crate) fn upgrade(&mut self, filled: &BTreeSet<u64>) -> Result<(), redb::Error> {
         let mut heads = Vec::new();
         let mut owners = BTreeMap::<u64, usize>::new();

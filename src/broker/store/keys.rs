@@ -1,8 +1,8 @@
 //! Holds lists of encryption keys, reads and creates key files, and encrypts values with AES-256-GCM-SIV (RFC 8452).
 //!
 //! An encrypted value is `version u8 · key id u32 · nonce 12 · ciphertext · tag 16`. Nonces are random. The id is the
-//! start of the key's SHA-256 hash. The associated data says where a value belongs, so a value that was moved does not
-//! decrypt.
+//! start of the key's SHA-256 hash. The associated data binds a value to its location, so a value that was moved does
+//! not decrypt.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -26,10 +26,12 @@ const VERSION: u8 = 1;
 const KEY_BYTES: usize = 32;
 /// Length of version and key id.
 const LABEL_BYTES: usize = 5;
+/// Length of the authentication tag.
+const TAG_BYTES: usize = 16;
 /// Bytes that encryption adds to a value: label, nonce and tag.
-const OVERHEAD_BYTES: usize = LABEL_BYTES + NONCE_LEN + 16;
+const OVERHEAD_BYTES: usize = LABEL_BYTES + NONCE_LEN + TAG_BYTES;
 
-/// One or more secret keys. The last one encrypts, and each one decrypts.
+/// One or more secret keys. The last key is used to encrypt, and any of them can decrypt.
 pub struct Keys {
     secrets: Zeroizing<Vec<u8>>,
     ciphers: Vec<([u8; LABEL_BYTES], LessSafeKey)>,
@@ -59,8 +61,8 @@ impl Keys {
             return Err(refused(&format!("is open to everybody (mode {mode:04o}); {advice}")));
         }
 
-        // A buffer that grows would leave copies of the keys in freed memory. One more byte shows that the file is too
-        // long.
+        // The buffer must not grow, because that would leave copies of the keys in freed memory. One extra byte is read
+        // to detect a file that is too long.
         let mut text = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
         file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text).map_err(unreadable)?;
         let text = std::str::from_utf8(&text).unwrap_or_default();
@@ -117,7 +119,7 @@ impl Keys {
             Some(([VERSION, a, b, c, d], LessSafeKey::new(UnboundKey::new(&AES_256_GCM_SIV, secret).ok()?)))
         };
         let ciphers: Vec<_> = secrets.chunks(KEY_BYTES).map(cipher).collect::<Option<_>>()?;
-        (!ciphers.is_empty()).then_some(Self { secrets, ciphers })
+        if ciphers.is_empty() { None } else { Some(Self { secrets, ciphers }) }
     }
 
     /// Returns one random key.
@@ -128,7 +130,7 @@ impl Keys {
         Self::from_secrets(random::<KEY_BYTES>()?.to_vec().into()).ok_or(StoreError::Cryptography)
     }
 
-    /// Returns these keys and a new one with another id.
+    /// Returns these keys, plus a new random key with a different id.
     pub(crate) fn with_new(&self) -> Result<Self, StoreError> {
         loop {
             let new = Self::random()?;
@@ -145,7 +147,7 @@ impl Keys {
         newest.and_then(|secret| Self::from_secrets(secret.to_vec().into())).ok_or(StoreError::Cryptography)
     }
 
-    /// Returns the same keys, of which the one with this label encrypts.
+    /// Returns the same keys, reordered so that the key with this label is used to encrypt.
     pub(crate) fn preferring(&self, label: &[u8]) -> Result<Self, StoreError> {
         let mut labelled: Vec<_> = self.secrets.chunks(KEY_BYTES).zip(&self.ciphers).collect();
         labelled.sort_by_key(|(_, (other, _))| other == label);
@@ -157,12 +159,12 @@ impl Keys {
         self.ciphers.len() > 1
     }
 
-    /// Returns the first bytes of all values that the last key encrypts.
+    /// Returns the label (version and key id) with which every value encrypted by the last key begins.
     pub(crate) fn label(&self) -> [u8; LABEL_BYTES] {
         self.ciphers.last().map(|(label, _)| *label).unwrap_or_default()
     }
 
-    /// Returns true if an encrypted value names one of these keys.
+    /// Returns true if the label of an encrypted value matches one of these keys.
     pub fn knows(&self, sealed: &[u8]) -> bool {
         self.ciphers.iter().any(|(label, _)| sealed.starts_with(label))
     }
@@ -208,8 +210,8 @@ impl Keys {
     }
 }
 
-/// Encryption of several values. One call of the random generator and one allocation for each would cost more than the
-/// cipher.
+/// Encrypts a batch of values. It generates all nonces at once, and shares one allocation between the small values.
+/// Doing both for each value would cost more than the cipher.
 pub(crate) struct Sealer<'a> {
     label: &'a [u8; LABEL_BYTES],
     cipher: &'a LessSafeKey,
@@ -241,8 +243,8 @@ impl Sealer<'_> {
     }
 }
 
-/// Returns true if an encrypted value may share its memory. One that goes to a segment must be freed without the
-/// others.
+/// Returns true if an encrypted value may share an allocation. A large value is written to a segment, and must be freed
+/// independently of the others.
 const fn is_small(bytes: usize) -> bool {
     bytes < Limits::DEFAULT.large_value_bytes
 }

@@ -6,13 +6,15 @@ use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
+    /// True while a frozen memtable waits for its checkpoint to finish.
     is_due: AtomicBool,
+    /// True if a checkpoint is due, and the active memtable is already crowded.
     is_behind: watch::Sender<bool>,
 }
 
 impl Lag {
-    /// Notes whether a frozen memtable awaits the end of its checkpoint, and whether the active one should take no
-    /// more.
+    /// Updates the signal. `is_due` is true while a frozen memtable waits for its checkpoint to finish. `is_crowded` is
+    /// true if the active memtable should receive no more commits.
     pub(crate) fn set(&self, is_due: bool, is_crowded: bool) {
         self.is_due.store(is_due, Ordering::SeqCst);
         let is_behind = is_due && is_crowded;

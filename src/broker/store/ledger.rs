@@ -2,7 +2,7 @@
 //! counts decide which segments are compacted and deleted.
 //!
 //! Each checkpoint counts the pointers that it adds and removes. A count that is too low would delete messages. So each
-//! count has a checksum, and a segment without a sound count is kept for ever.
+//! count has a checksum, and a segment without a valid count is kept for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,11 @@ use crate::edit::{self, Edit};
 use crate::limits::Limits;
 use crate::segment::Pointer;
 
+/// A segment is worth compacting only if its dead bytes are at least its length divided by this number.
+const DEAD_SHARE_DIVISOR: u64 = 5;
+/// Scale on which the utilisation of segments is compared.
+const PER_MILLE: u64 = 1000;
+
 /// Live bytes and their checksum, by the number of the segment.
 pub(crate) const SEGMENTS: TableDefinition<u64, (u64, u64)> = TableDefinition::new("segments");
 
@@ -20,9 +25,9 @@ pub(crate) struct Ledger {
     segments: BTreeMap<u64, Segment>,
     /// Segments whose rows the next checkpoint writes or deletes.
     changed: BTreeSet<u64>,
-    /// Number of the next segment. Numbers never repeat.
+    /// Number of the next segment. Numbers are never reused.
     next: u64,
-    /// True if the table has another number of rows than redb has stored for it. Then redb panics at a removal.
+    /// True if the table's actual row count differs from the count that redb has stored. redb then panics at a removal.
     is_miscounted: bool,
 }
 
@@ -34,7 +39,7 @@ pub(crate) struct Segment {
     pub(crate) live: u64,
     /// Bytes to which the active memtable points, or has pointed.
     pending: u64,
-    /// The same for the frozen memtable.
+    /// Bytes to which the frozen memtable points, or has pointed.
     frozen: u64,
 }
 
@@ -69,7 +74,7 @@ impl Counts {
         for (&number, &live) in &self.live {
             match live {
                 Some(live) => table.insert(number, (live, checksum(number, live)))?,
-                // A count with a wrong checksum is the same as none.
+                // Removing the row would panic. A count with a wrong checksum is treated as missing.
                 None if self.is_miscounted => table.insert(number, (0, !checksum(number, 0)))?,
                 None => table.remove(number)?,
             };
@@ -79,7 +84,7 @@ impl Counts {
 }
 
 impl Segment {
-    /// Returns the most bytes that can be in use.
+    /// Returns the maximum number of bytes that can be in use.
     pub(crate) const fn used(self) -> u64 {
         self.live + self.pending + self.frozen
     }
@@ -90,8 +95,8 @@ impl Segment {
 }
 
 impl Ledger {
-    /// Reads the counts. `next` is the number that the last checkpoint has stored, and `files` has the length of each
-    /// segment.
+    /// Reads the counts. `next` is the next segment number according to the last checkpoint. `files` maps the number of
+    /// each segment to its length.
     pub(crate) fn read(
         transaction: &ReadTransaction,
         next: u64,
@@ -135,10 +140,10 @@ impl Ledger {
         }
     }
 
-    /// Returns the counts after a checkpoint. They hold only after [`Self::settle`], so that no segment is deleted
-    /// before.
+    /// Returns the counts that a checkpoint stores. They take effect only in [`Self::settle`], so that no segment is
+    /// deleted before the checkpoint is durable.
     pub(crate) fn count(&mut self, Growth(growth): &Growth) -> Counts {
-        // The number of a file that was lost must not name another one.
+        // The number of a lost file must not be reused.
         self.next = self.next.max(growth.keys().last().map_or(0, |last| last.saturating_add(1)));
         let changed = std::mem::take(&mut self.changed).into_iter().chain(growth.keys().copied());
         // Only damage makes a count negative.
@@ -147,7 +152,7 @@ impl Ledger {
         Counts { live, next_segment: self.next, is_miscounted: self.is_miscounted }
     }
 
-    /// Takes the counts of a stored checkpoint, after which the frozen memtable has only `held`.
+    /// Applies the counts of a stored checkpoint. The frozen memtable then contains only the changes in `held`.
     pub(crate) fn settle(&mut self, counts: &Counts, held: &[(u64, Edit)]) {
         for (number, live) in &counts.live {
             match (self.segments.get_mut(number), live) {
@@ -201,7 +206,7 @@ impl Ledger {
         self.segments.iter().map(|(number, segment)| (*number, *segment))
     }
 
-    /// Returns the emptiest segment that `may_take` allows, if a compaction is due.
+    /// Returns the least utilised segment that `may_take` allows, or `None` if no compaction is due.
     pub(crate) fn victim(
         &self,
         limits: &Limits,
@@ -210,16 +215,19 @@ impl Ledger {
     ) -> Option<u64> {
         let dead: u64 = self.segments.values().map(|segment| segment.dead()).sum();
         let used: u64 = self.segments.values().map(|segment| segment.used()).sum();
+        // Unless the disk is full, dead bytes are tolerated up to their limit, or up to half of the bytes in use.
         if !is_full && dead <= limits.dead_bytes.max(used / 2) {
             return None;
         }
-        let is_worth = |segment: Segment| segment.dead() >= limits.compaction_step_bytes.max(segment.bytes / 5);
+        let is_worth =
+            |segment: Segment| segment.dead() >= limits.compaction_step_bytes.max(segment.bytes / DEAD_SHARE_DIVISOR);
         let candidates = self.segments().filter(|(number, segment)| is_worth(*segment) && may_take(*number, *segment));
-        candidates.min_by_key(|(_, segment)| segment.used() * 1000 / segment.bytes.max(1)).map(|(number, _)| number)
+        let (number, _) = candidates.min_by_key(|(_, segment)| segment.used() * PER_MILLE / segment.bytes.max(1))?;
+        Some(number)
     }
 }
 
-/// Returns the sound pointers among changes.
+/// Returns the valid pointers in the rows that `edits` write.
 pub(crate) fn pointers(edits: &[(u64, Edit)]) -> impl Iterator<Item = Pointer> {
     let rows = edits.iter().flat_map(|(space, edit)| edit.written.iter().map(|row| (*space, row)));
     rows.filter_map(|(space, row)| Pointer::of_row(space, row.key, &row.value))

@@ -21,6 +21,10 @@ use crate::limits::{Limits, STORE_READS_MAX, STORE_RETRY_MS};
 use crate::postgres::Postgres;
 use crate::{CellStatus, Database, DiskUse, EncryptedStore, Role, StoreError, TenantState};
 
+/// Length of the pause after a maintenance step, as a multiple of the step's duration. Maintenance thus runs for about
+/// a quarter of the time.
+const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
+
 /// This broker's encrypted store: in a directory of this machine, or in the database of its cell.
 ///
 /// Dropping it waits for the running commit. An embedded store then makes a checkpoint.
@@ -32,7 +36,7 @@ pub struct Local {
     /// One permit for each track, for the single slot in its queue of commits.
     commits: [Arc<Semaphore>; 2],
     reads: Semaphore,
-    /// Calls of `own` can wait for a commit, so they must not take the threads of reads.
+    /// Limits concurrent calls of `own`. These can wait for a commit, so they must not use the permits of reads.
     owns: Semaphore,
     role: watch::Sender<Role>,
     /// Set if the system has refused to lower the priority of checkpoints.
@@ -42,7 +46,7 @@ pub struct Local {
 #[derive(Debug)]
 struct Threads {
     queues: [SyncSender<Commit>; 2],
-    /// A message ends the pause of the maintenance thread, which ends when this is dropped.
+    /// Wakes the maintenance thread. Dropping this sender stops the thread.
     maintenance: SyncSender<()>,
     handles: Vec<JoinHandle<()>>,
 }
@@ -98,7 +102,7 @@ impl Local {
     /// Joins the cell, so that this broker takes over when it is needed. An embedded store needs no start.
     ///
     /// # Errors
-    /// The lack of a thread.
+    /// A thread could not be started.
     pub fn start(&self) -> Result<(), StoreError> {
         if self.encrypted.tables.cell().is_some() {
             self.queues()?;
@@ -106,19 +110,20 @@ impl Local {
         Ok(())
     }
 
-    /// Tells whether a tenant names this broker in its cell. Otherwise it hands over, and takes the store only while no
-    /// such broker runs, for the commands of operators. Its role then stays [`Role::Standby`].
+    /// Sets whether a tenant names this broker as a member of its cell. A broker that no tenant names hands the store
+    /// over. It takes the store only while no named broker runs, to serve operators' commands, and its role then stays
+    /// [`Role::Standby`].
     pub fn set_candidate(&self, is_candidate: bool) {
         if let Some(cell) = self.encrypted.tables.cell() {
             cell.set_spare(!is_candidate);
         }
     }
 
-    /// Hands the streams of a cell over for good, before the broker stops. It does not wait for the successor.
+    /// Hands the streams of a cell over permanently, before the broker stops. Does not wait for the successor.
     pub async fn retire(&self) {
         if self.encrypted.tables.cell().is_some() {
             let encrypted = Arc::clone(&self.encrypted);
-            // After a failure, the other brokers take over as from a dead one.
+            // After a failure, the other brokers take over as they would after a crash.
             let _ = tokio::task::spawn_blocking(move || encrypted.retire()).await;
         }
     }
@@ -134,12 +139,12 @@ impl Local {
     }
 
     /// Returns true if no other broker can have changed the store, without I/O. The home must check this before each
-    /// answer.
+    /// response.
     pub fn may_answer(&self) -> bool {
         self.encrypted.tables.cell().is_none_or(Postgres::may_answer)
     }
 
-    /// Returns true shortly before a handover, without I/O. The home must then answer nothing before its commit.
+    /// Returns true shortly before a handover, without I/O. The home must then send no response before its commit.
     pub fn is_leaving(&self) -> bool {
         self.encrypted.is_leaving()
     }
@@ -154,8 +159,7 @@ impl Local {
         self.encrypted.tables.is_full()
     }
 
-    /// Returns the last result of [`Self::disk_use`] that the store has got by itself, without I/O. It is at most a
-    /// second old.
+    /// Returns the store's last periodic measurement of [`Self::disk_use`], without I/O. It is at most a second old.
     pub fn measured_disk_use(&self) -> Option<DiskUse> {
         *self.encrypted.tables.embedded()?.measured.lock()
     }
@@ -166,7 +170,7 @@ impl Local {
         self.encrypted.tables.lag().is_behind()
     }
 
-    /// Says if small tenants share the store with a flood, without I/O. Checkpoints then yield the processor to them.
+    /// Sets whether small tenants share the store with a flood, without I/O. Checkpoints then yield the processor.
     pub fn set_shared(&self, is_shared: bool) {
         if let Some(files) = self.encrypted.tables.embedded() {
             files.courtesy().set_shared(is_shared);
@@ -192,8 +196,8 @@ impl Local {
         names
     }
 
-    /// Returns a line for the operator about each sign of missing messages. It looks only at the files that were
-    /// suspect at the start.
+    /// Returns a warning for the operator about each sign of missing messages. Only the files that were suspect at the
+    /// start are checked.
     pub fn warnings(&self) -> Vec<String> {
         self.encrypted.warnings()
     }
@@ -215,7 +219,7 @@ impl Local {
         if self.encrypted.tables.is_absent() { Ok(Vec::new()) } else { Ok(self.run(EncryptedStore::tenants).await?) }
     }
 
-    /// Returns the tenants that have rows in the embedded store, unless these were closed for a move.
+    /// Returns the tenants that have rows in the embedded store and were not closed for a move.
     ///
     /// # Errors
     /// The database does not open.
@@ -236,7 +240,7 @@ impl Local {
     /// Returns the store for a caller that may block, and has no runtime.
     ///
     /// # Errors
-    /// The lack of a thread.
+    /// A thread could not be started.
     pub fn blocking(&self) -> Result<&EncryptedStore, StoreError> {
         self.queues()?;
         Ok(&self.encrypted)
@@ -251,7 +255,7 @@ impl Local {
     /// Runs work that blocks, such as an operator's command, on a thread of the runtime.
     ///
     /// # Errors
-    /// The error of `work`, or the lack of a thread.
+    /// `work` failed, or a thread could not be started.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&EncryptedStore) -> Result<T, StoreError> + Send + 'static,
@@ -267,7 +271,7 @@ impl Local {
     /// # Errors
     /// [`CommitError`].
     pub async fn commit_in(&self, track: Track, changes: Vec<TenantChanges>) -> Result<(), CommitError> {
-        // The permit travels with the commit, so the slot stays taken even if this future is dropped.
+        // The commit owns the permit, so the slot stays taken even if this future is dropped.
         let permit = Arc::clone(of_track(&self.commits, track)).acquire_owned().await.map_err(StoreError::thread)?;
         let (result, outcome) = oneshot::channel();
         let commit = Commit { changes, result, _permit: permit };
@@ -389,7 +393,7 @@ fn announce_checkpoint(encrypted: &EncryptedStore, checkpoints: &SyncSender<()>)
 
 /// Runs checkpoints until the threads of commits and maintenance have ended.
 fn move_frozen(encrypted: &EncryptedStore, announcements: &Receiver<()>, priority_error: &OnceLock<std::io::Error>) {
-    // Only on Linux does this concern the thread alone.
+    // Only Linux applies `nice` to the calling thread instead of the whole process.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(crate::limits::CHECKPOINT_NICENESS) {
         priority_error.get_or_init(|| error.into());
@@ -415,14 +419,15 @@ fn vacuum(encrypted: &EncryptedStore) {
     }
 }
 
-/// Runs maintenance jobs until the store is dropped. The pause after a step is three times as long as the step, up to
-/// `STORE_RETRY_MS`, however busy the home is.
+/// Runs maintenance jobs until the store is dropped. The pause after a step is proportional to the step's duration, up
+/// to `STORE_RETRY_MS`, regardless of the home's load.
 fn tend(encrypted: &EncryptedStore, end: &Receiver<()>, checkpoints: &SyncSender<()>) {
-    let rest = Duration::from_millis(STORE_RETRY_MS);
+    let idle_pause = Duration::from_millis(STORE_RETRY_MS);
     let mut pause = Duration::ZERO;
     while end.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
         let began = Instant::now();
-        pause = if encrypted.tend() { rest.min(3 * began.elapsed()) } else { rest };
+        let has_more = encrypted.tend();
+        pause = if has_more { idle_pause.min(MAINTENANCE_PAUSE_FACTOR * began.elapsed()) } else { idle_pause };
         announce_checkpoint(encrypted, checkpoints);
     }
 }

@@ -7,12 +7,12 @@
 //! The file is filled with zeros when it is created and never grows, so a sync writes no metadata. It is a ring, and
 //! its last block has a [`Stamp`].
 //!
-//! The records of one memtable are a *generation*: they have one id, and numbers from 0. Each checkpoint stores the id
-//! of the generation that follows it. The next generation can begin before that checkpoint has ended, so its id follows
-//! from the id and the number of the records before it. Records with other ids mean nothing.
+//! The records of one memtable form a *generation*: they share one id, and are numbered from 0. Each checkpoint stores
+//! the id of the generation that follows it. A generation can begin before the previous checkpoint has finished, so its
+//! id is derived from the previous generation's id and record count. Records with other ids are ignored.
 //!
-//! A record is synced before the next one is written. So a crash can tear only the last one, which was not
-//! acknowledged. A sound record after a bad one shows that the bad one was acknowledged, and is damaged.
+//! A record is synced before the next one is written. So a crash can tear only the last record, which was not
+//! acknowledged. If a valid record follows an invalid one, the invalid one was acknowledged and has been damaged since.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -28,20 +28,22 @@ use crate::limits::BLOCK_BYTES;
 use crate::stamp::{STAMP_BYTES, Stamp};
 
 const CHECKSUM_BYTES: usize = 8;
-const HEADER_BYTES: usize = CHECKSUM_BYTES + 8 + 4 + 4;
+/// Size of a record's checksum, id, number and length.
+const HEADER_BYTES: usize = CHECKSUM_BYTES + size_of::<u64>() + size_of::<u32>() + size_of::<u32>();
 
 #[derive(Debug)]
 pub(crate) struct Log {
     file: DataFile,
     path: PathBuf,
     file_bytes: usize,
-    /// Id of the generation that takes records.
+    /// Id of the current generation.
     id: u64,
     /// Number of records with this id.
     records: u32,
-    /// Start of the first record that no checkpoint has stored. Positions grow without end, and wrap only in the file.
+    /// Start of the first record that no checkpoint has stored. Positions only grow; the file offset is the position
+    /// modulo the size of the ring.
     tail: u64,
-    /// Start of the generation.
+    /// Start of the current generation.
     start: u64,
     /// End of the last record.
     end: u64,
@@ -54,8 +56,8 @@ impl Log {
         let path = disk.log();
         let fill = |file| {
             let file = disk.wrap(file, &path);
-            // After larger writes, the kernel would cache the file in larger units, and each record would make a whole
-            // one dirty.
+            // The file is written block by block. After larger writes, the kernel would cache it in larger units, and
+            // each record would dirty a whole unit.
             for offset in (0..file_bytes).step_by(BLOCK_BYTES) {
                 file.write(offset as u64, &[0; BLOCK_BYTES])?;
             }
@@ -65,8 +67,8 @@ impl Log {
         created.map_err(|error| StoreError::file(&path, error))
     }
 
-    /// Opens the log, and returns the changes since the checkpoint with one of these ids. It takes no record before
-    /// [`Self::restart`].
+    /// Opens the log, and returns the changes since the checkpoint with one of these ids. No record can be appended
+    /// before [`Self::restart`].
     pub(crate) fn open(disk: &Disk, file_bytes: usize, ids: [u64; 2]) -> Result<(Self, Edits), StoreError> {
         let path = disk.log();
         let failed = |error| StoreError::file(&path, error);
@@ -110,7 +112,7 @@ impl Log {
         }
     }
 
-    /// Forgets all records, and begins a generation. It may take records once a checkpoint has stored this id.
+    /// Discards all records, and begins a generation. Records may be appended once a checkpoint has stored this id.
     pub(crate) const fn restart(&mut self, id: u64) {
         self.id = id;
         self.records = 0;
@@ -119,7 +121,7 @@ impl Log {
         self.end = 0;
     }
 
-    /// Begins the next generation, and returns its id. The previous one keeps its place until [`Self::release`].
+    /// Begins the next generation, and returns its id. The previous one keeps its space until [`Self::release`].
     pub(crate) fn turn(&mut self) -> u64 {
         self.id = successor(self.id, self.records);
         self.records = 0;
@@ -127,7 +129,7 @@ impl Log {
         self.id
     }
 
-    /// Frees the place of the previous generation. The checkpoint with this stamp must be on stable storage. The next
+    /// Frees the space of the previous generation. The checkpoint with this stamp must be on stable storage. The next
     /// sync stores the stamp.
     pub(crate) fn release(&mut self, stamp: Stamp) -> Result<(), StoreError> {
         self.tail = self.start;
@@ -139,12 +141,12 @@ impl Log {
         self.file.sync().map_err(|error| StoreError::file(&self.path, error))
     }
 
-    /// Returns true if the generation should end, so that the next one has room while a checkpoint runs.
+    /// Returns true if the generation should be closed, so that the next one has capacity while a checkpoint runs.
     pub(crate) const fn is_half_full(&self) -> bool {
         self.end - self.start >= self.ring_bytes() / 2
     }
 
-    /// Returns true if the generation has taken half of the room that the previous one has left.
+    /// Returns true if the generation uses half of the space that the previous generation has left free.
     pub(crate) const fn is_crowded(&self) -> bool {
         self.end - self.start >= self.ring_bytes().saturating_sub(self.start - self.tail) / 2
     }
@@ -164,7 +166,8 @@ impl Log {
         (self.file_bytes - BLOCK_BYTES) as u64
     }
 
-    /// Stores one commit durably. It must have room. After an error, the record may be stored or not.
+    /// Stores one commit durably. The caller must check [`Self::has_capacity`] first. After an error, the record may or
+    /// may not be stored.
     pub(crate) fn append(&mut self, edits: &[(u64, Edit)]) -> Result<(), StoreError> {
         write_record(&mut self.buffer, self.id, self.records, edit::encoded_bytes(edits), |body| {
             edit::encode(edits, body);
@@ -179,8 +182,8 @@ impl Log {
     }
 }
 
-/// Returns the id of the generation after one with this id and number of records. So a replay notices if the last of
-/// them is damaged.
+/// Returns the id of the generation that follows one with this id and record count. Because the id depends on the
+/// count, a replay detects damage to the last record of the earlier generation.
 fn successor(id: u64, records: u32) -> u64 {
     edit::checksum(&id.to_be_bytes()).wrapping_add(records.into())
 }
@@ -209,6 +212,7 @@ pub(crate) fn write_record(
 pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
     let first = Generation::find(content, |id| ids.contains(&id))?;
     let blocks = content.len().div_ceil(BLOCK_BYTES) as u64;
+    // The second generation's id is an origin plus the record count of the first, which cannot exceed `blocks`.
     let origins = ids.map(|id| successor(id, 0));
     let second = Generation::find(content, |id| origins.iter().any(|origin| id.wrapping_sub(*origin) <= blocks))?;
 
@@ -223,7 +227,7 @@ pub(crate) fn replay(content: &Bytes, ids: [u64; 2]) -> Option<Edits> {
     Some(bodies.map(edit::decode).collect::<Option<Vec<_>>>()?.concat())
 }
 
-/// Records of one generation, as the file has them.
+/// Records of one generation, as they were found in the file.
 #[derive(Default)]
 struct Generation {
     id: Option<u64>,
@@ -232,7 +236,7 @@ struct Generation {
 }
 
 impl Generation {
-    /// Collects the sound records with a wanted id. Returns `None` if their numbers have a gap, or if their ids differ.
+    /// Collects the valid records with a wanted id. Returns `None` if their numbers have a gap, or if their ids differ.
     fn find(content: &Bytes, is_wanted: impl Fn(u64) -> bool) -> Option<Self> {
         let mut found = Self::default();
         let mut next = 0;
@@ -250,19 +254,24 @@ impl Generation {
                 return None;
             }
         }
-        found.bodies.keys().zip(0..).all(|(number, expected)| *number == expected).then_some(found)
+        let is_complete = found.bodies.keys().zip(0..).all(|(number, expected)| *number == expected);
+        if is_complete { Some(found) } else { None }
     }
 }
 
-/// Returns the number and the body of a sound record at the start of `bytes`.
+/// Returns the number and the body of the record at the start of `bytes`, or `None` if the record is invalid.
 fn record(mut bytes: Bytes) -> Option<(u32, Bytes)> {
     let checksum = bytes.try_get_u64().ok()?;
-    let mut header = bytes.get(8..)?;
+    // Skip the id, which the caller has already read.
+    let mut header = bytes.get(size_of::<u64>()..)?;
     let number = header.try_get_u32().ok()?;
     let length = header.try_get_u32().ok()? as usize;
     let body_at = HEADER_BYTES - CHECKSUM_BYTES;
     let covered = bytes.get(..body_at.checked_add(length)?)?;
-    (edit::checksum(covered) == checksum).then(|| (number, bytes.slice(body_at..covered.len())))
+    if edit::checksum(covered) != checksum {
+        return None;
+    }
+    Some((number, bytes.slice(body_at..covered.len())))
 }
 
 fn unusable(path: &Path, reason: &str, file_bytes: usize) -> StoreError {

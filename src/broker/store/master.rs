@@ -4,8 +4,8 @@
 //! restart, and no new data key depends on a master key that exists only in memory. Open tenants continue with the last
 //! usable content of the file.
 //!
-//! The database of a cell names its master key. A key that was added to the file encrypts nothing before the rotation,
-//! because the other brokers may lack it.
+//! The database of a cell records which master key is in use. A key that was added to the file encrypts nothing before
+//! the rotation, because the other brokers may not have it yet.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -34,7 +34,7 @@ pub(crate) struct Master {
     synced: Mutex<Vec<u8>>,
 }
 
-/// Result of the last look at the file.
+/// Result of the last check of the key file.
 #[derive(Clone, Debug)]
 struct KeyFileCheck {
     at: Instant,
@@ -55,10 +55,10 @@ impl Master {
     /// Returns the result of a recent [`Self::check`], without I/O.
     pub(crate) fn recent(&self) -> Option<Result<(), StoreError>> {
         let KeyFileCheck { at, result } = self.verdict.lock().clone()?;
-        (at.elapsed() < Duration::from_millis(STORE_RETRY_MS)).then_some(result)
+        if at.elapsed() < Duration::from_millis(STORE_RETRY_MS) { Some(result) } else { None }
     }
 
-    /// Acts as if the last look at the file was long ago.
+    /// Discards the cached result, as if it had expired.
     #[cfg(test)]
     pub(crate) fn expire(&self) {
         *self.verdict.lock() = None;
@@ -83,7 +83,8 @@ impl Master {
     /// Returns the path of the file if it was read earlier, and no longer exists.
     pub(crate) fn lost_file(&self) -> Option<&Path> {
         let was_read = self.keys.lock().is_some();
-        (was_read && matches!(self.path.try_exists(), Ok(false))).then_some(self.path.as_path())
+        let is_lost = was_read && matches!(self.path.try_exists(), Ok(false));
+        if is_lost { Some(self.path.as_path()) } else { None }
     }
 
     /// Returns the keys for new data keys and exports, on stable storage.
@@ -130,12 +131,12 @@ impl Master {
         self.refused("is missing, and the stored streams need it; restore it from your copy")
     }
 
-    /// Remembers a result for [`Self::recent`], and passes it on.
+    /// Caches a result for [`Self::recent`], and returns it unchanged.
     fn note<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let verdict = match &result {
             Ok(_) => Ok(()),
             Err(error @ StoreError::Key { .. }) => Err(error.clone()),
-            // A failure of the database says nothing about the file.
+            // A database failure is not cached, because it does not concern the key file.
             Err(_) => return result,
         };
         *self.verdict.lock() = Some(KeyFileCheck { at: Instant::now(), result: verdict });
@@ -158,7 +159,7 @@ impl Master {
         let Some(keys) = Keys::read(&self.path)? else {
             return if is_needed && !guard::off(Guard::KeyMissing) { Err(self.missing()) } else { Ok(None) };
         };
-        // New tenants must not begin under a wrong key: they would lose their rows when the right file is back.
+        // New tenants must not use a wrong key, because they would lose their rows when the correct file is restored.
         if is_needed && !snapshot.any_head(|head| keys.knows(&head.keys))? && !guard::off(Guard::KeyForeign) {
             return Err(self.refused("belongs to another store; restore the file that the streams were stored with"));
         }

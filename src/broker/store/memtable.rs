@@ -1,8 +1,8 @@
-//! Implements the *memtable*, which holds the changes since the last checkpoint in memory, in the order of their keys.
-//! This module knows no files.
+//! Implements the *memtable*, which holds the changes since the last checkpoint in memory, sorted by key. This module
+//! does no I/O.
 //!
-//! A row of the memtable replaces a stored row with its key. A deleted range hides stored rows, but not those of the
-//! memtable: they were written after it.
+//! A row in the memtable replaces the stored row with the same key. A deleted range hides stored rows. It does not hide
+//! rows in the memtable, because these were written after the deletion.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use rows::Rows;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtable {
     rows: Rows,
-    /// Ends of ranges by space and start. No two ranges touch.
+    /// End of each deleted range, by its space and start. Ranges that overlap or touch are merged.
     deleted: BTreeMap<(u64, Key), Key>,
     load: Load,
 }
@@ -64,14 +64,14 @@ impl Memtable {
     /// Returns the last deleted range that starts at a key or before it.
     fn last_deleted(&self, space: u64, key: Key) -> Option<KeyRange> {
         let ((found, start), end) = self.deleted.range(..=(space, key)).next_back()?;
-        (*found == space).then_some(KeyRange::new(*start, *end))
+        if *found == space { Some(KeyRange::new(*start, *end)) } else { None }
     }
 
     pub(crate) fn value(&self, space: u64, key: Key) -> Option<&Bytes> {
         self.rows.value(space, key)
     }
 
-    /// Returns the rows of a range that is not inverted, in its direction.
+    /// Returns the rows of a range, in the range's direction. The range must not be inverted.
     pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl Iterator<Item = (Key, &Bytes)> {
         let mut rows = self.rows.range(space, range);
         let next = move || if range.is_backward { rows.next_back() } else { rows.next() };
@@ -83,20 +83,22 @@ impl Memtable {
         self.value(space, key).is_some() || self.last_deleted(space, key).is_some_and(|range| key < range.end)
     }
 
-    /// Returns true if no stored row of a range that is not empty can be visible.
+    /// Returns true if the memtable hides every stored row of a range. The range must not be empty.
     pub(crate) fn hides_all(&self, space: u64, range: KeyRange) -> bool {
         let is_deleted = self.last_deleted(space, range.start).is_some_and(|deleted| range.end <= deleted.end);
         is_deleted || (range.start.next() == range.end && self.value(space, range.start).is_some())
     }
 
-    /// Returns a range that is not empty without the deleted keys at its beginning. Returns `None` if no stored row can
-    /// be visible.
+    /// Removes the deleted keys from the beginning of a non-empty range, in the range's direction. Returns `None` if
+    /// the memtable hides every stored row of the range.
     pub(crate) fn unhidden(&self, space: u64, mut range: KeyRange) -> Option<KeyRange> {
         if self.hides_all(space, range) {
             return None;
         }
         if !range.is_backward {
-            range.start = self.last_deleted(space, range.start).map_or(range.start, |gap| gap.end.max(range.start));
+            if let Some(gap) = self.last_deleted(space, range.start) {
+                range.start = gap.end.max(range.start);
+            }
         } else if let Some(gap) = self.last_deleted(space, range.end).filter(|gap| gap.end >= range.end) {
             range.end = gap.start;
         }

@@ -1,7 +1,8 @@
 //! Combines a store's two [memtables](crate::memtable), which hold the changes that no checkpoint has stored yet, into
 //! one view for readers.
 //!
-//! Commits change the *active* one. A checkpoint *freezes* it, and stores it while a new one takes the commits.
+//! Commits change the *active* memtable. A checkpoint *freezes* that memtable and stores it, while a new active
+//! memtable receives the commits.
 
 use std::sync::Arc;
 
@@ -14,11 +15,11 @@ use crate::edit::{Edit, Edits};
 use crate::limits::{Limits, MEMTABLE_OVERFILL};
 use crate::memtable::Memtable;
 
-/// All changes that the stored rows lack. The methods for readers are those of [`Memtable`].
+/// All changes that the stored rows lack. The read methods behave like those of [`Memtable`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memtables {
     active: Arc<Memtable>,
-    /// Changes from before those of `active`.
+    /// Changes that are older than those in `active`.
     frozen: Arc<Memtable>,
 }
 
@@ -32,7 +33,7 @@ impl Memtables {
         reaches(self.active.load(), 1, limits)
     }
 
-    /// Returns true if the active memtable has no room left.
+    /// Returns true if the active memtable has no capacity left.
     pub(crate) fn is_overfull(&self, limits: &Limits) -> bool {
         !self.has_capacity(&[], limits)
     }
@@ -44,11 +45,11 @@ impl Memtables {
     }
 
     pub(crate) fn apply(&mut self, edits: Edits) {
-        // This copies the memtable only while a reader has it.
+        // `make_mut` clones the memtable only if a reader still holds a reference to it.
         Arc::make_mut(&mut self.active).apply(edits);
     }
 
-    /// Moves all changes to the frozen memtable, and returns that one.
+    /// Moves all changes to the frozen memtable, and returns the frozen memtable.
     pub(crate) fn freeze(&mut self) -> Arc<Memtable> {
         let active = std::mem::take(&mut self.active);
         if self.frozen.is_empty() {
@@ -59,8 +60,8 @@ impl Memtables {
         Arc::clone(&self.frozen)
     }
 
-    /// Replaces the frozen memtable with the changes that its checkpoint has left out. Returns the old one, so that the
-    /// caller can free it outside its locks.
+    /// Replaces the frozen memtable with the changes that its checkpoint has not stored. Returns the old memtable, so
+    /// that the caller can free it after releasing its locks.
     #[must_use]
     pub(crate) fn release(&mut self, rest: Memtable) -> Arc<Memtable> {
         std::mem::replace(&mut self.frozen, Arc::new(rest))
@@ -74,6 +75,7 @@ impl Memtables {
         if self.active.hides(space, key) { self.active.value(space, key) } else { self.frozen.value(space, key) }
     }
 
+    /// Merges the rows of both memtables, in the range's direction. The active memtable hides rows of the frozen one.
     pub(crate) fn rows(&self, space: u64, range: KeyRange) -> impl Iterator<Item = (Key, &Bytes)> {
         let mut older =
             self.frozen.rows(space, range).filter(move |(key, _)| !self.active.hides(space, *key)).peekable();

@@ -1,13 +1,13 @@
-//! Orders the writes to the file of redb, the embedded database, so that a failed sync cannot corrupt it. This gives
-//! two phases to the commits that redb makes by itself, as in a compaction.
+//! Orders the writes to the file of redb, the embedded database, so that a failed sync cannot corrupt the file.
 //!
-//! Some of them write pages and header with one sync. If that sync fails, the kernel can show a complete commit that is
-//! only partly on the disk. The next commits would build on it, and a power cut would destroy the file. So the header
-//! waits for a sync of the pages.
+//! Some commits that redb makes internally, for example in a compaction, write the pages and the header with a single
+//! sync. If that sync fails, the kernel can show a complete commit that is only partly on the disk. Later commits would
+//! build on it, and a power failure would then destroy the file. So this module gives those commits two phases: it
+//! writes the header only after the pages are synced.
 //!
-//! After a panic in a transaction, redb closes the file with a commit that makes the next start verify every row, and
-//! refuse the file for a single damaged page. So after a failed transaction the file takes no more writes, and stays as
-//! a kill would leave it.
+//! After a panic in a transaction, redb closes the file with a final commit. That commit makes the next start verify
+//! every row, and refuse the file if a single page is damaged. So this module refuses all writes after a failed
+//! transaction, which leaves the file in the same state as a killed process would.
 
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use redb::{BackendError, StorageBackend};
 
 use crate::courtesy::Courtesy;
 
-/// State of the transactions, as their writer tells it.
+/// Flags through which the store's writer reports the state of its transactions to [`Ordered`].
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
     /// True during a commit that has two phases already.
@@ -28,6 +28,7 @@ pub(crate) struct Signals {
     pub(crate) courtesy: Courtesy,
 }
 
+/// Storage backend for redb that defers each write of the header until the next sync.
 #[derive(Debug)]
 pub(crate) struct Ordered<B> {
     pub(crate) file: B,
@@ -52,7 +53,7 @@ impl<B: StorageBackend> StorageBackend for Ordered<B> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)?;
-        // redb must read what it has written, even if the file does not have it yet.
+        // redb must read back the header that it has written, even if that write is still deferred.
         if offset == 0
             && let Some(header) = &*self.header.lock()
         {

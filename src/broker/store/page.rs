@@ -1,8 +1,8 @@
 //! Parses the header and the pages of a redb database in file format 3, and computes their checksums. This module does
 //! no I/O.
 //!
-//! The header has the checksums of the roots, and each page those of its children. A page does not name its table, so
-//! only its parent tells how to read it.
+//! The header holds the checksums of the roots, and each page holds the checksums of its children. A page does not
+//! identify its table, so its layout is known only through its parent. Constants that end in `_AT` are byte offsets.
 
 use std::ops::Range;
 
@@ -34,8 +34,25 @@ const TABLE_ROOT_AT: usize = 9;
 const TABLE_KEY_WIDTH_AT: usize = 42;
 const TABLE_VALUE_WIDTH_AT: usize = 47;
 
+// Page types, which are stored in the first byte of a page.
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
+
+/// Offset of the number of keys in a page.
+const KEY_COUNT_AT: usize = 2;
+const LEAF_HEADER_BYTES: usize = 4;
+const BRANCH_HEADER_BYTES: usize = 8;
+/// Size of the offset at which a key or value without a fixed width ends.
+const END_OFFSET_BYTES: usize = 4;
+const PAGE_NUMBER_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 16;
+
+// A page number has 20 bits for the index, 20 for the region, and at the top 5 for the *order*: the size of the page as
+// a power of two.
+const REGION_SHIFT: u32 = 20;
+const ORDER_SHIFT: u32 = 59;
+const INDEX_MASK: u64 = 0xF_FFFF;
+const REGION_MASK: u64 = 0xF_FFFF;
 
 /// First bytes of a database.
 #[derive(Clone, Debug)]
@@ -49,7 +66,7 @@ pub(crate) struct PageRef {
     pub(crate) shape: Shape,
 }
 
-/// Form of the pages of one table.
+/// Layout of the pages of one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shape {
     /// Bytes of each key, if all are equally long.
@@ -71,7 +88,7 @@ pub(crate) enum Table {
 const LIST: Shape = Shape { key_width: None, value_width: None, table: Table::List };
 
 impl Header {
-    /// Returns true if these bytes are no header at all.
+    /// Returns true if the header lacks redb's magic number.
     pub(crate) fn is_destroyed(&self) -> bool {
         !self.0.starts_with(MAGIC)
     }
@@ -82,12 +99,12 @@ impl Header {
         self.root(SLOT_HAS_TABLES_AT, SLOT_TABLES_AT)
     }
 
-    /// The same for redb's own tables.
+    /// Same as [`Self::tables`], for redb's internal tables.
     pub(crate) fn own_tables(&self) -> Option<PageRef> {
         self.root(SLOT_HAS_OWN_TABLES_AT, SLOT_OWN_TABLES_AT)
     }
 
-    /// Returns a header that makes redb verify all rows, and build its own tables again.
+    /// Returns a header that makes redb verify all rows, and rebuild its internal tables.
     pub(crate) fn without_own_tables(&self) -> Self {
         let mut bytes = self.0;
         bytes[FLAGS_AT] |= NEEDS_RECOVERY;
@@ -104,10 +121,9 @@ impl Header {
     pub(crate) fn extent(&self, link: PageRef) -> Option<Range<u64>> {
         let header_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_HEADER_PAGES_AT)?));
         let data_pages = u64::from(u32::from_le_bytes(bytes_at(&self.0, REGION_DATA_PAGES_AT)?));
-        // A page number has 20 bits for the index, 20 for the region, and at the top 5 for the size as a power of two.
-        let order = link.number >> 59;
-        let region = (link.number >> 20) & 0xF_FFFF;
-        let index = link.number & (0xF_FFFF >> order);
+        let order = link.number >> ORDER_SHIFT;
+        let region = (link.number >> REGION_SHIFT) & REGION_MASK;
+        let index = link.number & (INDEX_MASK >> order);
         let first_page = 1 + region * (header_pages + data_pages) + header_pages + (index << order);
         let start = first_page.checked_mul(PAGE_BYTES)?;
         Some(start..start.checked_add(PAGE_BYTES << order)?)
@@ -153,7 +169,7 @@ impl<'p> Page<'p> {
         let used_bytes = match (*self.bytes.first()?, self.shape.key_width) {
             (LEAF, _) => self.value_end(last)?,
             (BRANCH, Some(width)) => self.separators_at() + width * self.count(),
-            (BRANCH, None) => length_at(self.bytes, self.separators_at() + 4 * last)?,
+            (BRANCH, None) => length_at(self.bytes, self.separators_at() + END_OFFSET_BYTES * last)?,
             _ => return None,
         };
         self.bytes.get(..used_bytes).map(XxHash3_128::oneshot)
@@ -172,7 +188,10 @@ impl<'p> Page<'p> {
 
     /// Returns the highest key of a child of a branch whose keys have a fixed width. The last child has none.
     pub(crate) fn separator(self, child: usize) -> Option<&'p [u8]> {
-        let width = self.shape.key_width.filter(|_| child < self.count())?;
+        if child >= self.count() {
+            return None;
+        }
+        let width = self.shape.key_width?;
         self.bytes.get(self.separators_at() + width * child..)?.get(..width)
     }
 
@@ -192,31 +211,32 @@ impl<'p> Page<'p> {
 
     /// Returns the number of keys.
     fn count(self) -> usize {
-        bytes_at(self.bytes, 2).map_or(0, |count| u16::from_le_bytes(count).into())
+        bytes_at(self.bytes, KEY_COUNT_AT).map_or(0, |count| u16::from_le_bytes(count).into())
     }
 
     fn child(self, position: usize) -> Option<PageRef> {
-        let number = u64::from_le_bytes(bytes_at(self.bytes, 8 + 16 * (self.count() + 1) + 8 * position)?);
-        let checksum = u128::from_le_bytes(bytes_at(self.bytes, 8 + 16 * position)?);
+        let numbers_at = BRANCH_HEADER_BYTES + CHECKSUM_BYTES * (self.count() + 1);
+        let number = u64::from_le_bytes(bytes_at(self.bytes, numbers_at + PAGE_NUMBER_BYTES * position)?);
+        let checksum = u128::from_le_bytes(bytes_at(self.bytes, BRANCH_HEADER_BYTES + CHECKSUM_BYTES * position)?);
         Some(PageRef { number, checksum, shape: self.shape })
     }
 
     fn separators_at(self) -> usize {
-        8 + 24 * (self.count() + 1)
+        BRANCH_HEADER_BYTES + (CHECKSUM_BYTES + PAGE_NUMBER_BYTES) * (self.count() + 1)
     }
 
     fn value_ends_at(self) -> usize {
-        if self.shape.key_width.is_some() { 4 } else { 4 + 4 * self.count() }
+        LEAF_HEADER_BYTES + if self.shape.key_width.is_some() { 0 } else { END_OFFSET_BYTES * self.count() }
     }
 
     fn keys_at(self) -> usize {
-        self.value_ends_at() + if self.shape.value_width.is_some() { 0 } else { 4 * self.count() }
+        self.value_ends_at() + if self.shape.value_width.is_some() { 0 } else { END_OFFSET_BYTES * self.count() }
     }
 
     fn key_end(self, position: usize) -> Option<usize> {
         match self.shape.key_width {
             Some(width) => Some(self.keys_at() + width * (position + 1)),
-            None => length_at(self.bytes, 4 + 4 * position),
+            None => length_at(self.bytes, LEAF_HEADER_BYTES + END_OFFSET_BYTES * position),
         }
     }
 
@@ -227,27 +247,27 @@ impl<'p> Page<'p> {
     fn value_end(self, position: usize) -> Option<usize> {
         match self.shape.value_width {
             Some(width) => Some(self.values_at()? + width * (position + 1)),
-            None => length_at(self.bytes, self.value_ends_at() + 4 * position),
+            None => length_at(self.bytes, self.value_ends_at() + END_OFFSET_BYTES * position),
         }
     }
 }
 
-/// Returns the root of a table, unless that is empty.
+/// Returns the root page of a table, or `None` if the table is empty.
 fn root_of(name: &[u8], definition: &[u8]) -> Option<PageRef> {
     let has = |field_at: usize| definition.get(field_at).is_some_and(|byte| *byte != 0);
-    let width = |field_at: usize| length_at(definition, field_at + 1).filter(|_| has(field_at));
+    let width = |field_at: usize| if has(field_at) { length_at(definition, field_at + 1) } else { None };
     let table = match name {
         b"rows" => Table::Rows,
         b"heads" => Table::Heads,
         _ => Table::Other,
     };
     let shape = Shape { key_width: width(TABLE_KEY_WIDTH_AT), value_width: width(TABLE_VALUE_WIDTH_AT), table };
-    link_at(definition, TABLE_ROOT_AT + 1, shape).filter(|_| has(TABLE_ROOT_AT))
+    if has(TABLE_ROOT_AT) { link_at(definition, TABLE_ROOT_AT + 1, shape) } else { None }
 }
 
 fn link_at(bytes: &[u8], at: usize, shape: Shape) -> Option<PageRef> {
     let number = u64::from_le_bytes(bytes_at(bytes, at)?);
-    let checksum = u128::from_le_bytes(bytes_at(bytes, at + 8)?);
+    let checksum = u128::from_le_bytes(bytes_at(bytes, at + PAGE_NUMBER_BYTES)?);
     Some(PageRef { number, checksum, shape })
 }
 

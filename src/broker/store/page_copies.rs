@@ -1,18 +1,18 @@
 //! Keeps spare copies of the database pages that several streams need, in `state_dir/streams.copies`, to repair damaged
 //! ones. This module sees only encrypted values.
 //!
-//! A page is *shared* if more than one stream needs it, see [`crate::tree`]. Its loss would stop a tenant or all of
-//! them. Such pages are few, so each checkpoint appends those that it has changed:
+//! A page is *shared* if more than one stream needs it, see [`crate::tree`]. Losing such a page would stop one tenant
+//! or all tenants. There are few shared pages, so each checkpoint appends a record for each one that it has changed:
 //!
 //! ```text
 //! record   offset in the database u64 · length u32 · page
 //! ```
 //!
-//! A copy is used only if it has the checksum that the page's parent demands. So the file needs no sync and no version,
-//! and it does no harm if it is missing, torn, outdated or from another store. Each start writes it anew.
+//! A copy is used only if it matches the checksum in the page's parent. So the file needs no sync and no version, and
+//! it does no harm if it is missing, torn, outdated or from another store. Each start rewrites the file.
 //!
-//! The header has no parent. Its copy is used only if it is destroyed, and the [stamps](crate::stamp) then refuse an
-//! outdated one.
+//! The database's header has no parent. Its copy is used only if the header is destroyed, and the
+//! [stamps](crate::stamp) then detect an outdated copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -27,14 +27,14 @@ use parking_lot::Mutex;
 use crate::limits::DEAD_COPIES_BYTES_MAX;
 use crate::{disk, edit};
 
-const RECORD_HEADER_BYTES: usize = 8 + 4;
+const RECORD_HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
 
 #[derive(Debug)]
 pub(crate) struct PageCopies {
     path: PathBuf,
     /// `None` until the file is needed.
     copies_file: Mutex<Option<CopiesFile>>,
-    /// Offsets of the pages that were found damaged without a loss, until a check reports them.
+    /// Offsets of the damaged pages that were repaired without data loss. They are kept until a check reports them.
     repairs: Mutex<BTreeSet<u64>>,
 }
 
@@ -58,7 +58,7 @@ struct Record {
     content: Option<Content>,
 }
 
-/// Facts about a copied page that save reading it.
+/// Cached metadata of a copied page, so that an update need not read the page again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Content {
     pub(crate) checksum: u128,
@@ -84,7 +84,7 @@ impl PageCopies {
         Some(page)
     }
 
-    /// Notes that the page at an offset is damaged, and that nothing is lost.
+    /// Records that the page at an offset is damaged, but can be repaired without data loss.
     pub(crate) fn note_repair(&self, offset: u64) {
         let mut repairs = self.repairs.lock();
         if repairs.len() < DAMAGED_ROWS_MAX && repairs.insert(offset) {
@@ -92,7 +92,7 @@ impl PageCopies {
         }
     }
 
-    /// Notes that redb has rebuilt its own tables. They count as one page, at an offset that no other has.
+    /// Records that redb has rebuilt its internal tables. This counts as one repair, at an offset that no page has.
     pub(crate) fn note_rebuild(&self) {
         self.repairs.lock().insert(u64::MAX);
     }
@@ -125,7 +125,7 @@ impl PageCopies {
     }
 }
 
-/// Update of the copies. Readers find the old ones meanwhile.
+/// Running update of the copies. Readers still find the old copies meanwhile.
 pub(crate) struct Update<'c> {
     copies: &'c PageCopies,
     /// File that replaces the present one at the end.
@@ -134,10 +134,14 @@ pub(crate) struct Update<'c> {
 }
 
 impl Update<'_> {
-    /// Returns the facts about a page whose copy is up to date, and keeps that copy.
+    /// Keeps the existing copy of a page if it is up to date, and returns its metadata. Returns `None` if the page must
+    /// be copied again.
     pub(crate) fn keep(&mut self, offset: u64, checksum: u128) -> Option<Content> {
         let copies_file = self.copies.copies_file.lock();
-        let record = copies_file.as_ref().filter(|_| self.draft.is_none())?.records.get(&offset)?;
+        if self.draft.is_some() {
+            return None;
+        }
+        let record = copies_file.as_ref()?.records.get(&offset)?;
         let content = record.content.filter(|content| content.checksum == checksum)?;
         self.live_bytes += record.bytes as u64;
         Some(content)
@@ -147,12 +151,10 @@ impl Update<'_> {
         self.live_bytes += page.len() as u64;
         match &mut self.draft {
             Some(draft) => draft.append(offset, page, content),
-            None => self
-                .copies
-                .copies_file
-                .lock()
-                .as_mut()
-                .map_or(Ok(()), |copies_file| copies_file.append(offset, page, content)),
+            None => match self.copies.copies_file.lock().as_mut() {
+                Some(copies_file) => copies_file.append(offset, page, content),
+                None => Ok(()),
+            },
         }
     }
 

@@ -5,10 +5,10 @@
 //! row to the log. Readers merge the [memtable](crate::memtable) with the table of rows, and a [checkpoint] moves it
 //! there. `schema.sql` has the layout.
 //!
-//! **Each statement has a [`FencingToken`].** The database refuses it in another term, or if it has lost commits. It
-//! stores each number once, so a commit without an answer is simply sent again. If its outcome stays unknown, the state
-//! in memory counts for nothing. Opening then uses up the number, so that the commit cannot arrive later, and loads the
-//! store again.
+//! **Each statement carries a [`FencingToken`].** The database refuses the statement in another term, or if the
+//! database has lost commits. It stores each commit number only once, so a commit without a response can be resent. If
+//! the outcome stays unknown, the state in memory is discarded. Reopening then consumes the commit's number, so that
+//! the commit cannot arrive later, and reloads the store.
 
 mod address;
 mod catalog;
@@ -68,19 +68,24 @@ use crate::memtable::Memtable;
 use crate::memtables::Memtables;
 use crate::{Role, StoreError};
 
+/// Size of the checksum with which each row of the log begins.
+const ENTRY_CHECKSUM_BYTES: usize = size_of::<u64>();
+const MICROSECONDS_PER_SECOND: u64 = 1_000_000;
+
 const COMMIT: Call = Call::to("glocal_commit");
 const COMMIT_AFTER: Call = Call::to("glocal_commit_after");
 const REPLAY: Call = Call { function: "glocal_replay", columns: "number, value" };
 
-/// Store of encrypted rows. Its *writer* is the caller of `open` and `write`: no two may run at once.
+/// Store of encrypted rows. A caller of `open` or `write` is the store's *writer*, and there must be only one writer at
+/// a time.
 #[derive(Debug)]
 pub(crate) struct Postgres {
     /// Name of this broker.
     broker: String,
     key_file: PathBuf,
     pub(crate) limits: Limits,
-    /// Time in which a failed statement is sent again, in milliseconds. Tests change it, so that their results do not
-    /// depend on speed.
+    /// Time for which a failed statement is retried, in milliseconds. Tests change it, so that their results do not
+    /// depend on timing.
     pub(crate) retries_ms: AtomicU64,
     /// Age of the log that causes a checkpoint.
     pub(crate) log_age_max: Duration,
@@ -92,7 +97,7 @@ pub(crate) struct Postgres {
     state: Mutex<CellState>,
     changed: Condvar,
     role: watch::Sender<Role>,
-    /// End of the lease by [`now`], or 0 unless this broker is active.
+    /// Expiry time of the lease on the clock of [`now`], or 0 unless this broker is active.
     answers_until: AtomicU64,
     errors: AtomicU64,
 }
@@ -139,7 +144,7 @@ pub(crate) struct View {
 struct Logged {
     rows: u64,
     bytes: usize,
-    /// Time of the first one.
+    /// Time of the first commit.
     since: Option<Instant>,
 }
 
@@ -151,12 +156,12 @@ impl Logged {
     }
 }
 
-/// Contents of one commit. All but `edits` need a checkpoint.
+/// Contents of one commit. Every field except `edits` requires a checkpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Changes<'a> {
     pub(crate) heads: &'a [(TenantId, TenantHead)],
     pub(crate) edits: Edits,
-    /// Space, with true if it is garbage afterwards.
+    /// A space, and whether it is garbage after the commit.
     pub(crate) mark: Option<(u64, bool)>,
     pub(crate) master_id: Option<&'a [u8]>,
 }
@@ -165,7 +170,7 @@ pub(crate) struct Changes<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Length {
     Short,
-    /// It may go on as long as renewals show that the database works.
+    /// The statement may run for as long as renewals of the lease show that the database works.
     Long,
 }
 
@@ -205,7 +210,7 @@ impl Postgres {
     }
 
     /// Returns the state after the last commit, or an error if the store must be opened. The next change of a head
-    /// waits for its end.
+    /// waits until the snapshot is dropped.
     pub(crate) fn snapshot(&self) -> Result<Snapshot<'_>, StoreError> {
         let state = self.state.lock();
         match &state.view {
@@ -249,6 +254,7 @@ impl Postgres {
     }
 
     fn load(&self, token: FencingToken) -> Result<View, StoreError> {
+        // An empty commit consumes the next number, so that a commit with an unknown outcome cannot arrive later.
         let token = self.submit(token, COMMIT, &[(&None::<&[u8]>, Type::BYTEA)], Length::Short)?;
         let policy = RetryPolicy { retries: Duration::ZERO, waits: &|age| self.waits(token, Length::Short, age) };
         let owner = OwnerRow::parse(&self.pool.call(POLL_INTERVAL, &[], &policy)?)?;
@@ -265,7 +271,10 @@ impl Postgres {
             for (_, key, value) in &page.rows {
                 catalog.load(key, value);
             }
-            next = page.rows.last().filter(|_| page.is_cut).map(|(_, key, _)| catalog::after(key));
+            next = match page.rows.last() {
+                Some((_, key, _)) if page.is_cut => Some(catalog::after(key)),
+                _ => None,
+            };
         }
         let all = Bounds { start: catalog::END.into(), end: u64::MAX.to_be_bytes().into(), is_backward: true };
         let last = self.read_page(token, &[all], 1)?;
@@ -295,7 +304,7 @@ impl Postgres {
         Ok((memtable, logged))
     }
 
-    /// Stores changes durably, all or none.
+    /// Stores changes durably and atomically.
     pub(crate) fn write(&self, changes: Changes<'_>) -> Result<(), StoreError> {
         let view = self.snapshot()?.view;
         let kinds = edit::kinds(&changes.edits);
@@ -310,8 +319,8 @@ impl Postgres {
         let _moving = self.moving.lock();
         let mut view = self.snapshot()?.view;
         if is_plain && matches!(view.moving, Move::Done(_)) {
-            // An empty commit confirms the move that has just ended, and freezes the full memtable. That is far less
-            // than a checkpoint.
+            // An empty commit confirms the background checkpoint that has just finished, and freezes the full memtable.
+            // That is far cheaper than a checkpoint in the foreground.
             self.log(view, Vec::new())?;
             view = self.snapshot()?.view;
             if self.has_capacity(&view, &changes.edits) {
@@ -342,23 +351,26 @@ impl Postgres {
 
         let mut state = self.state.lock();
         self.note_written(&mut state, Group::Log, entry.len() + 2 * TUPLE_BYTES);
-        // Only the writer opens the store, so the view is still the same one, or none.
+        // Only the writer opens the store, so the view is either unchanged or gone.
         let Some(view) = &mut state.view else { return Ok(()) };
         view.token = token;
         view.logged.add(entry.len());
         view.memtable.apply(edits);
-        let moved = matches!(moving, Move::Done(_)).then(|| {
+        let moved = if matches!(moving, Move::Done(_)) {
             view.moving = Move::Idle;
-            view.memtable.release(Memtable::default())
-        });
+            Some(view.memtable.release(Memtable::default()))
+        } else {
+            None
+        };
         self.freeze_if_due(view);
+        // The old memtable is freed after the lock is released.
         drop(state);
         drop(moved);
         Ok(())
     }
 
-    /// Gives the database the version for new kinds of rows. In another term this changes nothing, and the next commit
-    /// fails.
+    /// Raises the database's format version to allow new kinds of rows. If the term has changed, this has no effect,
+    /// and the next commit fails.
     fn raise_version(&self, token: FencingToken, kinds: Kinds) -> Result<(), StoreError> {
         let version = version_for(kinds);
         let waits = |age| self.waits(token, Length::Short, age);
@@ -446,7 +458,7 @@ impl Postgres {
         self.fencing_token().err().unwrap_or_else(|| failure.into())
     }
 
-    /// Changes the state, and tells all who depend on it.
+    /// Changes the state, publishes the result, and wakes the threads that wait for a change.
     fn update<T>(&self, change: impl FnOnce(&mut CellState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
@@ -455,7 +467,7 @@ impl Postgres {
         result
     }
 
-    /// Makes view, role and end of the lease agree with the lease.
+    /// Updates the view, the role and `answers_until` to match the lease.
     fn publish(&self, state: &mut CellState) {
         let term = state.lease.fencing_token().map(|token| token.term);
         state.view.take_if(|view| Some(view.token.term) != term);
@@ -468,13 +480,12 @@ impl Postgres {
             state.active = Some(self.broker.clone());
         }
 
-        let role = state
-            .lease
-            .answering_term()
-            .filter(|term| *term == state.served_term)
-            .map_or(Role::Standby, |term| Role::Active { term });
+        let role = match state.lease.answering_term() {
+            Some(term) if term == state.served_term => Role::Active { term },
+            _ => Role::Standby,
+        };
         if *self.role.borrow() != role {
-            // The lease of one term must never be taken for that of another.
+            // The lease of one term must never be mistaken for the lease of another.
             self.answers_until.store(0, Ordering::SeqCst);
             self.role.send_replace(role);
             if let Role::Active { term } = role {
@@ -498,15 +509,16 @@ fn now() -> Time {
     #[cfg(not(target_os = "linux"))]
     let clock = rustix::time::ClockId::Monotonic;
     let time = rustix::time::clock_gettime(clock);
-    Time(time.tv_sec.cast_unsigned() * 1_000_000 + u64::try_from(time.tv_nsec / 1000).unwrap_or(0))
+    let fraction_us = u64::try_from(time.tv_nsec / 1000).unwrap_or(0);
+    Time(time.tv_sec.cast_unsigned() * MICROSECONDS_PER_SECOND + fraction_us)
 }
 
 /// Returns a row of the log: the sum of number and checksum as `u64`, and the [edits](crate::edit).
 fn encode_entry(number: u64, edits: &Edits) -> Vec<u8> {
-    let mut entry = Vec::with_capacity(8 + edit::encoded_bytes(edits));
-    entry.extend_from_slice(&[0; 8]);
+    let mut entry = Vec::with_capacity(ENTRY_CHECKSUM_BYTES + edit::encoded_bytes(edits));
+    entry.extend_from_slice(&[0; ENTRY_CHECKSUM_BYTES]);
     edit::encode(edits, &mut entry);
-    let (checksum, encoded) = entry.split_at_mut(8);
+    let (checksum, encoded) = entry.split_at_mut(ENTRY_CHECKSUM_BYTES);
     checksum.copy_from_slice(&edit::checksum(encoded).wrapping_add(number).to_be_bytes());
     entry
 }

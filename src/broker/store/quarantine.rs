@@ -1,13 +1,13 @@
-//! Quarantines damaged pages of the embedded database, so that checkpoints go on. They leave out the rows that the
-//! database cannot change on these pages.
+//! Quarantines damaged pages of the embedded database, so that checkpoints can continue. A checkpoint skips the rows
+//! that the database cannot change on these pages.
 //!
-//! A commit is answered before its rows reach their pages. If one page then failed each checkpoint, the log would fill
-//! up and stop all tenants. So a page at which a change has failed is quarantined. Changes to it are *held*: they stay
-//! in the memtable, and each checkpoint stores them apart from the rows. The quarantine is only in memory. A start
-//! tries the held changes again, and finds the pages anew.
+//! A commit is acknowledged before its rows reach their pages. If one page then failed every checkpoint, the log would
+//! fill up and stop all tenants. So a page at which a change has failed is quarantined. Changes to that page are
+//! *held*: they stay in the memtable, and each checkpoint stores them separately from the rows. The quarantine exists
+//! only in memory. After a restart, the store retries the held changes, and so finds the damaged pages again.
 //!
-//! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page are its
-//! *margin*. They take new rows, but the deletion of their rows is held, too.
+//! A deletion can make redb merge a page with its neighbour. So the leaves on both sides of a damaged page form its
+//! *margin*. These leaves accept new rows, but the deletion of their rows is held, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -23,7 +23,7 @@ use crate::tree::{Leaf, Tree};
 
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine {
-    /// Addresses of the damaged pages: the starts by their ends.
+    /// Address ranges of the damaged pages, as a map from the end of each range to its start.
     lost: BTreeMap<Address, Address>,
     /// Number of times that the margins were too narrow.
     widenings: u32,
@@ -41,12 +41,12 @@ struct Zone {
     stored: Option<Vec<Address>>,
 }
 
-/// Damaged pages and their margins in one checkpoint, by the ends of their addresses.
+/// Damaged pages and their margins in one checkpoint, by the end of each one's address range.
 #[derive(Default)]
 pub(crate) struct Zones(BTreeMap<Address, Zone>);
 
 impl Quarantine {
-    /// Returns true if the quarantine has grown since the last call. A checkpoint that has failed then gets further.
+    /// Returns true if the quarantine has grown since the last call. A failed checkpoint is then worth retrying.
     pub(crate) fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.has_new)
     }
@@ -62,6 +62,7 @@ impl Quarantine {
         }
         lost.retain(|page| self.lost.get(&page.end) != Some(&page.start));
         self.has_new = true;
+        // Escalate step by step: quarantine the new pages, then widen the margins, and finally hold the whole space.
         if !lost.is_empty() && self.lost.len() + lost.len() <= QUARANTINED_PAGES_MAX {
             self.lost.extend(lost.into_iter().map(|page| (page.end, page.start)));
         } else if lost.is_empty() && self.margin() < MARGIN_LEAVES_MAX {
@@ -113,24 +114,30 @@ impl Quarantine {
         all
     }
 
+    /// Returns the number of leaves on each side of a damaged page. Each widening multiplies it by four.
     const fn margin(&self) -> usize {
         MARGIN_LEAVES_MIN << (2 * self.widenings)
     }
 }
 
 impl Zones {
-    /// Reads the damaged pages and their margins, see [`Quarantine::plan`]. A page that is sound again gets no zone.
+    /// Reads the damaged pages and their margins, see [`Quarantine::plan`]. A page that is no longer damaged gets no
+    /// zone.
     pub(crate) fn read(tree: &Tree, (mut lost, margin): (Vec<Range<Address>>, usize)) -> Result<Self, BackendError> {
         let mut zones = Self::default();
         let mut known: BTreeSet<_> = lost.iter().map(|page| page.end).collect();
         while let Some(page) = lost.pop() {
             let leaves = around(tree, &page, margin).collect::<Result<Vec<_>, _>>()?;
-            for leaf in leaves.iter().filter(|_| leaves.iter().any(Leaf::is_lost)) {
+            if !leaves.iter().any(Leaf::is_lost) {
+                continue;
+            }
+            for leaf in &leaves {
                 let Range { start, end } = *leaf.addresses();
                 if leaf.is_lost() && known.len() < QUARANTINED_PAGES_MAX && known.insert(end) {
                     lost.push(start..end);
                 }
-                let stored = (!leaf.is_lost()).then(|| leaf.rows().map(|(address, _)| address).collect());
+                let stored =
+                    if leaf.is_lost() { None } else { Some(leaf.rows().map(|(address, _)| address).collect()) };
                 zones.0.insert(end, Zone { start, stored });
             }
         }
@@ -160,13 +167,13 @@ impl Zones {
     }
 }
 
-/// Returns the addresses of the damaged pages that a change of these addresses can have met.
+/// Returns the address ranges of the damaged pages that a change of these addresses may have touched.
 pub(crate) fn lost_near(tree: &Tree, changed: &Range<Address>) -> Result<Vec<Range<Address>>, BackendError> {
-    let lost = |leaf: Leaf| leaf.is_lost().then(|| leaf.addresses().clone());
+    let lost = |leaf: Leaf| if leaf.is_lost() { Some(leaf.addresses().clone()) } else { None };
     around(tree, changed, MARGIN_LEAVES_MAX).filter_map(|leaf| leaf.map(lost).transpose()).collect()
 }
 
-/// Returns the leaves of a range, and a number of further ones on each side.
+/// Returns the leaves of a range, plus `margin` leaves on each side.
 fn around(tree: &Tree, range: &Range<Address>, margin: usize) -> impl Iterator<Item = Result<Leaf, BackendError>> {
     let before = tree.leaves(address::ALL.start..range.start, true).take(margin);
     let after = tree.leaves(range.end..address::ALL.end, false).take(margin);
@@ -174,5 +181,5 @@ fn around(tree: &Tree, range: &Range<Address>, margin: usize) -> impl Iterator<I
 }
 
 fn between(start: Key, end: Key) -> Option<KeyRange> {
-    (start < end).then_some(KeyRange::new(start, end))
+    if start < end { Some(KeyRange::new(start, end)) } else { None }
 }

@@ -1,7 +1,7 @@
-//! Holds the changes of metadata since the last checkpoint: those of tenants' records ([heads](crate::heads)), and
-//! those of the list of key ranges (*spaces*) that are to be deleted.
+//! Holds the metadata changes since the last checkpoint: changes of tenants' records ([heads](crate::heads)), and of
+//! the list of key ranges (*spaces*) that are to be deleted.
 //!
-//! They are rows of a space of their own, so that the log and the memtable take them like any other commit. A
+//! These changes are rows in a reserved space, so that the log and the memtable handle them like any other commit. A
 //! checkpoint moves them into their tables. Numbers are big-endian.
 //!
 //! ```text
@@ -19,7 +19,7 @@ use crate::edit;
 use crate::heads::{HeadsMut, TenantHead};
 use crate::memtables::Memtables;
 
-/// Space of these rows. No tenant gets it.
+/// Reserved space of these rows. It is never assigned to a tenant.
 pub(crate) const SPACE: u64 = u64::MAX;
 
 const HEADS: u32 = 0;
@@ -27,13 +27,13 @@ const MARKS: u32 = 1;
 const IS_CLOSED: u8 = 1;
 const IS_ROTATING: u8 = 2;
 
-/// The changes that a memtable has.
+/// View of the metadata changes in the memtables.
 #[derive(Clone, Copy)]
 pub(crate) struct RecentHeads<'m>(pub(crate) &'m Memtables);
 
 impl RecentHeads<'_> {
     pub(crate) fn find(self, tenant: &TenantId) -> Option<TenantHead> {
-        // Most memtables have no head, and need no hash.
+        // Most memtables contain no head, so this check avoids computing the hash.
         self.0.rows(SPACE, KeyRange::ALL).next()?;
         let key = head_key(tenant);
         decode_head(key, self.0.value(SPACE, key)?).map(|(_, head)| head)
@@ -44,7 +44,7 @@ impl RecentHeads<'_> {
         self.0.rows(SPACE, KeyRange::ALL).filter_map(|(key, value)| decode_head(key, value))
     }
 
-    /// Returns spaces, each with true if it is garbage.
+    /// Returns the marked spaces, each with a flag that is true if the space is garbage.
     pub(crate) fn marks(self) -> impl Iterator<Item = (u64, bool)> {
         self.0.rows(SPACE, KeyRange::ALL).filter_map(|(key, value)| decode_mark(key, value))
     }
@@ -84,7 +84,10 @@ fn head_key(tenant: &TenantId) -> Key {
 }
 
 fn decode_head(key: Key, value: &Bytes) -> Option<(String, TenantHead)> {
-    let mut rest = (key.stream == HEADS).then(|| value.clone())?;
+    if key.stream != HEADS {
+        return None;
+    }
+    let mut rest = value.clone();
     let (space, generation, flags) = (rest.try_get_u64().ok()?, rest.try_get_u32().ok()?, rest.try_get_u8().ok()?);
     let tenant = String::from_utf8(edit::take_counted(&mut rest)?.into()).ok()?;
     let (is_closed, is_rotating) = (flags & IS_CLOSED != 0, flags & IS_ROTATING != 0);
@@ -92,5 +95,5 @@ fn decode_head(key: Key, value: &Bytes) -> Option<(String, TenantHead)> {
 }
 
 fn decode_mark(key: Key, value: &[u8]) -> Option<(u64, bool)> {
-    (key.stream == MARKS).then_some((key.a, value == [1]))
+    if key.stream == MARKS { Some((key.a, value == [1])) } else { None }
 }

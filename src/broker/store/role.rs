@@ -1,7 +1,8 @@
 //! Defines the role of this broker for its store: sole owner of embedded files, or active or standby among the brokers
 //! that share a PostgreSQL database (a *cell*).
 
-/// Role of a broker for its store. After each change, all that the broker has read from the store is out of date.
+/// Role of a broker for its store. After each change of role, all data that the broker has read from the store is
+/// stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The store is in the broker's own files.

@@ -1,8 +1,8 @@
 //! Reads and writes *segments*: the files in `state_dir/streams.values` that hold the large values of messages outside
 //! the database. This module sees only encrypted values.
 //!
-//! The database would write such a value more than twice, and store it in twice its size. So its row has only a
-//! pointer.
+//! The database would write a large value more than twice, and use twice its size to store it. So the value's row holds
+//! only a pointer.
 //!
 //! ```text
 //! segment   stamp · batch …
@@ -11,9 +11,9 @@
 //! pointer   0 · segment u64 · offset u32 · length u32 · checksum u64
 //! ```
 //!
-//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0. The checksum covers the
-//! row's address, too. A batch is synced before any pointer to it is stored. No file is continued after a start or an
-//! error, so a torn batch is always the last one of its file.
+//! Segments of releases up to 0.5.0 have no [`Stamp`]. An encrypted value never begins with 0, which distinguishes it
+//! from a pointer. A pointer's checksum also covers the row's address. A batch is synced before any pointer to it is
+//! stored. No file is appended to after a restart or an error, so a torn batch is always the last one in its file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,11 +36,14 @@ use crate::stamp::{STAMP_BYTES, Stamp};
 const WRITEBACK_BYTES: u64 = 512 * 1024;
 
 const ENTRY_TAG: u8 = 1;
-const ENTRY_HEADER_BYTES: usize = 1 + ADDRESS_BYTES + 4;
+const ENTRY_HEADER_BYTES: usize = 1 + ADDRESS_BYTES + size_of::<u32>();
 const POINTER_TAG: u8 = 0;
-const POINTER_BYTES: usize = 1 + 8 + 4 + 4 + 8;
+/// Size of a pointer's segment, offset and length.
+const POINTER_FIELDS_BYTES: usize = size_of::<u64>() + 2 * size_of::<u32>();
+/// Size of a pointer's tag, fields and checksum.
+const POINTER_BYTES: usize = 1 + POINTER_FIELDS_BYTES + size_of::<u64>();
 
-/// Place of a value.
+/// Location of a value in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pointer {
     pub(crate) segment: u64,
@@ -49,20 +52,23 @@ pub(crate) struct Pointer {
 }
 
 impl Pointer {
-    /// Returns true if a stored value is meant as a pointer. It may be damaged.
+    /// Returns true if a stored value has the length and the tag of a pointer. The pointer may still be damaged.
     fn is_meant(value: &[u8]) -> bool {
         value.len() == POINTER_BYTES && value.first() == Some(&POINTER_TAG)
     }
 
-    /// Returns the pointer in a row, if it has a sound one.
+    /// Returns the pointer in a row, or `None` if the value is not a valid pointer.
     pub(crate) fn of_row(space: u64, key: Key, value: &[u8]) -> Option<Self> {
         if Self::is_meant(value) { Self::decode(&address(space, key), value) } else { None }
     }
 
     pub(crate) fn decode(address: &Address, value: &[u8]) -> Option<Self> {
-        let mut fields = value.get(1..).filter(|_| Self::is_meant(value))?;
+        if !Self::is_meant(value) {
+            return None;
+        }
+        let mut fields = value.get(1..)?;
         let pointer = Self { segment: fields.get_u64(), offset: fields.get_u32(), length: fields.get_u32() };
-        (fields.get_u64() == pointer.checksum(address)).then_some(pointer)
+        if fields.get_u64() == pointer.checksum(address) { Some(pointer) } else { None }
     }
 
     fn encode(self, address: &Address) -> Bytes {
@@ -74,7 +80,7 @@ impl Pointer {
     }
 
     fn checksum(self, address: &Address) -> u64 {
-        let mut covered = [0; ADDRESS_BYTES + 8 + 4 + 4];
+        let mut covered = [0; ADDRESS_BYTES + POINTER_FIELDS_BYTES];
         let mut rest = covered.as_mut_slice();
         rest.put_slice(address);
         self.put_fields(&mut rest);
@@ -97,7 +103,7 @@ impl Pointer {
     }
 }
 
-/// Segment that takes values. It must be dropped after an error.
+/// Segment that is open for appending values. It must be dropped after an error.
 #[derive(Debug)]
 pub(crate) struct Appender {
     pub(crate) number: u64,
@@ -115,7 +121,7 @@ impl Appender {
         Ok(Self { number, end: BLOCK_BYTES as u64, file, path })
     }
 
-    /// Writes the first block. Without a stamp, it has zeros.
+    /// Writes the first block, which holds the stamp, or zeros if there is none.
     pub(crate) fn stamped(self, stamp: Option<Stamp>) -> Result<Self, StoreError> {
         let block = stamp.map_or_else(|| vec![0; BLOCK_BYTES], Stamp::encode);
         self.file.write(0, &block).map_err(|error| StoreError::file(&self.path, error))?;
@@ -130,7 +136,7 @@ impl Appender {
     /// Stores the values of rows durably as one batch, and replaces them with pointers. Each row comes with its space.
     pub(crate) fn append(&mut self, rows: &mut [(u64, &mut Row)]) -> Result<(), StoreError> {
         let pointers = self.write(rows).map_err(|error| {
-            // On a full disk, the space of half a batch is needed.
+            // Truncate the partial batch, because a full disk needs its space.
             let _ = self.file.set_len(self.end);
             StoreError::file(&self.path, error)
         })?;
@@ -169,7 +175,8 @@ impl Appender {
     /// Writes parts at the end of the file. The disk stores each piece while the next one is copied into the page
     /// cache.
     fn write_in_pieces(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        // The next piece continues the last block, which must not go to the disk twice.
+        // Writeback stops at a block boundary. The next piece continues the last block, which must not be written
+        // twice.
         let block_of = |offset: u64| offset - offset % BLOCK_BYTES as u64;
         let mut piece = Vec::new();
         let mut range = self.end..self.end;
@@ -187,12 +194,12 @@ impl Appender {
     }
 }
 
-/// Writer of a segment, as its first bytes show it.
+/// Kind of release that has written a segment, according to the segment's first bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SegmentMaker {
     Stamped(Stamp),
     EarlierRelease,
-    /// The file is empty, torn, damaged or unreadable. That concerns only its own messages.
+    /// The file is empty, torn, damaged or unreadable. This affects only the messages in that file.
     Unknown,
 }
 
@@ -225,7 +232,8 @@ impl<'a> Values<'a> {
         Self { disk, last: None }
     }
 
-    /// Returns a value. One that its file lacks is empty, and so fails to decrypt like any damaged value.
+    /// Returns a value. A value that is missing from its file is returned empty, and so fails to decrypt like any
+    /// damaged value.
     pub(crate) fn read(&mut self, pointer: Pointer) -> Result<Bytes, StoreError> {
         match self.try_read(pointer) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(Bytes::new()),
@@ -252,8 +260,8 @@ pub(crate) struct Entry {
     pub(crate) pointer: Pointer,
 }
 
-/// Returns the entries in about `bytes` from an offset on, and the offset of the next one. A damaged entry ends its
-/// segment.
+/// Returns the entries that begin within `bytes` of the offset `from`, and the offset of the next entry. That offset is
+/// `None` at the end of the segment, and at a damaged entry.
 pub(crate) fn entries(disk: &Disk, segment: u64, from: u64, bytes: u64) -> io::Result<(Vec<Entry>, Option<u64>)> {
     let file = File::open(disk.segment(segment))?;
     let file_bytes = file.metadata()?.len();
@@ -265,11 +273,12 @@ pub(crate) fn entries(disk: &Disk, segment: u64, from: u64, bytes: u64) -> io::R
 
     let mut entries = Vec::new();
     let mut offset = from;
-    // Each header that begins in the step must be whole.
+    // The extra bytes ensure that each header that begins in this step is read completely.
     let content = read(from, bytes + ENTRY_HEADER_BYTES as u64)?;
     while offset < from + bytes {
         let at = usize::try_from(offset - from).map_err(io::Error::other)?;
         let rest = content.get(at..).unwrap_or_default();
+        // A zero begins the stamp or the padding after a batch, so skip to the next block.
         if rest.first() == Some(&0) {
             offset = (offset + 1).next_multiple_of(BLOCK_BYTES as u64);
             continue;

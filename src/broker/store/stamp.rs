@@ -1,16 +1,16 @@
 //! Defines *stamps*: marks which show that the database, the write-ahead log and the files with large values
 //! (*segments*) belong together.
 //!
-//! A database from a backup would take the segments beside it for dead, and start the log again. So the database has a
-//! [`Lineage`], and the log and each segment have a block with a stamp:
+//! A database that was restored from a backup would treat the existing segments as dead, and restart the log. To detect
+//! this, the database has a [`Lineage`], and the log and each segment have a block with a stamp:
 //!
 //! ```text
 //! stamp   0 · "stamp-1" · store u64 · run u64 · count u64 · checksum u64 · zeros to the end of the block
 //! ```
 //!
-//! A stamp is written only after its checkpoint is on stable storage, so no crash leaves one that is ahead of the
-//! database. It needs no sync of its own, and a file without a sound stamp is accepted. Releases that know no stamps
-//! pass over these blocks.
+//! A stamp is written only after its checkpoint is on stable storage, so no crash leaves a stamp that is ahead of the
+//! database. A stamp needs no separate sync, and a file without a valid stamp is accepted. Releases that do not support
+//! stamps skip these blocks.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ use crate::edit;
 use crate::limits::BLOCK_BYTES;
 
 const MAGIC: &[u8] = b"\0stamp-1";
-/// Length of a stamp without its zeros.
-pub(crate) const STAMP_BYTES: usize = MAGIC.len() + 4 * 8;
+/// Length of a stamp without its padding: the magic, three fields and the checksum.
+pub(crate) const STAMP_BYTES: usize = MAGIC.len() + 4 * size_of::<u64>();
 
 /// Fields of the [`Lineage`], and their checksum.
 const LINEAGE: TableDefinition<(), (u64, u64, u64, u64, u64)> = TableDefinition::new("lineage");
@@ -32,7 +32,8 @@ const LINEAGE: TableDefinition<(), (u64, u64, u64, u64, u64)> = TableDefinition:
 pub(crate) struct Stamp {
     /// Random id of the store.
     store: u64,
-    /// Random id of the opening. It tells apart two copies of a store that have both gone on.
+    /// Random id of the opening. It distinguishes two copies of a store that have both been used since they were
+    /// copied.
     run: u64,
     /// Number of checkpoints so far.
     count: u64,
@@ -54,7 +55,7 @@ impl Stamp {
         let (covered, checksum) = block.get(..STAMP_BYTES)?.split_last_chunk()?;
         let mut fields = covered.strip_prefix(MAGIC)?;
         let stamp = Self { store: fields.get_u64(), run: fields.get_u64(), count: fields.get_u64() };
-        (edit::checksum(covered) == u64::from_be_bytes(*checksum)).then_some(stamp)
+        if edit::checksum(covered) == u64::from_be_bytes(*checksum) { Some(stamp) } else { None }
     }
 }
 
@@ -69,7 +70,7 @@ pub(crate) struct Lineage {
     log_count: u64,
 }
 
-/// Lineage as a database has it.
+/// Result of reading the lineage from a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Recorded {
     /// No release with stamps has made a checkpoint.
@@ -85,7 +86,7 @@ pub(crate) enum Mismatch {
     /// The file is newer than the database.
     Newer,
     Older,
-    /// The file is from a copy of the store that has gone on by itself.
+    /// The file is from a copy of the store that has diverged.
     Forked,
 }
 
@@ -149,8 +150,8 @@ impl Recorded {
 pub(crate) struct Stamper {
     lineage: Lineage,
     run: u64,
-    /// Stamp of the last checkpoint. `None` before the first one, because the disk may lack the state that the kernel
-    /// shows.
+    /// Stamp of the last checkpoint. `None` before the first checkpoint of this run, because until then the state that
+    /// the kernel shows may not be on the disk.
     last: Option<Stamp>,
     /// Segments that have grown since the memtable was frozen.
     grown_segments: BTreeSet<u64>,
@@ -182,8 +183,8 @@ impl Stamper {
         self.grown_segments.insert(number);
     }
 
-    /// Returns the segments that need the stamp of the checkpoint that begins. Without it, the database from before
-    /// this checkpoint would take their new entries for dead.
+    /// Returns the segments that need the stamp of the checkpoint that is starting. Without that stamp, a database from
+    /// before this checkpoint would treat their new entries as dead.
     pub(crate) fn take_grown(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut self.grown_segments)
     }

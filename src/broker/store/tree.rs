@@ -1,8 +1,9 @@
-//! Traverses the B-tree pages of redb's file as of one checkpoint, without redb and its cache, so that reads can pass
+//! Traverses the B-tree pages of redb's file as of one checkpoint, without redb and its cache, so that reads can skip
 //! damaged pages.
 //!
-//! redb can only fail at a damaged page. A walk passes it, and learns from its parent exactly which addresses it has
-//! held. Reads, the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies) build on that.
+//! redb itself can only fail at a damaged page. A *walk* skips the page, and learns from the page's parent exactly
+//! which addresses it held. Reads, the [quarantine](crate::quarantine) and the [copies of pages](crate::page_copies)
+//! rely on this.
 
 use std::io::{self, ErrorKind};
 use std::ops::Range;
@@ -26,7 +27,7 @@ pub(crate) struct Tree {
     header: Header,
 }
 
-/// Page with the addresses for which a search ends in it or below it.
+/// Page of the tree, with the range of addresses that it and its descendants cover.
 #[derive(Clone, Debug)]
 struct Node {
     link: PageRef,
@@ -42,12 +43,12 @@ pub(crate) struct Leaf {
 }
 
 impl Tree {
-    /// Returns the tree of the last checkpoint. No other one may run meanwhile.
+    /// Returns the tree of the last checkpoint. No checkpoint may run meanwhile.
     pub(crate) fn last(file: &Verified) -> Result<Self, BackendError> {
         Ok(Self { file: file.clone(), header: read_header(file)? })
     }
 
-    /// Returns the leaves that can have rows of a range, in order or against it.
+    /// Returns the leaves that may hold rows of a range, in ascending order, or in descending order if `is_backward`.
     pub(crate) fn leaves(
         &self,
         wanted: Range<Address>,
@@ -76,13 +77,13 @@ impl Tree {
         })
     }
 
-    /// Returns true if no page of rows is lost. It reads them all.
+    /// Reads all pages of rows, and returns true if none is damaged.
     pub(crate) fn is_whole(&self) -> Result<bool, BackendError> {
         self.leaves(address::ALL, false).try_fold(true, |is_whole, leaf| Ok(is_whole && !leaf?.is_lost()))
     }
 
-    /// Brings the copies of the header and of the shared pages up to date, and restores each page that it finds
-    /// damaged. `is_thorough` reads them all.
+    /// Updates the copies of the header and of the shared pages, and restores each page that is found damaged. If
+    /// `is_thorough`, all shared pages are read, including those whose copy is up to date.
     pub(crate) fn copy_shared_pages(&self, is_thorough: bool) -> Result<(), BackendError> {
         let mut update = self.file.copies().update(is_thorough)?;
         update.add(0, &self.header.0, Content { checksum: 0, has_links: true })?;
@@ -146,8 +147,8 @@ impl Node {
             && wanted.start < self.addresses.end
     }
 
-    /// Returns false if the page can have only rows of one kind and stream, and if a home opens their tenant without
-    /// them.
+    /// Returns true if the page may hold rows of several kinds or streams, or catalog rows, which a home needs to open
+    /// the tenant.
     fn is_shared(&self) -> bool {
         address::sole_kind(&self.addresses).is_none_or(Kind::is_catalog)
     }
@@ -170,7 +171,7 @@ impl Leaf {
 
 pub(crate) const ROWS: TableDefinition<&Address, &[u8]> = TableDefinition::new("rows");
 
-/// Returns the spaces that have rows on sound pages.
+/// Returns the spaces that have rows on undamaged pages.
 pub(crate) fn spaces(tree: &Tree) -> Result<Vec<u64>, redb::Error> {
     let mut spaces = Vec::new();
     let mut next = Some(1);

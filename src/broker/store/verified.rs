@@ -1,16 +1,17 @@
-//! Verifies the checksum of each page that redb, the embedded database, reads from its file. redb itself compares no
-//! checksum then.
+//! Verifies the checksum of each page that redb, the embedded database, reads from its file. redb itself does not
+//! verify checksums on reads.
 //!
-//! Encryption reveals a damaged value, but not an older one. A lost write leaves a well-formed page whose values
+//! Encryption reveals a damaged value, but not an outdated one. A lost write leaves a well-formed page whose values
 //! decrypt. Only the checksum in its parent shows that it is not the page that was written.
 //!
-//! redb reaches each page through its parent, so this module notes the checksums of the children of each page that it
-//! lets through. For a page that redb writes, it notes the checksum of the written bytes instead, because the parent
-//! need not be complete yet.
+//! redb reaches each page through its parent, so this module records the checksums of the children of each page that it
+//! returns. For a page that redb writes, it records the checksum of the written bytes instead, because the parent may
+//! not be complete yet.
 //!
-//! redb does not get a damaged page, so no checkpoint can give one a new checksum. It gets the page's
-//! [copy](crate::page_copies), or the read unwinds. An error would make redb refuse all further work. The exception is
-//! a leaf of the table `heads` without a copy: each of its records has a checksum in another table.
+//! A damaged page is never returned to redb, so no checkpoint can give it a new checksum. redb gets the page's
+//! [copy](crate::page_copies) instead. Without a copy, the read unwinds, because an error would make redb refuse all
+//! further work. The exception is a leaf of the table `heads`, which is returned even if it is damaged: each of its
+//! records has a checksum in another table.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +27,7 @@ use crate::disk::Backend;
 use crate::page::{Header, PAGE_BYTES, Page, PageRef, Shape, Table};
 use crate::page_copies::PageCopies;
 
-/// Number of pages whose checksums take memory together.
+/// Number of pages whose checksums share one allocation.
 const CHUNK_PAGES: u64 = 1024;
 
 /// File of an open database.
@@ -61,7 +62,7 @@ const UNKNOWN: u8 = 0;
 const WRITTEN: u8 = 1;
 const FIRST_SHAPE: u8 = 2;
 
-/// Origin of a sound page.
+/// Source from which a valid page was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PageSource {
     Database,
@@ -79,8 +80,8 @@ impl Verified {
         Ok(Self(Arc::new(Shared { file, copies, header, checksums: checksums.into(), is_closed: false.into() })))
     }
 
-    /// Returns false if the last commit had one phase. Its pages are then not verified, because redb may go back to the
-    /// commit before.
+    /// Returns false if the last commit had only one phase. Its pages are then not verified, because redb may roll back
+    /// to the previous commit.
     pub(crate) fn knows_roots(&self) -> bool {
         self.0.header.is_some()
     }
@@ -93,14 +94,14 @@ impl Verified {
     pub(crate) fn load(&self, link: PageRef, offset: u64, out: &mut [u8]) -> Result<Option<PageSource>, BackendError> {
         let is_sound = |bytes: &[u8]| Page { bytes, shape: link.shape }.checksum() == Some(link.checksum);
         let origin = self.read_sound(offset, out, is_sound)?;
-        // After the next opening, the page's place may have another one.
+        // After the database is reopened, another page may occupy this offset, so a mismatch does not prove damage.
         if origin != Some(PageSource::Database) && self.0.is_closed.load(Ordering::SeqCst) {
             return Err(io::Error::other("the database was closed during a read").into());
         }
         Ok(origin)
     }
 
-    /// Puts the copy of a page in its place.
+    /// Overwrites a damaged page with its copy.
     pub(crate) fn restore(&self, offset: u64, page: &[u8]) -> Result<(), BackendError> {
         self.0.file.write(offset, page)?;
         self.0.file.sync_data()
@@ -116,7 +117,7 @@ impl Verified {
         if read.is_ok() && is_sound(out) {
             return Ok(Some(PageSource::Database));
         }
-        // A copy also stands in for a sector that the disk cannot read.
+        // A copy also replaces a sector that the disk cannot read.
         if let Some(copy) = self.0.copies.find(offset).filter(|copy| copy.len() == out.len() && is_sound(copy)) {
             out.copy_from_slice(&copy);
             self.0.copies.note_repair(offset);
@@ -142,7 +143,9 @@ impl StorageBackend for Verified {
         let is_found = self.read_sound(offset, out, is_sound)?.is_some();
         let page = shape.map(|shape| Page { bytes: out, shape });
         if is_found {
-            if let Some((header, page)) = self.0.header.as_ref().zip(page) {
+            if let Some(header) = &self.0.header
+                && let Some(page) = page
+            {
                 self.0.checksums.lock().learn(header, page.links());
             }
             return Ok(());
@@ -198,7 +201,7 @@ impl Checksums {
                 self.shapes.push(link.shape);
                 self.shapes.len() - 1
             });
-            // A database has about twenty tables.
+            // A database has about twenty tables, so the position fits into a byte.
             let form = u8::try_from(position + usize::from(FIRST_SHAPE)).unwrap_or(UNKNOWN);
             if let Some(extent) = header.extent(link) {
                 self.set(extent.start, Expected { checksum: shortened(link.checksum), form });

@@ -4,19 +4,20 @@
 //! The table `format` of `streams.redb` holds the version. A database without this table has version 1.
 //!
 //! Version 2 adds checksums of heads and a list of garbage, see [`crate::heads`]. Version 3 adds the log and the
-//! segments. Opening upgrades a database in one commit, which changes no row. The release that wrote version 1 reads no
-//! version, so each upgrade renames a table that it needs.
+//! segments. Opening upgrades a database in one commit, which changes no row. The release that wrote version 1 does not
+//! check the version, so each upgrade renames a table that this release needs, which makes it fail.
 //!
 //! Version 4 adds only the rows of sources and mirrors. A database gets it with the first such row, so that a store
 //! without them still opens in earlier releases.
 //!
-//! Versions 5 and 6 are 3 and 4 with a log of two generations, of which an earlier release would replay only one. A
-//! database has them only while it is in use: its last checkpoint before a stop sets the version back.
+//! Versions 5 and 6 are versions 3 and 4 with a log of two generations, of which an earlier release would replay only
+//! one. A database has these versions only while it is *in use*: its last checkpoint before a stop resets the version.
 //!
-//! Versions 7 and 8 take their place. Their log can also have [heads](crate::recent_heads), and the first rows of a new
-//! kind.
+//! Versions 7 and 8 replace versions 5 and 6. Their log can also contain [heads](crate::recent_heads), and the first
+//! rows of a new kind.
 //!
-//! Version 9 adds the rows of MQTT sessions to version 4, with the first such row. Version 10 is 9 in use.
+//! Version 9 is version 4 plus the rows of MQTT sessions, and is set with the first such row. Version 10 is version 9
+//! while the database is in use.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -57,11 +58,11 @@ const WITH_SESSIONS: u64 = 9;
 /// [`WITH_SESSIONS`] for a database in use.
 const IN_USE_WITH_SESSIONS: u64 = 10;
 
-/// Properties that the version of an upgraded database tells.
+/// Properties that the version of an upgraded database encodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) kinds: Kinds,
-    /// True if the log may take the records of this release.
+    /// True if the log may contain records in the format of this release.
     pub(crate) is_in_use: bool,
 }
 
@@ -87,7 +88,7 @@ impl Layout {
     }
 }
 
-/// Makes a new database an empty one of version 1.
+/// Creates the empty tables of version 1 in a new database.
 pub(crate) fn create_first(database: &Database) -> Result<(), redb::Error> {
     let transaction = database.begin_write()?;
     // Readers cannot create tables, so all must exist from the start.

@@ -1,4 +1,4 @@
-//! Commands for the first hour.
+//! Commands that a new user needs first: to create or join a fabric, start and stop a broker, and exchange messages.
 
 pub(crate) mod demo;
 pub(crate) mod init;

@@ -1,4 +1,4 @@
-//! Commands for whoever is on call.
+//! Commands for on-call operators, who diagnose and measure a running fabric.
 
 #[cfg(feature = "bench")]
 pub(crate) mod bench;

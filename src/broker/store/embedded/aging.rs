@@ -1,8 +1,8 @@
 //! Decides when a memtable that is not full gets a checkpoint.
 //!
-//! The log already keeps its commits safe, so an early checkpoint only gives the space of deleted rows back. It also
-//! writes far more than a commit, which wears the flash of a quiet site. So the memtable may grow old unless its
-//! checkpoint would free much.
+//! The memtable's commits are already durable in the log, so an early checkpoint only reclaims the space of deleted
+//! rows. A checkpoint also writes far more than a commit, which wears the flash memory of a quiet site. So a memtable
+//! may grow old unless its checkpoint would free much space.
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ impl Embedded {
     /// Freezes the memtable if it is too old at this time.
     pub(crate) fn freeze_if_old(&self, now: Instant) {
         let is_older = |time: Instant, ms| now.saturating_duration_since(time) >= Duration::from_millis(ms);
+        // `review` returns `None` if no review is due, and otherwise whether the checkpoint is overdue.
         let review = |files: &mut Files| {
             let logged = &mut files.logged;
             let since = logged.since?;
@@ -25,7 +26,7 @@ impl Embedded {
             Some(is_older(since, QUIET_MEMTABLE_MS_MAX) || logged.segment_bytes > 0)
         };
         let Ok(Some(is_overdue)) = self.with_files(review) else { return };
-        // The checkpoint deals with rows that cannot be read.
+        // After a read error, a checkpoint runs too, because it handles unreadable rows.
         if is_overdue || self.frees_much().unwrap_or(true) {
             self.hasten_checkpoint();
         }

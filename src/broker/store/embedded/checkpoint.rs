@@ -1,11 +1,11 @@
 //! Runs the checkpoints of the embedded store. Each is one redb transaction that stores the frozen memtable, and so
 //! frees its part of the write-ahead log.
 //!
-//! A checkpoint holds the lock of the other files only for work in memory, so commits continue meanwhile.
+//! A checkpoint holds the `files` lock only for work in memory, so commits continue meanwhile.
 //!
-//! **After a failed sync**, the kernel may show pages that never reach the disk. Opening the same file again is safe
-//! all the same, because every transaction has two phases. If the first sync fails, the header does not refer to the
-//! lost pages. If the second one fails, only the header is in doubt, and opening writes and syncs it again. See also
+//! **After a failed sync**, the kernel may show pages that never reach the disk. Reopening the same file is still safe,
+//! because every transaction has two phases. If the first sync fails, the header does not refer to the lost pages. If
+//! the second sync fails, only the header is in doubt, and opening writes and syncs it again. See also
 //! [`crate::ordered`].
 
 use std::collections::BTreeSet;
@@ -28,13 +28,14 @@ use crate::quarantine::{Zones, lost_near};
 use crate::version::{FORMAT, Layout};
 use crate::{StoreError, keys, recent_heads, segment};
 
-/// State of the checkpoint that runs beside the commits.
+/// State of the checkpoint that runs concurrently with the commits.
 #[derive(Debug)]
 pub(super) enum Checkpoint {
     Idle,
-    /// It has not begun, or is running.
+    /// The checkpoint is waiting to start, or is running.
     Due(Frozen),
-    /// The store must be opened again. The next commit does that, so that it need not fail if a quarantine is enough.
+    /// The store must be reopened. The next commit does that, and can still succeed if a quarantine isolates the
+    /// damage.
     Failed(StoreError),
 }
 
@@ -80,7 +81,7 @@ impl Embedded {
         Frozen { memtable, id, grown: files.stamper.take_grown(), layout: files.layout }
     }
 
-    /// Runs the checkpoint that is due, if there is one. The next commit learns of a failure.
+    /// Runs the checkpoint that is due, if there is one. A failure is reported to the next commit.
     pub(crate) fn move_frozen(&self) {
         let database = self.database.lock();
         let due = self.with_files(|files| match &files.checkpoint {
@@ -119,7 +120,7 @@ impl Embedded {
         self.write_checkpoint(database, Frozen { layout, ..frozen }, changes)
     }
 
-    /// After an error, the files must not be used.
+    /// Stores the frozen memtable and `changes` in one transaction. After an error, the files must not be used.
     fn write_checkpoint(&self, database: &Database, mut frozen: Frozen, changes: &Changes) -> Result<(), StoreError> {
         if !changes.edits.is_empty() {
             Arc::make_mut(&mut frozen.memtable).apply(changes.edits.clone());
@@ -152,7 +153,7 @@ impl Embedded {
             Ok(transaction)
         })?;
 
-        // Until here, a failure has stored nothing. From here on, the disk may have the commit in spite of an error.
+        // A failure before this point has stored nothing. After it, the commit may be on disk despite an error.
         self.signals.has_two_phases.store(true, Ordering::Relaxed);
         let committed = self.attempt_write(|| Ok(transaction.commit()?));
         self.signals.has_two_phases.store(false, Ordering::Relaxed);
@@ -163,7 +164,7 @@ impl Embedded {
     /// Takes the changes of quarantined pages out of `edits`, and returns them.
     fn hold(&self, edits: &mut Edits) -> Result<Edits, StoreError> {
         let mut zones = Zones::default();
-        // Commits look at the quarantine, so the pages are read without its lock.
+        // Commits also lock the quarantine, so the pages are read without holding its lock.
         let plan = self.quarantine.lock().plan();
         if !plan.0.is_empty() {
             let tree = self.last_tree()?;
@@ -180,23 +181,23 @@ impl Embedded {
         edits: &Edits,
     ) -> Result<(WriteTransaction, SizeChange), StoreError> {
         let may_append = self.quarantine.lock().is_empty();
-        let mut culprit = None;
+        let mut failed_keys = None;
         let begun = self.attempt_write(|| {
             let mut transaction = database.begin_write()?;
             // Without this, a start after a crash reads the whole file. It also gives the commit two phases.
             transaction.set_quick_repair(true);
             write_heads(&transaction, heads)?;
-            let size_change = write_rows(&transaction, edits, may_append, self.courtesy(), &mut culprit)?;
+            let size_change = write_rows(&transaction, edits, may_append, self.courtesy(), &mut failed_keys)?;
             Ok((transaction, size_change))
         });
-        if let (Err(StoreError::Corrupted(_)), Some((space, keys))) = (&begun, culprit) {
+        if let (Err(StoreError::Corrupted(_)), Some((space, keys))) = (&begun, failed_keys) {
             self.quarantine_pages(space, keys)?;
         }
         begun
     }
 
-    /// Shows a stored checkpoint to readers and commits, stamps the log and the segments that have grown, and copies
-    /// its shared pages.
+    /// Makes a stored checkpoint visible to readers and commits, stamps the log and the segments that have grown, and
+    /// copies the checkpoint's shared pages.
     fn settle(&self, database: &Database, frozen: &Frozen, stored: Stored, counts: &Counts) -> Result<(), StoreError> {
         let tree = self.last_tree()?;
         let tables = Arc::new(self.attempt(|| Tables::open(database, tree))?);
@@ -215,6 +216,7 @@ impl Embedded {
 
         let mut view = self.view.lock();
         let old = (view.tables.replace(Arc::clone(&tables)), view.memtable.release(Memtable::of(stored.held)));
+        // The old tables and the old memtable are freed after the locks are released.
         drop((view, guard));
         drop(old);
         self.copy_shared_pages(&tables.tree, false);
@@ -235,7 +237,7 @@ impl Embedded {
     }
 }
 
-/// Copies the values of changes. A small one would otherwise keep the buffer of its whole commit in memory.
+/// Copies each value into a separate buffer. A small value would otherwise keep its whole commit's buffer in memory.
 fn detached(mut edits: Edits) -> Edits {
     for row in edits.iter_mut().flat_map(|(_, edit)| &mut edit.written) {
         row.value = Bytes::copy_from_slice(&row.value);

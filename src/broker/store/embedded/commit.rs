@@ -1,8 +1,8 @@
 //! Writes a commit to the embedded store: normally to the write-ahead log, and otherwise directly to the database as a
 //! checkpoint.
 //!
-//! A commit is a checkpoint itself only if it creates the store, if the disk is full, or if it finds no room even after
-//! the running checkpoint. All other commits then wait for it.
+//! A commit is itself a checkpoint only if it creates the store, if the disk is full, or if the log or the memtable
+//! lacks capacity even after the running checkpoint. All other commits then wait for that commit.
 
 use std::time::Instant;
 
@@ -18,8 +18,8 @@ use crate::limits::LOGGED_MEMTABLES_MAX;
 use crate::recent_heads::{self, head_row, mark_row};
 
 impl Embedded {
-    /// Stores heads and changes of spaces durably, all or none. If a head replaces a sound one with another space, that
-    /// space becomes garbage.
+    /// Stores heads and changes of spaces durably and atomically. If a head replaces an undamaged head that has another
+    /// space, the old space becomes garbage.
     pub(crate) fn write(&self, heads: &[(TenantId, TenantHead)], mut edits: Edits) -> Result<(), StoreError> {
         let mut written = Vec::new();
         // Keys that a head has replaced should leave the database soon.
@@ -29,7 +29,9 @@ impl Embedded {
                 && old.has_rows()
             {
                 is_urgent = true;
-                written.extend((old.space != head.space).then(|| mark_row(old.space, true)));
+                if old.space != head.space {
+                    written.push(mark_row(old.space, true));
+                }
             }
             written.extend([mark_row(head.space, false), head_row(tenant, head)]);
         }
@@ -79,11 +81,12 @@ impl Embedded {
         });
     }
 
+    /// Commits `changes`. If an attempt fails and has quarantined new pages, reopens the store and retries.
     pub(super) fn commit(&self, mut changes: Changes) -> Result<(), StoreError> {
         self.health()?;
         loop {
             let Err(error) = self.try_commit(&mut changes) else { return Ok(()) };
-            // An I/O error of the database has left its own reason already.
+            // After an I/O error of the database, `failure` is already set and is kept.
             self.failure.lock().get_or_insert_with(|| StoreError::EarlierFailure(Box::new(error.clone())));
             let has_quarantined = self.quarantine.lock().take_news();
             if !has_quarantined || self.open().is_err() {
@@ -96,10 +99,10 @@ impl Embedded {
     fn try_commit(&self, changes: &mut Changes) -> Result<(), StoreError> {
         if self.files.lock().is_none() {
             self.create()?;
-            // No other commit waits, and the first head shows which master key the store has.
+            // No other commit is waiting, and the first head in the database identifies the store's master key.
             changes.is_checkpoint = true;
         }
-        // No compaction can meet these values before their pointers, because it needs the writer's lock.
+        // A compaction needs the writer's lock, so it cannot see these values before their pointers are committed.
         self.separate(&mut changes.edits)?;
         if !self.log(changes)? {
             self.commit_after_checkpoint(changes)?;
@@ -114,14 +117,14 @@ impl Embedded {
         // All commits now wait for the running checkpoint.
         self.courtesy().limit(0);
         let database = self.database.lock();
-        // The checkpoint that has just ended may have made room.
+        // The checkpoint that has just finished may have freed capacity in the log.
         if self.log(changes)? {
             return Ok(());
         }
         self.checkpoint_now(database.as_ref().ok_or(StoreError::NotOpen)?, changes)
     }
 
-    /// Writes a commit to the log and the memtable. Returns false if they cannot take it.
+    /// Writes a commit to the log and the memtable. Returns false if the commit must wait for a checkpoint, or be one.
     fn log(&self, changes: &mut Changes) -> Result<bool, StoreError> {
         let mut files = self.files.lock();
         let files = files.as_mut().ok_or(StoreError::NotOpen)?;
@@ -132,7 +135,7 @@ impl Embedded {
             return Ok(false);
         }
         if let Err(error) = files.log.append(&changes.edits) {
-            // No further generation may begin, because nobody knows how many records this one has.
+            // No further generation of the log may begin, because the number of records in the current one is unknown.
             files.checkpoint = Checkpoint::Failed(error.clone());
             return Err(error.unknown_outcome());
         }

@@ -1,12 +1,12 @@
 //! Reclaims the disk space of deleted messages in *segments*, the files with large values. Empty segments are deleted,
 //! and sparse ones are emptied first. This needs no encryption key.
 //!
-//! A compaction copies the live entries of one segment to a segment of survivors, and commits their new pointers. It
-//! never deletes anything itself: only a count of 0 in the [ledger](crate::ledger) does. So a segment with damage
-//! stays.
+//! A compaction copies the live entries of one segment to a *survivor* segment, and commits their new pointers. The
+//! compaction itself deletes nothing: a segment is deleted only when its count in the [ledger](crate::ledger) is 0. A
+//! segment with damaged entries is therefore kept.
 //!
-//! Reading, copying and deleting take place beside the commits. A step is the store's writer only to plan and to commit
-//! pointers.
+//! Reading, copying and deleting run concurrently with the commits. A compaction step acts as the store's writer only
+//! to plan and to commit pointers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ struct Pass {
 }
 
 impl Embedded {
-    /// Does one step. Returns true if more can follow at once. The caller is the store's writer while it has a guard of
-    /// `writer`.
+    /// Runs one step of deletion and compaction. Returns true if another step can follow at once. `writer` acquires the
+    /// lock of the store's writer, and returns its guard.
     pub(crate) fn reclaim<G>(&self, writer: impl Fn() -> Result<G, StoreError>) -> Result<bool, StoreError> {
         let compactor = &mut *self.compactor.lock();
         let guard = writer()?;
@@ -61,8 +61,9 @@ impl Embedded {
         Ok(true)
     }
 
+    /// Collects the empty segments in `compactor.unreferenced`, for deletion after their last reader has finished.
     fn retire_segments(&self, compactor: &mut Compactor, files: &mut Files) {
-        // One group at a time, so that no reader is older than the group's counter of readers.
+        // Only one group is retired at a time, so that no reader is older than the group's reference count.
         if compactor.unreferenced.is_some() {
             return;
         }
@@ -82,6 +83,7 @@ impl Embedded {
         compactor.unreferenced = Some(Unreferenced { numbers, readers: std::mem::take(&mut self.view.lock().readers) });
     }
 
+    /// Chooses the next segment to compact, unless a pass is still in progress.
     fn choose(&self, compactor: &mut Compactor, files: &mut Files) {
         compactor.pass.take_if(|pass| files.ledger.segment(pass.segment).is_none_or(|segment| segment.used() == 0));
         if compactor.pass.is_some() {
@@ -89,9 +91,9 @@ impl Embedded {
         }
         let is_full = self.is_full();
         // A compaction that cannot finish would only take the last free space.
-        let room = disk::available_bytes(&self.path).saturating_sub(self.limits.compaction_step_bytes);
+        let free_bytes = disk::available_bytes(&self.path).saturating_sub(self.limits.compaction_step_bytes);
         let may_take = |number: u64, segment: Segment| {
-            (1..=room).contains(&segment.used())
+            (1..=free_bytes).contains(&segment.used())
                 && !files.is_pinned(number)
                 && !compactor.passed.contains(&number)
                 && (is_full || !is_open(compactor, files, number))
@@ -102,7 +104,7 @@ impl Embedded {
         }
     }
 
-    /// Deletes the unreferenced segments if their last reader has ended. Returns true if it did.
+    /// Deletes the unreferenced segments if their last reader has finished. Returns true if it deleted them.
     fn delete<G>(
         &self,
         compactor: &mut Compactor,
@@ -113,7 +115,7 @@ impl Embedded {
         else {
             return Ok(false);
         };
-        // The files go before their counts, because a file without a count is kept for ever.
+        // The files are deleted before their counts, because a file without a count would be kept for ever.
         if let Err(error) = self.disk.remove_segments(&unreferenced.numbers) {
             let error = StoreError::file(&self.disk.values(), error);
             tracing::warn!("empty segments cannot be deleted: {}", error.report());
@@ -127,7 +129,7 @@ impl Embedded {
         Ok(true)
     }
 
-    /// Moves the next live entries of a segment. After an error, a later pass begins again.
+    /// Moves the next live entries of a segment. After an error, a later pass restarts at the segment's beginning.
     fn step<G>(
         &self,
         compactor: &mut Compactor,
@@ -180,15 +182,15 @@ impl Embedded {
         Ok((live, Some(offset)))
     }
 
-    /// Returns true if the row of an entry points to it, and is on no damaged page.
+    /// Returns true if the entry's row still points to the entry, and is not on a damaged page.
     fn may_move(&self, snapshot: &Snapshot<'_>, Entry { space, row, pointer }: &Entry) -> bool {
         let stored = snapshot.stored_value(*space, row.key).ok().flatten();
         stored.and_then(|value| Pointer::of_row(*space, row.key, &value)) == Some(*pointer)
             && !self.quarantine.lock().contains(*space, row.key)
     }
 
-    /// Appends entries to the survivors, and gives their rows the new pointers. Returns the number and length of that
-    /// segment.
+    /// Appends entries to the survivor segment, and updates the pointers in their rows. Returns the number and length
+    /// of that segment, or `None` if there are no entries.
     fn copy<G>(
         &self,
         compactor: &mut Compactor,
@@ -201,7 +203,7 @@ impl Embedded {
         let mut survivors = match compactor.survivors.take() {
             Some(survivors) => survivors,
             None => {
-                // The file is created under the writer's lock, so that no opening can give its number away.
+                // The file is created under the writer's lock, so that a reopening cannot reuse its number.
                 let guard = writer()?;
                 let (number, stamp) = self.with_files(|files| (files.ledger.begin(), files.stamper.last()))?;
                 let empty = Appender::create(&self.disk, number)?;
@@ -211,7 +213,9 @@ impl Embedded {
         };
         survivors.append(&mut Vec::from_iter(entries.iter_mut().map(|entry| (entry.space, &mut entry.row))))?;
         let grown = (survivors.number, survivors.end);
-        compactor.survivors = (survivors.end < self.fitted_limits().segment_bytes).then_some(survivors);
+        if survivors.end < self.fitted_limits().segment_bytes {
+            compactor.survivors = Some(survivors);
+        }
         Ok(Some(grown))
     }
 }

@@ -1,7 +1,8 @@
 //! Creates, upgrades and opens the files of the embedded store, and recovers them after a crash.
 //!
-//! Opening replays the log, and makes a checkpoint before anybody can read. So a record that the kernel shows after a
-//! kill or a failed sync is either on stable storage afterwards, or was never seen.
+//! Opening replays the log, and makes a checkpoint before any read is possible. After a kill or a failed sync, the
+//! kernel may show a record that is not on stable storage. The checkpoint makes such a record durable before a reader
+//! can see it.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,6 +37,7 @@ impl Embedded {
     /// Closes the store, and opens its files if there are any.
     pub(crate) fn open(&self) -> Result<(), StoreError> {
         self.failure.lock().get_or_insert(StoreError::NotOpen);
+        // An attempt that has quarantined new pages is retried, because the next one may succeed without them.
         let opened = loop {
             let opened = self.try_open();
             let has_quarantined = self.quarantine.lock().take_news();
@@ -75,7 +77,8 @@ impl Embedded {
         })
     }
 
-    /// Creates an empty database of the first version, and upgrades it. So there is never a log without its database.
+    /// Creates an empty database of the first version, and upgrades it. This order ensures that a log never exists
+    /// without its database.
     pub(super) fn create(&self) -> Result<(), StoreError> {
         let note = self.path.with_file_name(NO_STORE_FILE);
         match std::fs::remove_file(&note).and_then(|()| disk::sync_name(&note)) {
@@ -94,8 +97,8 @@ impl Embedded {
     }
 
     fn open_files(&self, slot: &mut Option<Database>) -> Result<(), StoreError> {
-        // Opening for writing changes the file, so a newer one is refused before. After a crash, redb must repair it
-        // first.
+        // Opening for writing changes the file, so a newer version is refused first. After a crash, the version can be
+        // read only once redb has repaired the file.
         let closed_version = version::of_file(&self.path, &self.copies);
         if let Some(version) = closed_version {
             version::check(&self.path, version)?;
@@ -133,7 +136,10 @@ impl Embedded {
         let (log, replayed) = Log::open(&self.disk, self.limits.log_bytes, stored.ids)?;
         let changes = [stored.held, replayed].concat();
         let strays = found.strays(stored.next_segment, &changes);
-        if let Some(stray) = strays.first().filter(|_| was_closed && recorded == Recorded::Absent) {
+        if was_closed
+            && recorded == Recorded::Absent
+            && let Some(stray) = strays.first()
+        {
             return Err(self.stray_segment(*stray, Mismatch::Newer));
         }
 
@@ -165,6 +171,7 @@ impl Embedded {
         Ok(())
     }
 
+    /// Makes the replayed changes durable, and compacts the database if it has much free space.
     fn recover(&self, database: &mut Database) -> Result<(), StoreError> {
         let nothing = &Changes::default();
         self.checkpoint_now(database, nothing)?;
@@ -186,7 +193,7 @@ impl Embedded {
     }
 
     fn compact(&self, database: &mut Database) -> Result<(), StoreError> {
-        // A compaction would fail at a damaged page, and leave a file that redb verifies whole and refuses.
+        // A compaction would fail at a damaged page. redb would then verify the whole file, and refuse it.
         let tree = self.last_tree()?;
         if !self.attempt(|| Ok(tree.is_whole()?))? {
             return Ok(());
@@ -202,7 +209,7 @@ impl Embedded {
     /// Creates the other files, and then changes the version. Until that commit, the older release can still use the
     /// database.
     fn upgrade(&self, database: &Database, pages: &Verified, from: u64) -> Result<(), StoreError> {
-        // The upgraded database would take existing segments for dead, and delete them.
+        // The upgraded database would treat existing segments as dead, and delete them.
         if self.has_segments()? {
             let path = self.path.display();
             return Err(StoreError::Corrupted(format!(
@@ -233,7 +240,7 @@ impl Embedded {
         Ok(segment::list(&self.disk)?.is_some_and(|lengths| !lengths.is_empty()))
     }
 
-    /// Opens the existing file, and lets redb rebuild its own tables if they are damaged.
+    /// Opens the existing file, and lets redb rebuild its internal tables if they are damaged.
     fn attach_stored(&self) -> Result<(Database, Verified), StoreError> {
         let open = || disk::options().open(&self.path);
         let locked = || Backend::new(self.disk.wrap(open()?, &self.path));
@@ -258,12 +265,12 @@ impl Embedded {
             if pages.knows_roots() {
                 return Ok((database, pages));
             }
-            // redb has chosen the commit to go on from. Closing stores it in two phases.
+            // redb has chosen the commit to recover from. Closing stores that commit in two phases.
             database.close()?;
             self.attach(open()?)
         });
         match (&attached, damaged_header) {
-            // Rows are damaged, too. The file stays as it was found.
+            // Rows are damaged too, so the original header is restored.
             (Err(_), Some(header)) => self.attempt(|| Ok(bookkeeping::write_header(&locked()?, &header)?))?,
             (Ok(_), Some(_)) => self.copies.note_rebuild(),
             (_, None) => {}

@@ -1,5 +1,5 @@
-//! Notices files that are deleted or replaced while the store is open. Writes to such a file still succeed, so nothing
-//! else would show the loss before the next start.
+//! Detects files that are deleted or replaced while the store is open. Writes to a deleted file still succeed, so
+//! nothing else would reveal the loss before the next start.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -15,12 +15,13 @@ pub(super) struct Presence {
     opened: Vec<(PathBuf, u64)>,
     /// Modification time of the directory of segments at the last search.
     searched: Option<SystemTime>,
-    /// A segment that was in use and missing then.
+    /// A segment that was in use but missing at the last search.
     missing_segment: Option<u64>,
 }
 
 impl Embedded {
-    /// Returns the names of the files that were deleted or replaced since the store was opened. It waits for no commit.
+    /// Returns the names of the files that were deleted or replaced since the store was opened. Never waits for a
+    /// commit.
     pub(crate) fn lost_files(&self) -> Vec<String> {
         let Presence { opened, missing_segment, .. } = self.presence.lock().clone();
         let lost = opened.iter().filter(|(path, inode)| is_lost(path, *inode));
@@ -46,7 +47,7 @@ impl Embedded {
         if modified == searched && missing_segment.is_none() {
             return;
         }
-        // These have a warning of their own.
+        // Incomplete segments are skipped, because they have a separate warning.
         let known = self.incomplete_segments();
         let mut candidates = self.used_segments().into_iter().filter(|number| !known.contains(number));
         // The store itself may have emptied and deleted a segment meanwhile.
@@ -66,7 +67,10 @@ impl Embedded {
 }
 
 fn is_lost(path: &Path, inode: u64) -> bool {
-    path.metadata().map_or_else(|error| error.kind() == ErrorKind::NotFound, |metadata| metadata.ino() != inode)
+    match path.metadata() {
+        Ok(metadata) => metadata.ino() != inode,
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
 }
 
 fn is_missing(path: &Path) -> bool {

@@ -1,6 +1,6 @@
-//! Locks with a rank. A thread takes them only in ascending order, so no two threads wait for each other in a circle.
+//! Mutexes with a rank. A thread must lock them in ascending order of rank, which prevents deadlocks.
 //!
-//! Debug builds panic at a wrong order, even if no other thread is in the way. Release builds check nothing.
+//! Debug builds panic if the order is violated, even without contention. Release builds do not check the order.
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};

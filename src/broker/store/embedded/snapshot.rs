@@ -1,9 +1,9 @@
 //! Reads a consistent snapshot of the embedded store. A read merges the changes in memory (the *memtable*) with redb's
 //! tables, and follows pointers into the files with large values (*segments*). This module sees only encrypted values.
 //!
-//! If redb meets a damaged page, the read is repeated by a [walk](crate::tree). That read ends before the first key
-//! that the page may have held and that the memtable does not replace. So a damaged page fails no read that does not
-//! need it.
+//! If redb finds a damaged page, the read is retried as a [walk](crate::tree) of the tree. The walk stops before the
+//! first key that the page may have held and that the memtable does not replace. A damaged page therefore fails only
+//! the reads that need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(crate) struct View {
     /// `None` if the store has no files yet.
     pub(crate) tables: Option<Arc<Tables>>,
     pub(crate) memtable: Memtables,
-    /// Counter of the copies of this view. It keeps the segments to which they point.
+    /// Reference count of the clones of this view. Segments to which a clone may point are not deleted.
     pub(crate) readers: Arc<()>,
 }
 
@@ -65,7 +65,7 @@ impl Snapshot<'_> {
         }
     }
 
-    /// Returns true if a sound head is wanted.
+    /// Returns true if any undamaged head satisfies `is_wanted`.
     pub(crate) fn any_head(&self, is_wanted: impl Fn(&TenantHead) -> bool) -> Result<bool, StoreError> {
         let recent: BTreeMap<_, _> = self.recent_heads().all().collect();
         let is_stored = |name: &str, head: &TenantHead| !recent.contains_key(name) && is_wanted(head);
@@ -110,7 +110,7 @@ impl Snapshot<'_> {
         let mut read = self.merge(space, ranges, bytes_max, &size)?;
         let mut values = Values::new(&self.store.disk);
         for row in &mut read.rows {
-            // A damaged pointer stays, and fails to decrypt.
+            // A damaged pointer is left in place as the value, and later fails to decrypt.
             if let Some(pointer) = Pointer::of_row(space, row.key, &row.value) {
                 row.value = values.read(pointer)?;
             }
@@ -142,19 +142,26 @@ impl Snapshot<'_> {
         let by_walk = || self.look(|tables| reader().read(ranges, |range| Ok(walk(&tables.tree, space, range))));
         let by_search = || self.look(|tables| reader().read(ranges, |range| search(tables, space, range)));
         let is_forward = ranges.iter().all(|range| !range.is_backward);
-        let Merged { rows, lost } = match if self.skips_cache && is_forward { by_walk() } else { by_search() } {
+        let first_attempt = if self.skips_cache && is_forward { by_walk() } else { by_search() };
+        let Merged { rows, lost } = match first_attempt {
             Err(StoreError::Corrupted(_)) if is_forward => by_walk()?,
             merged => merged?,
         };
-        let is_first =
-            |lost: &KeyRange| rows.rows.is_empty() && ranges.first().is_some_and(|first| first.contains(&lost.start));
-        lost.filter(is_first).map_or(Ok(rows), |lost| Err(StoreError::Lost(lost)))
+        // A damaged page is an error only if the read begins with it. Otherwise the read stops before the page.
+        if let Some(lost) = lost
+            && rows.rows.is_empty()
+            && ranges.first().is_some_and(|first| first.contains(&lost.start))
+        {
+            return Err(StoreError::Lost(lost));
+        }
+        Ok(rows)
     }
 
     const fn recent_heads(&self) -> RecentHeads<'_> {
         RecentHeads(&self.view.memtable)
     }
 
+    /// Runs `work` on the tables. Returns the default value if the store has no files yet.
     pub(crate) fn look<T: Default>(
         &self,
         work: impl FnOnce(&Tables) -> Result<T, redb::Error>,
@@ -208,7 +215,7 @@ fn walk(tree: &Tree, space: u64, range: KeyRange) -> impl Iterator<Item = Result
 #[derive(Default)]
 struct Merged {
     rows: Rows,
-    /// First keys of the rest, if the read has ended at a damaged page.
+    /// The lost keys at the start of the unread rest, if the read has stopped at a damaged page.
     lost: Option<KeyRange>,
 }
 
@@ -267,7 +274,7 @@ impl Reader<'_> {
             if !rest.contains(&row.key) {
                 return Err(damaged("a key"));
             }
-            // The size is checked before a row, not after it. So a read that has a rest always has more rows.
+            // The size is checked before a row is added, so a read returns a rest only if more rows exist.
             if self.bytes >= self.bytes_max && !self.rows.is_empty() {
                 return Ok(Some((if rest.is_backward { rest } else { KeyRange { start: row.key, ..rest } }, None)));
             }
@@ -287,7 +294,8 @@ impl Reader<'_> {
     ) -> Result<Option<Stored>, redb::Error> {
         for item in stored {
             let visible = match item? {
-                Stored::Row(row) => (!self.memtable.hides(self.space, row.key)).then_some(Stored::Row(row)),
+                Stored::Row(row) if self.memtable.hides(self.space, row.key) => None,
+                Stored::Row(row) => Some(Stored::Row(row)),
                 Stored::Lost(lost) => self.first_unknown(lost).map(Stored::Lost),
             };
             if visible.is_some() {
@@ -297,8 +305,8 @@ impl Reader<'_> {
         Ok(None)
     }
 
-    /// Returns the first keys of a damaged page for which the memtable has no row, beginning with one that may have had
-    /// a row.
+    /// Returns the first run of keys in `lost`, the range of a damaged page, for which the memtable has no row. The run
+    /// begins with a key that may have had a row on that page.
     fn first_unknown(&self, mut lost: KeyRange) -> Option<KeyRange> {
         loop {
             lost.start = lost.start.first_possible();
@@ -314,7 +322,7 @@ impl Reader<'_> {
     }
 }
 
-/// Shortens a range to the keys that follow one in its direction.
+/// Advances a range past `key`, in the range's direction.
 pub(crate) const fn pass(range: &mut KeyRange, key: Key) {
     if range.is_backward {
         range.end = key;

@@ -12,7 +12,7 @@ use crate::log::Log;
 use crate::segment::{self, Pointer, SegmentMaker};
 use crate::stamp::{Mismatch, Recorded, Stamper};
 
-/// Segments as an opening finds them.
+/// Result of checking the segments while the store is opened.
 pub(super) struct FoundSegments {
     pub(super) stamper: Stamper,
     /// Segments that a release without stamps has written.
@@ -20,7 +20,7 @@ pub(super) struct FoundSegments {
 }
 
 impl Embedded {
-    /// Compares all stamps with the database. `segments` has the length of each one.
+    /// Compares all stamps with the database. `segments` maps the number of each segment to its length.
     pub(super) fn check_stamps(
         &self,
         recorded: Recorded,
@@ -55,8 +55,8 @@ impl Embedded {
 }
 
 impl FoundSegments {
-    /// Returns the segments of an earlier release that neither the last checkpoint nor the changes since then know. A
-    /// crash can leave such a segment, but so can a database from a backup.
+    /// Returns the unstamped segments that neither the last checkpoint nor the changes since then refer to. They can
+    /// result from a crash, but also from restoring the database from a backup.
     pub(super) fn strays(&self, next_segment: u64, changes: &[(u64, Edit)]) -> Vec<u64> {
         let mut strays: BTreeSet<_> = self.unstamped.iter().copied().filter(|number| *number >= next_segment).collect();
         for (space, edit) in changes {

@@ -22,13 +22,13 @@ use crate::version::SIZES;
 
 type Rows<'t> = Table<'t, &'static Address, &'static [u8]>;
 
-/// Id of the log's generation twice, and the number of the next segment. With one copy, a flipped bit would hide the
-/// whole log.
+/// Two copies of the id of the log's generation, and the number of the next segment. With a single copy, one flipped
+/// bit would hide the whole log.
 const LAST: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("checkpoint");
 /// Checksum and encoding of the [held changes](crate::quarantine), if there are any.
 const HELD: TableDefinition<(), (u64, &[u8])> = TableDefinition::new("held");
 
-/// State that the last checkpoint has stored beside the rows.
+/// State that the last checkpoint has stored in addition to the rows.
 pub(super) struct Stored {
     pub(super) ids: [u64; 2],
     pub(super) next_segment: u64,
@@ -44,9 +44,10 @@ impl Stored {
         let held = match transaction.open_table(HELD)?.get(())? {
             Some(row) => {
                 let (checksum, encoded) = row.value();
-                let held =
-                    edit::decode(Bytes::copy_from_slice(encoded)).filter(|_| edit::checksum(encoded) == checksum);
-                held.ok_or_else(|| damaged("the list of held changes"))?
+                match edit::decode(Bytes::copy_from_slice(encoded)) {
+                    Some(held) if edit::checksum(encoded) == checksum => held,
+                    _ => return Err(damaged("the list of held changes")),
+                }
             }
             None => Vec::new(),
         };
@@ -82,10 +83,10 @@ pub(super) fn write_heads(transaction: &WriteTransaction, rows: &[Row]) -> Resul
     if rows.is_empty() { Ok(()) } else { recent_heads::store(&mut HeadsMut::open(transaction)?, rows) }
 }
 
-/// Changes the table of rows. After an error or a panic, `culprit` has the space and the keys of the change that caused
-/// it.
+/// Applies `edits` to the table of rows. After an error or a panic, `culprit` holds the space and the keys of the
+/// change that failed.
 ///
-/// `may_append` must be false beside a damaged page, because [`append`] reads the neighbours of a leaf.
+/// `may_append` must be false if a page is damaged, because [`append`] reads the neighbours of a leaf.
 pub(super) fn write_rows(
     transaction: &WriteTransaction,
     edits: &[(u64, Edit)],
@@ -107,7 +108,10 @@ pub(super) fn write_rows(
         }
         for run in edit.written.chunk_by(|a, b| (a.key.kind, a.key.stream) == (b.key.kind, b.key.stream)) {
             let mut rest = run;
-            if let Some(first) = run.first().filter(|_| may_append && run.len() >= APPENDED_ROWS_MIN) {
+            if may_append
+                && run.len() >= APPENDED_ROWS_MIN
+                && let Some(first) = run.first()
+            {
                 *culprit = Some((*space, KeyRange::new(first.key, first.key.next())));
                 rest = append(&mut rows, *space, run, courtesy, &mut size_change)?;
             }
@@ -130,7 +134,7 @@ pub(super) fn write_rows(
 /// Inserts the first rows of an ascending run that fit between two stored rows, as new messages do. Returns the other
 /// rows.
 ///
-/// This builds each page once. Single inserts would search and shift it for each row.
+/// A cursor builds each page once, whereas single inserts would search and shift the page for each row.
 fn append<'r>(
     rows: &mut Rows<'_>,
     space: u64,
@@ -154,7 +158,7 @@ fn append<'r>(
     Ok(run)
 }
 
-/// Count of the rows that enter and leave the table.
+/// Bytes of the rows that a checkpoint adds to the table and removes from it.
 #[derive(Debug, Default)]
 pub(super) struct SizeChange {
     pub(super) segments: Growth,

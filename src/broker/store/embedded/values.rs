@@ -1,5 +1,5 @@
-//! Writes large values to [segments](crate::segment), the files beside the database. This does not take the writer's
-//! lock, and holds the lock of the files only to borrow a segment and to give it back.
+//! Writes large values to [segments](crate::segment), the files beside the database. Writing does not take the writer's
+//! lock. It holds the `files` lock only to borrow a segment and to return it.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::StoreError;
 use crate::edit::Edits;
 use crate::segment::Appender;
 
-/// Values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while this
-/// exists.
+/// Batch of values in a segment to which no stored row points yet. The segment is neither deleted nor compacted while
+/// the batch exists.
 #[derive(Debug)]
 pub(crate) struct UnlinkedValues<'s> {
     store: &'s Embedded,
@@ -21,7 +21,7 @@ pub(crate) struct UnlinkedValues<'s> {
 }
 
 impl UnlinkedValues<'_> {
-    /// Returns false if the store was opened again, which takes these values for dead.
+    /// Returns false if the store was reopened, because reopening treats these values as dead.
     pub(crate) fn is_kept(&self) -> bool {
         self.store.with_files(|files| self.is_of(files)).unwrap_or(false)
     }
@@ -32,24 +32,24 @@ impl UnlinkedValues<'_> {
 }
 
 impl Files {
-    /// Returns true while a segment has a [`UnlinkedValues`].
+    /// Returns true while a batch of [`UnlinkedValues`] exists for the segment.
     pub(super) fn is_pinned(&self, segment: u64) -> bool {
         self.pins.get(&segment).is_some_and(|pin| Arc::strong_count(pin) > 1)
     }
 }
 
 impl Embedded {
-    /// Moves the large values of a commit to a segment, if they are enough for a sync of their own.
+    /// Moves the large values of a commit to a segment, if their total size justifies a separate sync.
     pub(crate) fn separate(&self, edits: &mut Edits) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let mut rows = self.large_rows(edits);
         if rows.iter().map(|(_, row)| row.value.len()).sum::<usize>() < self.limits.batch_bytes {
             return Ok(None);
         }
-        let _turn = self.separating.lock();
+        let _separating = self.separating.lock();
         self.append(&mut rows, |files| &mut files.appender)
     }
 
-    /// Moves the large values of a checkpoint to a segment. It is another one than that of the commits, so they do not
+    /// Moves the large values of a checkpoint to a segment. Commits use a different segment, so they do not have to
     /// wait.
     pub(super) fn spill(&self, edits: &mut Edits) -> Result<Option<UnlinkedValues<'_>>, StoreError> {
         let mut rows = self.large_rows(edits);
@@ -75,9 +75,11 @@ impl Embedded {
         let Ok(borrowed) = self.with_files(|files| self.borrow(files, place)) else { return Ok(None) };
         let (mut appender, batch) = borrowed?;
         appender.append(rows)?;
+        // Return the segment unless it is full, or the store was reopened meanwhile.
         if let Some(files) = self.files.lock().as_mut().filter(|files| batch.is_of(files)) {
             files.note_growth(appender.number, appender.end);
-            *place(files) = (appender.end < self.fitted_limits().segment_bytes).then_some(appender);
+            let has_capacity = appender.end < self.fitted_limits().segment_bytes;
+            *place(files) = if has_capacity { Some(appender) } else { None };
         }
         Ok(Some(batch))
     }
@@ -89,7 +91,7 @@ impl Embedded {
     ) -> Result<(Appender, UnlinkedValues<'_>), StoreError> {
         let appender = match place(files).take() {
             Some(appender) => appender,
-            // The file is created under the lock, so that no opening can give its number away.
+            // The file is created under the lock, so that a reopening cannot reuse its number.
             None => Appender::create(&self.disk, files.ledger.begin())?.stamped(files.stamper.last())?,
         };
         files.pins.retain(|_, pin| Arc::strong_count(pin) > 1);

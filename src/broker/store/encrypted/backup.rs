@@ -12,7 +12,7 @@ use crate::archive::{Archive, ImportTarget};
 use crate::heads::Entry;
 use crate::{Keys, StoreError};
 
-/// State of a tenant that its export does not bring back.
+/// State of a tenant that its export does not restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TenantState {
     /// Generation of the store that has written the rows.
@@ -23,7 +23,7 @@ pub struct TenantState {
     pub has_rows: bool,
 }
 
-/// Checks that an import would take an export of this tenant. It needs no store.
+/// Checks that an import would accept an export of this tenant. The check needs no store.
 ///
 /// # Errors
 /// The export is incomplete or damaged, or belongs to another tenant or key.
@@ -37,8 +37,8 @@ pub fn verify_export(tenant: &TenantId, key: &Keys, input: &mut dyn Read) -> Res
 }
 
 impl EncryptedStore {
-    /// Returns all tenants that have a head. One with a damaged head counts as having rows, so that its export names
-    /// the damage.
+    /// Returns all tenants that have a head. A tenant with a damaged head counts as having rows, so that its export
+    /// reports the damage.
     ///
     /// # Errors
     /// The database does not open.
@@ -51,8 +51,8 @@ impl EncryptedStore {
         Ok(self.snapshot()?.entries()?.into_iter().map(|(tenant, entry)| (tenant, standing(entry))).collect())
     }
 
-    /// Imports an export from a backup, in the generation that it had. It does nothing if an interrupted restore has
-    /// done so.
+    /// Imports an export from a backup, in its original generation. Does nothing if an earlier, interrupted restore has
+    /// already imported it.
     ///
     /// # Errors
     /// As for [`Self::import`].
@@ -70,7 +70,7 @@ impl EncryptedStore {
         self.import(tenant, Import { place, replaces: true, key: Some(key) }, input)
     }
 
-    /// Gives a tenant the rest of its state, after [`Self::restore_rows`]. A tenant that was closed must not serve a
+    /// Restores the rest of a tenant's state, after [`Self::restore_rows`]. A tenant that was closed must not serve a
     /// second history, and one that was erased after a move must not wait for an import.
     ///
     /// # Errors

@@ -22,8 +22,8 @@ pub struct Inspection {
     pub rows: u64,
     /// Number of damaged places.
     pub damaged: u64,
-    /// The first of them, each with the stored name of its tenant. The name is empty for a missing head and for a
-    /// repaired page.
+    /// Details of the first damaged places, each with the stored name of its tenant. The name is empty for a missing
+    /// head and for a repaired page.
     pub findings: Vec<(String, Finding)>,
 }
 
@@ -42,8 +42,8 @@ impl Inspection {
 }
 
 impl EncryptedStore {
-    /// Reads and decrypts all rows of one tenant or of all, while the home runs. It changes no row. `progress` gets the
-    /// number of rows so far, and ends the check with its error.
+    /// Reads and decrypts all rows of one tenant or of all tenants, while the home runs. No row is changed. `progress`
+    /// is called with the number of rows read so far, and can abort the check by returning an error.
     ///
     /// # Errors
     /// The tenant has no rows here, or the master key or the database is not usable.
@@ -55,7 +55,7 @@ impl EncryptedStore {
         let mut entries = self.snapshot()?.named_entries()?;
         self.master.check(&self.tables)?;
         entries.retain(|name, entry| only.is_none_or(|tenant| tenant.as_str() == name) && entry.may_have_rows());
-        // Rows without a head may be those of any tenant.
+        // Rows without a head may belong to any tenant.
         let orphans = self.orphans(&*self.writer()?)?;
         if let Some(tenant) = only
             && entries.is_empty()
@@ -130,10 +130,10 @@ impl EncryptedStore {
     ) -> Result<(), StoreError> {
         let mut checker = Checker::default();
         let mut next = Some(KeyRange::ALL);
-        // Each step has its own snapshot, because the file grows while one is held.
+        // Each step takes a new snapshot, because the file grows while a snapshot is held.
         while let Some(range) = next {
             let snapshot = self.snapshot()?.without_cache();
-            // An erasure or an import has left nothing of these rows to check.
+            // If the space has changed, an erasure or an import has removed the rows that were being checked.
             let Some(head) = snapshot.head(tenant)?.filter(|head| head.space == space) else { return Ok(()) };
             let keys = self.master.open(tenant, &head)?;
             match check_step(&snapshot, &Space { tenant, head: &head, keys: &keys }, range, &mut checker, inspection) {
@@ -150,7 +150,7 @@ impl EncryptedStore {
         self.note_gaps(tenant, space, &mut checker, inspection)
     }
 
-    /// Notes the missing rows of a space, after `checker` has seen all others.
+    /// Records the missing rows of a space, after `checker` has seen all existing rows.
     pub(super) fn note_gaps(
         &self,
         tenant: &TenantId,
@@ -167,7 +167,7 @@ impl EncryptedStore {
             if settle(self.snapshot()?, discrepancy)?.is_empty() {
                 return Ok(Vec::new());
             }
-            // In a cell, only the writer sees all rows at one moment.
+            // The gaps are confirmed under the writer's lock, because in a cell only the writer has a consistent view.
             let _writer = self.writer()?;
             settle(self.tables.snapshot()?, discrepancy)
         };
@@ -182,7 +182,7 @@ impl EncryptedStore {
     }
 }
 
-/// Checks the first rows of a range, and returns its rest.
+/// Checks the first rows of a range, and returns the unchecked rest of the range.
 fn check_step(
     snapshot: &Snapshot<'_>,
     space: &Space<'_>,
@@ -214,8 +214,8 @@ pub(super) struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// Reads the first encrypted rows of some ranges. If these begin with the keys of a damaged page, it passes and
-    /// returns those instead.
+    /// Reads the first encrypted rows of `ranges`. If the ranges begin with the keys of a damaged page, skips these
+    /// keys and returns them instead of rows.
     pub(super) fn step(
         &self,
         snapshot: &Snapshot<'_>,
@@ -237,11 +237,16 @@ impl Space<'_> {
         let mut found = BTreeMap::new();
         while !ranges.is_empty() {
             let (Rows { rows, rest }, lost) = self.step(snapshot, &ranges, STORE_STEP_BYTES)?;
-            // The messages of a damaged page are named one by one. Its other rows count as unreadable.
-            found.extend(lost.filter(|lost| lost.start.kind != Kind::Message).map(|lost| (lost.start, None)));
+            // Messages on a damaged page are reported individually. The page's other rows count as unreadable.
+            if let Some(lost) = lost
+                && lost.start.kind != Kind::Message
+            {
+                found.insert(lost.start, None);
+            }
             for row in rows {
-                let opened = RowCounter::reads(row.key.kind).then(|| open_row(self.keys, self.tenant, &row).ok());
-                found.insert(row.key, opened.flatten().map(|row| row.value));
+                let opened =
+                    if RowCounter::reads(row.key.kind) { open_row(self.keys, self.tenant, &row).ok() } else { None };
+                found.insert(row.key, opened.map(|row| row.value));
             }
             ranges = rest;
         }

@@ -24,7 +24,7 @@ type Sealed = (TenantHead, Edit);
 #[derive(Debug, Default)]
 struct NewTenants {
     heads: HashMap<TenantId, TenantHead>,
-    /// Result of reading the key file. The commit reads it once, and only if it has such a tenant.
+    /// Result of reading the key file. The commit reads the file at most once, and only if it has a new tenant.
     master: Option<Result<Arc<Keys>, StoreError>>,
 }
 
@@ -40,6 +40,7 @@ impl EncryptedStore {
         if is_refused() {
             return Err(CommitError::Full);
         }
+        // If the store was reopened meanwhile, the prepared pointers are invalid, so the changes are encrypted again.
         if batch.as_ref().is_some_and(|batch| !batch.is_kept()) {
             sealed.clear();
         }
@@ -48,8 +49,8 @@ impl EncryptedStore {
         result
     }
 
-    /// Encrypts the changes of all tenants, and stores their large values. Returns nothing if a tenant has no usable
-    /// head yet.
+    /// Encrypts the changes of all tenants, and stores their large values. Returns an empty result if a tenant has no
+    /// usable head yet.
     fn prepare(&self, changes: &[TenantChanges]) -> Result<(Vec<Sealed>, Option<UnlinkedValues<'_>>), StoreError> {
         let Some(heads) = self.heads_of(changes) else { return Ok(Default::default()) };
         let edits = heads.iter().zip(changes).map(|(head, change)| Ok((head.space, self.seal_changes(head, change)?)));
@@ -94,7 +95,7 @@ impl EncryptedStore {
             let head = self.head_for_commit(writer, &mut new_tenants, tenant, stored, state.generation);
             match head.and_then(|head| self.edit_of(&head, change, sealed)) {
                 Ok(edit) => edits.push(edit),
-                // The next call of `own` tells the reason.
+                // The next call of `own` reports the reason.
                 Err(_) => deposed.push(tenant.clone()),
             }
         }
@@ -147,7 +148,7 @@ impl EncryptedStore {
         }
         // A rotation may have replaced the keys meanwhile.
         match sealed {
-            Some((known, edit)) if known == *head => Ok((head.space, edit)),
+            Some((sealed_head, edit)) if sealed_head == *head => Ok((head.space, edit)),
             _ => Ok((head.space, self.seal_changes(head, changes)?)),
         }
     }

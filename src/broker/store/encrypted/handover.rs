@@ -11,10 +11,10 @@ use crate::StoreError;
 use crate::limits::{HANDOVER_PAUSE_MS, RELEASE_MS_MAX};
 
 impl EncryptedStore {
-    /// Lets another broker of the cell take over. Returns its name.
+    /// Lets another broker of the cell take over, and returns that broker's name.
     ///
     /// # Errors
-    /// This broker is not the active one of a cell, or no other has taken over.
+    /// This broker is not the active one of a cell, or no other broker has taken over.
     pub fn hand_over(&self) -> Result<String, StoreError> {
         let no_cell = || StoreError::Command("this broker belongs to no cell: it has no stream_store".to_owned());
         let cell = self.tables.cell().ok_or_else(no_cell)?;
@@ -30,7 +30,8 @@ impl EncryptedStore {
         }
     }
 
-    /// Runs `leave` when the last commit is answered, so that few clients must ask whether their message was stored.
+    /// Runs `leave` after the last commit is acknowledged, so that few clients are left unsure whether their message
+    /// was stored.
     fn between_commits(&self, leave: impl FnOnce()) {
         let pause = |ms| {
             if !self.stands_by() {
@@ -38,7 +39,7 @@ impl EncryptedStore {
             }
         };
         self.leavings.fetch_add(1, Ordering::SeqCst);
-        // Changes for which nobody waits, and which the home has made already, wait this long for their commit.
+        // The home delays changes that need no acknowledgement. This pause lets it commit them.
         pause(2 * COMMIT_DELAY_MS_MAX);
         let _writer = self.writer.try_lock_for(Duration::from_millis(RELEASE_MS_MAX));
         pause(HANDOVER_PAUSE_MS);

@@ -34,7 +34,7 @@ impl EncryptedStore {
         let head = with_keys(head, tenant, &keys, &master)?;
         self.tables.write(&[(tenant.clone(), head)], Vec::new())?;
 
-        // A rotation that is under way must begin again: the rows that it has passed have a key that is old now.
+        // A running rotation must restart, because the rows that it has already processed now have an old key.
         writer.maintenance.retain(|job| !matches!(job, MaintenanceJob::Rotate(other) if other.tenant == *tenant));
         writer.maintenance.push_back(MaintenanceJob::Rotate(Rotation::new(tenant.clone())));
         writer.stalled.remove(tenant);
@@ -121,11 +121,11 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Opens a failed database again, looks at the disk, and does one step of a maintenance job and one of a
+    /// Reopens a failed database, measures the disk, and runs one step of a maintenance job and one step of a
     /// compaction. Returns true if more steps can follow at once.
     pub(crate) fn tend(&self) -> bool {
         let has_maintenance = self.run_maintenance_job();
-        // The home's throttle does not slow maintenance.
+        // The home's throttle does not apply to maintenance, so maintenance waits for a lagging checkpoint here.
         if has_maintenance && self.tables.lag().is_behind() {
             self.tables.await_checkpoint();
         }
@@ -134,7 +134,7 @@ impl EncryptedStore {
         has_maintenance || has_reclaimed
     }
 
-    /// Empties the log, so that the next start needs none of it. After a failure, that start replays it.
+    /// Empties the log, so that the next start need not replay it. If this fails, the next start replays the log.
     pub(crate) fn finish(&self) {
         let _writer = self.writer.lock();
         if let Some(files) = self.tables.embedded() {
@@ -157,7 +157,7 @@ impl EncryptedStore {
             if !matches!(has_more, Ok(false)) {
                 writer.maintenance.push_back(job);
             }
-            // A maintenance job that fails must not hold up the others.
+            // A failed maintenance job must not block the others.
             if has_more.is_ok() {
                 return true;
             }
@@ -165,7 +165,7 @@ impl EncryptedStore {
         false
     }
 
-    /// Deletes the first rows of a space. Returns true if it has more.
+    /// Deletes the first rows of a space. Returns true if more rows remain.
     fn sweep(&self, space: u64) -> Result<bool, StoreError> {
         let (start, end) = match self.tables.snapshot()?.stored_rows(space, &[KeyRange::ALL], STORE_STEP_BYTES) {
             Ok(Rows { rows, rest }) => (rows.first().map(|row| row.key), rest.first().map(|rest| rest.start)),
@@ -173,7 +173,7 @@ impl EncryptedStore {
             Err(error) => return Err(error),
         };
         let deleted = Vec::from_iter(start.map(|start| KeyRange::new(start, end.unwrap_or(KeyRange::ALL.end))));
-        // A space without rows needs a commit only to leave the list of garbage.
+        // A space without rows needs a commit only to remove it from the garbage list.
         if !deleted.is_empty() || self.tables.snapshot()?.garbage()?.contains(&space) {
             self.tables.write_marked(space, vec![(space, Edit { deleted, written: Vec::new() })], end.is_some())?;
         }

@@ -1,8 +1,8 @@
 //! Finds *orphans*, and deletes them at an operator's request. An orphan is a tenant's range of rows (a *space*) that
-//! nothing names: no tenant's metadata record (*head*), no running import, and no entry in the list of garbage.
+//! is not referenced by any tenant's metadata record (*head*), by a running import, or by the garbage list.
 //!
-//! Their head is missing, and only a head tells the tenant. It may come back from a backup of the database, so the rows
-//! and the master key stay until an operator gives them up.
+//! Only a head identifies the tenant of a space. The missing head may be restored from a backup of the database, so the
+//! rows and the master key are kept until an operator discards the orphans.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ use crate::StoreError;
 use crate::backend::Snapshot;
 use crate::heads::Entry;
 
-/// Next steps of an operator.
+/// Advice for the operator, which is appended to each message about orphans.
 pub(super) const ORPHANS_HINT: &str =
     "restore the database, or run 'glocal stream erase --orphans' and import a backup of their tenant";
 
@@ -35,7 +35,7 @@ impl EncryptedStore {
         Ok(orphans.len())
     }
 
-    /// Returns true if the last search has found orphans, without I/O. Each opening and each check searches.
+    /// Returns true if the last search found orphans, without I/O. The store searches when it is opened or checked.
     pub(super) fn has_orphans(&self) -> bool {
         self.has_orphans.load(Ordering::Relaxed) && !self.stands_by()
     }
@@ -52,7 +52,7 @@ impl EncryptedStore {
         snapshot: &Snapshot<'_>,
         entries: &[(TenantId, Entry)],
     ) -> Result<Vec<u64>, StoreError> {
-        // A damaged head may name any space, and is reported by itself.
+        // A damaged head may refer to any space, so the search is skipped. That damage is reported separately.
         let heads: Option<BTreeSet<_>> = entries.iter().map(|(_, entry)| Some(entry.clone().sound()?.space)).collect();
         let mut orphans = Vec::new();
         if let Some(mut named) = heads {

@@ -1,8 +1,8 @@
 //! Carries out a key rotation in small steps: it encrypts a tenant's rows again with the newest data key, and then
 //! deletes the old keys.
 //!
-//! A row that cannot be read today may be back tomorrow, as when an operator has moved a file with large values away.
-//! So the old keys stay if any row is unreadable or missing.
+//! An unreadable row may become readable again, for example when an operator puts back a file with large values. So the
+//! old keys are kept if any row is unreadable or missing.
 
 use glocal_core::limits::STORE_STEP_BYTES;
 use glocal_core::name::TenantId;
@@ -40,7 +40,7 @@ impl Rotation {
 }
 
 impl EncryptedStore {
-    /// Does one step. Returns true if more must follow. After an error, the same step can be repeated.
+    /// Runs one step of a rotation. Returns true if more steps must follow. After an error, the step can be retried.
     pub(super) fn continue_rotation(&self, writer: &mut Writer, rotation: &mut Rotation) -> Result<bool, StoreError> {
         if self.tables.is_full() {
             return Err(StoreError::Full);
@@ -58,8 +58,8 @@ impl EncryptedStore {
         }
         for _ in 0..DISCREPANCIES_STEP_MAX {
             let Some(discrepancy) = rotation.discrepancies.last() else { break };
-            rotation.unread +=
-                space.settle(&self.tables.snapshot()?, discrepancy)?.iter().map(|gap| gap.rows()).sum::<u64>();
+            let gaps = space.settle(&self.tables.snapshot()?, discrepancy)?;
+            rotation.unread += gaps.iter().map(|gap| gap.rows()).sum::<u64>();
             rotation.discrepancies.pop();
         }
         if !rotation.discrepancies.is_empty() {
@@ -87,7 +87,7 @@ impl EncryptedStore {
         for row in &rows {
             let is_old = !row.value.starts_with(&keys.label());
             let is_needed = is_old || RowCounter::reads(row.key.kind);
-            let value = is_needed.then(|| open_row(keys, tenant, row).ok()).flatten().map(|row| row.value);
+            let value = if is_needed { open_row(keys, tenant, row).ok().map(|row| row.value) } else { None };
             match &value {
                 Some(value) if is_old => plain.push(Row { key: row.key, value: value.clone() }),
                 None if is_old => unread += 1,

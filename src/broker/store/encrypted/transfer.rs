@@ -69,7 +69,7 @@ impl Reading {
     /// Returns the next decrypted rows. A damaged one gets a value that stays damaged after an import.
     fn step(&mut self, snapshot: &Snapshot<'_>, space: &Space<'_>) -> Result<Vec<Row>, StoreError> {
         let Some(range) = self.rest else { return Ok(Vec::new()) };
-        // The export must gain on the publishers, so a step is larger than the commits that it waits for.
+        // The export must outpace the publishers, so a step is larger than the commits that it waits for.
         let (Rows { mut rows, rest }, lost) = space.step(snapshot, &[range], 16 * STORE_STEP_BYTES)?;
         self.rest = rest.first().copied();
         if let Some(lost) = lost {
@@ -81,7 +81,7 @@ impl Reading {
         for row in &mut rows {
             row.value = match open_row(space.keys, space.tenant, row) {
                 Ok(opened) => opened.value,
-                // No home could open the tenant after an import.
+                // Without this catalog row, no home could open the tenant after an import.
                 Err(error) if row.key.kind.is_catalog() => return Err(error),
                 Err(_) => Bytes::from_static(UNREADABLE),
             };
@@ -131,8 +131,8 @@ impl EncryptedStore {
         self.export_of(tenant, |_| Some(SiteName::HOME), key, out)
     }
 
-    /// Works as [`Self::export`], which is for a home. `store_of` gets the generation of the rows, and returns the name
-    /// of their store, if that is known.
+    /// Same as [`Self::export`], but for any store instead of a home. `store_of` maps the generation of the rows to the
+    /// name of their store, or to `None` if the name is unknown.
     ///
     /// # Errors
     /// As for [`Self::export`].
@@ -150,6 +150,7 @@ impl EncryptedStore {
         if writer.exports.contains_key(&head.space) {
             return Err(StoreError::Command(format!("another export of '{tenant}' is running; wait for its end")));
         }
+        // The newest kinds of rows that the tenant has determine the version of the export.
         let latest = [KeyRange::SESSIONS, KeyRange::SOURCES];
         let written = self.tables.snapshot()?.stored_rows(head.space, &latest, 1)?.rows;
         let kinds = Edit { deleted: Vec::new(), written }.kinds();
@@ -216,7 +217,7 @@ impl EncryptedStore {
         Ok(reading.inspection)
     }
 
-    /// Stores all rows of an export under a new data key, or none, and ends the tenant's term.
+    /// Atomically stores all rows of an export under a new data key, and ends the tenant's term.
     ///
     /// # Errors
     /// The export is incomplete, damaged, or belongs to another tenant, store, key or a later generation; the tenant
@@ -232,13 +233,14 @@ impl EncryptedStore {
         drop(writer);
         let archive = Archive::open(input, import.key.unwrap_or(&master), tenant, import.place);
         let filled = archive.and_then(|archive| self.copy_in(tenant, space, archive));
-        // From here on the lock is held. If the last commit fails, opening the database decides which space is garbage.
+        // The lock is held from here on. If the last commit fails, reopening the database decides which space is
+        // garbage.
         let mut writer = self.writer.lock();
         if !writer.imports.remove(&space) {
             return Err(interrupted(tenant));
         }
         let result = filled.and_then(|keys| {
-            // The tenant may have got rows while the lock was free.
+            // Rows of the tenant may have been written while the lock was released.
             let old = self.replaced(&writer, tenant, import)?;
             let head = TenantHead { space, generation: import.place.generation, ..TenantHead::default() };
             let head = with_keys(head, tenant, &keys, &*self.master.durable(&self.tables)?)?;
@@ -253,7 +255,7 @@ impl EncryptedStore {
         result.map(drop)
     }
 
-    /// Returns the space that an import replaces.
+    /// Returns the space that an import replaces, or an error if the import may not replace it.
     fn replaced(&self, _writer: &Writer, tenant: &TenantId, import: Import) -> Result<u64, StoreError> {
         let entry = self.tables.snapshot()?.entry(tenant)?;
         let is_damaged = entry == Entry::Damaged;
@@ -305,7 +307,7 @@ impl EncryptedStore {
     }
 }
 
-/// Refuses an export with which no home could open the tenant. Earlier releases have written such exports.
+/// Refuses an export that lacks a row which a home needs to open the tenant. Earlier releases wrote such exports.
 pub(super) fn check_outline(tenant: &TenantId, outline: &Outline) -> Result<(), StoreError> {
     let Some(key) = outline.missing() else { return Ok(()) };
     Err(StoreError::Command(format!(

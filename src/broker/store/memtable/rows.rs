@@ -1,8 +1,8 @@
 //! Implements the sorted map for the rows of a *memtable*, the changes in memory since the last checkpoint. The order
 //! is by *space* (the number for a tenant's rows), and then by key.
 //!
-//! Messages arrive in sequence. So neighbours share one entry of the tree, a *bucket*, and a commit searches the tree
-//! once for each.
+//! Messages arrive in sequence. So neighbouring rows share one entry of the tree, a *bucket*, and a commit searches the
+//! tree only once per bucket.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl Rows {
         self.0.is_empty()
     }
 
-    /// Writes rows, in any order. Returns the load of those that they replace.
+    /// Writes rows, which need not be sorted. Returns the load of the rows that they replace.
     pub(super) fn write(&mut self, space: u64, rows: Vec<Row>) -> Load {
         let mut replaced = Load::default();
         let mut rows = rows.into_iter();
@@ -72,17 +72,18 @@ impl Rows {
         })
     }
 
-    /// Returns all rows in pieces, each with its space.
+    /// Returns the rows of each bucket, with the bucket's space.
     pub(super) fn buckets(&self) -> impl Iterator<Item = (u64, &[Row])> {
         self.0.iter().map(|((space, _), bucket)| (*space, bucket.as_slice()))
     }
 }
 
+/// Returns the lowest key of the bucket that holds `key`. A key without a sequence has a bucket to itself.
 const fn bucket_of(key: Key) -> Key {
     if key.kind.is_sequenced() { Key { a: key.a - key.a % BUCKET_SEQUENCES, b: 0, ..key } } else { key }
 }
 
-/// Returns the row that the new one replaces.
+/// Inserts a row into a sorted bucket. Returns the old row with the same key, if there was one.
 fn insert(bucket: &mut Vec<Row>, row: Row) -> Option<Row> {
     if bucket.last().is_none_or(|last| last.key < row.key) {
         bucket.push(row);

@@ -39,31 +39,31 @@ pub(super) struct GuestSettings {
     pub(super) application_name: Option<String>,
 }
 
-/// Mistake in the URL of a database. Its text is the rest of a sentence, and never repeats the URL, which may contain a
-/// password.
+/// Error in the URL of a database. Its text completes a sentence about the URL. The text never quotes the URL, which
+/// may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    /// It has another scheme.
+    /// The URL has another scheme.
     #[error("does not begin with postgresql://; {FORM}")]
     Scheme,
-    /// It has a password.
+    /// The URL contains a password.
     #[error("contains a password; put it into the file of {}", .0.password_file)]
     Password(&'static SettingNames),
-    /// It cannot be parsed.
+    /// The URL cannot be parsed.
     #[error("is malformed; {FORM}")]
     Malformed,
-    /// It lacks this part.
+    /// The URL lacks the named part.
     #[error("names no {0}; {FORM}")]
     Lacks(&'static str),
-    /// It has too many hosts.
+    /// The URL has too many hosts.
     #[error("names more than {DATABASE_HOSTS_MAX} hosts")]
     TooManyHosts,
-    /// It has a parameter that may be anything, also a password.
+    /// The URL has an unknown parameter. The error does not quote it, because it may be a password.
     #[error(
         "has an unknown parameter after the '?'; remove all except sslmode, channel_binding and target_session_attrs"
     )]
     UnknownParameter,
-    /// It has this known parameter, and the text says what to do instead.
+    /// The URL has a known but unsupported parameter. The fields are its name and the advice for the operator.
     #[error("has the parameter '{0}', which a {program} cannot follow; {1}", program = .2.program)]
     Parameter(String, String, &'static SettingNames),
 }
@@ -141,8 +141,8 @@ pub(super) fn split<'t>(text: &'t str, wording: &'static SettingNames) -> Result
     Ok((front, parameters.split('&').filter(|parameter| !parameter.is_empty()).collect()))
 }
 
-/// Accepts a parameter that asks for nothing but what each connection does. An error repeats only names of a fixed
-/// list.
+/// Accepts a parameter only if it requests behaviour that every connection has anyway. An error quotes only parameter
+/// names from a fixed list, so that it cannot leak a password.
 pub(super) fn check_parameter(parameter: &str, wording: &'static SettingNames) -> Result<(), UrlError> {
     let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     let name_it_in = |setting: &str| format!("remove it, and name the file in {setting}");
@@ -188,7 +188,7 @@ pub(super) fn show_host(host: &str, port: u16) -> String {
 /// Function that returns the settings of TLS, or the reason why it cannot.
 pub type TlsSource = Arc<dyn Fn() -> Result<rustls::ClientConfig, String> + Send + Sync>;
 
-/// Means to connect to a database. Each connection reads the files again, so a change needs no restart.
+/// Settings for connecting to a database. Each connection reads the files again, so a change needs no restart.
 #[derive(Clone)]
 pub struct Database {
     /// Role, servers and database.
@@ -197,7 +197,7 @@ pub struct Database {
     pub password_file: Option<PathBuf>,
     /// Settings of TLS. They must verify the server.
     pub tls: TlsSource,
-    /// Names of these settings.
+    /// Names of these settings, for error messages.
     pub wording: &'static SettingNames,
 }
 
@@ -208,8 +208,7 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
-    /// Returns the means to connect with a URL that [uses no TLS](DatabaseUrl::uses_tls). Any other URL fails to
-    /// connect.
+    /// Returns the settings for a URL that [uses no TLS](DatabaseUrl::uses_tls). With any other URL, connecting fails.
     #[must_use]
     pub fn without_tls(url: DatabaseUrl, password_file: Option<PathBuf>, wording: &'static SettingNames) -> Self {
         Self { url, password_file, tls: Arc::new(move || Err(format!("TLS needs {}", wording.ca))), wording }

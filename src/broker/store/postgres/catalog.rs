@@ -29,7 +29,7 @@ pub(super) struct RowChanges {
 }
 
 impl RowChanges {
-    /// Takes the edits of a memtable, whose order does not matter.
+    /// Converts the edits of a memtable, whose order does not matter.
     pub(super) fn of(edits: Edits) -> Self {
         let mut batch = Self::default();
         for (space, edit) in edits {
@@ -49,7 +49,7 @@ impl RowChanges {
     }
 }
 
-/// Returns the first key after one.
+/// Returns the smallest key that is greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
@@ -117,7 +117,7 @@ fn decode(tenant: &str, mut value: Bytes) -> Option<TenantHead> {
         is_rotating: value.try_get_u8().ok()? != 0,
         keys: value,
     };
-    (head.checksum(tenant) == checksum).then_some(head)
+    if head.checksum(tenant) == checksum { Some(head) } else { None }
 }
 
 #[cfg(test)]

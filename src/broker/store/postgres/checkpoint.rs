@@ -1,11 +1,11 @@
 //! Runs the checkpoints in PostgreSQL, which move the changes from the memtable into the table of rows.
 //!
-//! A *move* stores the frozen memtable beside the commits, with the functions of `moving.sql`. It uses up no commit
-//! number, so no [`FencingToken`] would reveal that the database has lost it. Therefore readers keep the frozen
-//! memtable until the next commit has found the move stored.
+//! A *move* is a background checkpoint: it stores the frozen memtable concurrently with the commits, using the
+//! functions of `moving.sql`. A move consumes no commit number, so no [`FencingToken`] would reveal that the database
+//! has lost it. Readers therefore keep the frozen memtable until the next commit has confirmed that the move is stored.
 //!
-//! A commit is a checkpoint itself only if it changes the catalog or the master key, or if the memtables have no room
-//! for it.
+//! A commit is itself a checkpoint only if it changes the catalog or the master key, or if the memtables have no
+//! capacity for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,23 +29,23 @@ const FUNCTIONS: &str = include_str!("moving.sql");
 const HAS_FUNCTIONS: &str = "SELECT EXISTS (SELECT FROM pg_catalog.pg_proc \
      WHERE proname = 'glocal_move' AND pronamespace = $1::pg_catalog.regnamespace)";
 
-/// State of the checkpoint that runs beside the commits. Each number is that of the first commit after the frozen
-/// memtable.
+/// State of the background checkpoint. The number in a variant is that of the first commit after the frozen memtable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Move {
     Idle,
-    /// It has not begun, or is running.
+    /// The move is waiting to start, or is running.
     Due(u64),
-    /// The next commit must confirm it.
+    /// The move has finished, and the next commit must confirm it.
     Done(u64),
-    /// The commit that finds no more room makes the checkpoint, and so gets the error if there still is one.
+    /// The move has failed. The first commit that finds the memtables full makes the checkpoint itself, and gets the
+    /// error if it persists.
     Failed,
     /// The database lacks the functions.
     Unavailable,
 }
 
 impl Postgres {
-    /// Creates the functions for moves if they are missing. Returns the first state.
+    /// Creates the functions for moves if they are missing. Returns the initial state.
     pub(super) fn prepare_moves(&self, policy: &RetryPolicy<'_>) -> Move {
         let Err(error) = self.create_functions(policy) else { return Move::Idle };
         let reason = error.report();
@@ -58,7 +58,11 @@ impl Postgres {
     fn create_functions(&self, policy: &RetryPolicy<'_>) -> Result<(), StoreError> {
         let schema = self.pool.schema(policy)?;
         let found = self.pool.query(HAS_FUNCTIONS, &[(&schema, Type::TEXT)], policy)?;
-        if !found.first().map_or(Ok(false), |row| column(row, 0))? {
+        let has_functions: bool = match found.first() {
+            Some(row) => column(row, 0)?,
+            None => false,
+        };
+        if !has_functions {
             let functions = FUNCTIONS.replace("CREATE FUNCTION ", &format!("CREATE FUNCTION {schema}."));
             let path = statement::search_path(&schema);
             self.pool.script(&format!("SET LOCAL search_path = {path}; {functions}"), policy)?;
@@ -111,15 +115,15 @@ impl Postgres {
         if let Err(failure) = &moved {
             tracing::warn!("cell: a checkpoint has failed: {}", failure.text);
         }
-        // No opening can have replaced the view, because it needs the lock of moves.
+        // The view cannot have been replaced, because reopening needs the `moving` lock.
         if let Some(view) = &mut self.state.lock().view {
             view.moving = if moved.is_ok() { Move::Done(end) } else { Move::Failed };
             self.lag.set(false, false);
         }
     }
 
-    /// Stores both memtables and then `changes`, as one commit. The caller must be the writer, and must hold the lock
-    /// of moves.
+    /// Stores both memtables and then `changes`, as one commit. The caller must be the writer, and must hold the
+    /// `moving` lock.
     pub(super) fn checkpoint(&self, mut view: View, changes: Changes<'_>) -> Result<(), StoreError> {
         let mut memtable = Arc::unwrap_or_clone(std::mem::take(&mut view.memtable).freeze());
         memtable.apply(changes.edits);
@@ -146,11 +150,11 @@ impl Postgres {
         self.lag.set(false, false);
         view.logged = Logged::default();
 
-        let old_readers = replaces_head.then(|| std::mem::take(&mut view.readers));
+        let old_readers = if replaces_head { Some(std::mem::take(&mut view.readers)) } else { None };
         let old_view = self.state.lock().view.as_mut().map(|current| std::mem::replace(current, view));
         drop(old_view);
-        // Later commits may use a new key or sweep the old space. A reader with the old head would take that for
-        // damage.
+        // Wait for the readers that have the old head. Later commits may use a new key or sweep the old space, which
+        // those readers would mistake for damage.
         while old_readers.as_ref().is_some_and(|readers| Arc::strong_count(readers) > 1) {
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -1,6 +1,6 @@
 //! Opens one connection to PostgreSQL, and runs statements on it. Each call blocks its thread.
 //!
-//! Each step of connecting has a time limit of its own, so a silent address takes no time from the next one.
+//! Each step of connecting has a separate timeout, so an unresponsive address does not use up the time of the next one.
 //! A statement is never cancelled, because that would end its wait for a synchronous standby. Its connection is dropped
 //! instead.
 
@@ -29,6 +29,7 @@ use super::statement;
 use super::wording::SettingNames;
 use crate::limits::{HOST_ADDRESSES_MAX, LOOKUP_MS_MAX, SILENCE_MS_MAX, STATEMENT_PAUSE_MS};
 
+/// Timeout of each step of connecting, and the interval of TCP keepalives.
 const SILENCE: Duration = Duration::from_millis(SILENCE_MS_MAX);
 
 /// Returns the addresses of a host. The look-up ends early if `is_wanted` returns false.
@@ -59,6 +60,7 @@ enum Step {
 }
 
 impl Step {
+    /// Returns the failure for a timeout in this step.
     fn silence(self) -> Failure {
         let text = match self {
             Self::Tcp => "no answer to the TCP connection; check the address, and the firewalls on the way",
@@ -87,7 +89,7 @@ impl Progress {
     }
 }
 
-/// TLS that notes the end of the TCP connection's step, and of its own handshake.
+/// TLS connector that updates the [`Progress`] when the TCP connection is established, and after the TLS handshake.
 struct Watched<'p, T>(T, &'p Progress);
 
 impl<'p, T: MakeTlsConnect<Socket>> MakeTlsConnect<Socket> for Watched<'p, T>
@@ -120,8 +122,7 @@ impl<'p, T: TlsConnect<Socket, Future: 'p>> TlsConnect<Socket> for Watched<'p, T
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) client: Client,
-    /// True if the server has confirmed a commit without its synchronous standby, because somebody has cancelled the
-    /// wait.
+    /// True if the server has confirmed a commit without its synchronous standby, because the wait was cancelled.
     has_skipped_standby: Arc<AtomicBool>,
     driver: Driver,
 }
@@ -143,7 +144,7 @@ impl Connection {
         Ok(Self { client, has_skipped_standby, driver })
     }
 
-    /// Runs a statement. `waits` gets its age, and returns false to give it up.
+    /// Runs a statement. `waits` is called with the statement's age, and returns false to abandon the statement.
     pub(super) fn run<T>(
         &self,
         work: impl Future<Output = Result<T, tokio_postgres::Error>>,
@@ -214,17 +215,18 @@ fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     client
 }
 
-/// Adds the next step to an error of the handshake or the login.
+/// Converts an error of the handshake or the login, and adds advice for the operator.
 fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
-    if let Some(text) = error.as_db_error().and_then(|answer| explain_login(answer, login.wording, login.tls.is_some()))
+    if let Some(server_error) = error.as_db_error()
+        && let Some(text) = explain_login(server_error, login.wording, login.tls.is_some())
     {
         return Failure::unsent(text);
     }
     let SettingNames { password_file, certificate, key_file, tls12, .. } = login.wording;
-    let of_socket = error.source().and_then(|source| source.downcast_ref::<io::Error>());
-    let of_tls = of_socket.and_then(io::Error::get_ref).and_then(|source| source.downcast_ref::<rustls::Error>());
-    let is_own = of_socket.is_none() && error.as_db_error().is_none() && !error.is_closed();
-    let advice = match of_tls {
+    let io_error = error.source().and_then(|source| source.downcast_ref::<io::Error>());
+    let tls_error = io_error.and_then(io::Error::get_ref).and_then(|source| source.downcast_ref::<rustls::Error>());
+    let is_client_error = io_error.is_none() && error.as_db_error().is_none() && !error.is_closed();
+    let advice = match tls_error {
         Some(
             rustls::Error::AlertReceived(AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure)
             | rustls::Error::PeerIncompatible(_),
@@ -238,11 +240,11 @@ fn refusal(error: tokio_postgres::Error, login: &Login, step: Step) -> Failure {
         Some(rustls::Error::AlertReceived(AlertDescription::DecryptError)) if step == Step::Login => {
             format!("; {key_file} does not match the certificate, or its CA's signature is wrong")
         }
-        // In TLS 1.3, the verdict on the client's certificate follows the handshake.
+        // In TLS 1.3, the server accepts or rejects the client certificate only after the handshake.
         Some(rustls::Error::AlertReceived(_)) if step == Step::Login => {
             format!("; the server has refused {certificate}")
         }
-        _ if is_own && step == Step::Login && login.config.get_password().is_none() => {
+        _ if is_client_error && step == Step::Login && login.config.get_password().is_none() => {
             format!("; if the server asks for a password, set {password_file}")
         }
         _ => String::new(),
@@ -260,7 +262,7 @@ impl Driver {
         Ok(Self(Some(runtime.map_err(|error| Failure::unsent(error.to_string()))?)))
     }
 
-    /// Returns `None` if `waits` has given the work up.
+    /// Runs `work`, and polls `waits` with its age meanwhile. Returns `None` as soon as `waits` returns false.
     fn wait<T>(&self, work: impl Future<Output = T>, waits: &dyn Fn(Duration) -> bool) -> Option<T> {
         let began = Instant::now();
         let watched = async {
@@ -279,7 +281,7 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // An ordinary drop would wait for a look-up of a name, and is forbidden within a task.
+        // An ordinary drop would wait for a running DNS lookup, and is not allowed within a task.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

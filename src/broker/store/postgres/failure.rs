@@ -9,6 +9,15 @@ use tokio_postgres::types::FromSql;
 use super::wording::SettingNames;
 use crate::StoreError;
 
+/// SQLSTATE with which the cell's functions refuse an outdated fencing token.
+const DEPOSED_CODE: &str = "GL001";
+/// SQLSTATE class of connection exceptions.
+const CONNECTION_CLASS: &str = "08";
+/// SQLSTATE class of transactions that were rolled back because of a conflict.
+const ROLLBACK_CLASS: &str = "40";
+/// SQLSTATE class of operator interventions, such as a shutdown.
+const INTERVENTION_CLASS: &str = "57";
+
 /// Reason why a statement has no result.
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
@@ -34,7 +43,7 @@ impl Failure {
 
     /// Returns true if the term of the statement is over, or if the database has lost commits.
     pub(super) fn is_deposed(&self) -> bool {
-        self.code.as_ref().is_some_and(|code| code.code() == "GL001")
+        self.code.as_ref().is_some_and(|code| code.code() == DEPOSED_CODE)
     }
 
     /// Returns true if the tables or functions are not in their schema any more.
@@ -46,22 +55,22 @@ impl Failure {
     /// Returns true if the same statement may succeed on another connection.
     pub(super) fn is_transient(&self) -> bool {
         let Some(code) = &self.code else { return true };
-        // These are the classes of connections, conflicts, and interventions of an operator.
-        ["08", "40", "57"].iter().any(|class| code.code().starts_with(class))
+        [CONNECTION_CLASS, ROLLBACK_CLASS, INTERVENTION_CLASS].iter().any(|class| code.code().starts_with(class))
             || [SqlState::LOCK_NOT_AVAILABLE, SqlState::READ_ONLY_SQL_TRANSACTION].contains(code)
     }
 }
 
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
-        let Some(answer) = error.as_db_error() else { return Self::in_doubt(&report(&error)) };
-        // A server that ends the session may have committed. A pooler reports a lost server in class 08.
-        let is_rolled_back =
-            answer.parsed_severity() == Some(Severity::Error) && !answer.code().code().starts_with("08");
+        let Some(server_error) = error.as_db_error() else { return Self::in_doubt(&report(&error)) };
+        // A server that closes the session may have committed. A pooler reports a lost server as a connection
+        // exception.
+        let is_rolled_back = server_error.parsed_severity() == Some(Severity::Error)
+            && !server_error.code().code().starts_with(CONNECTION_CLASS);
         Self {
-            text: explain(answer),
-            code: Some(answer.code().clone()),
-            answer: Some(Box::new(answer.clone())),
+            text: explain(server_error),
+            code: Some(server_error.code().clone()),
+            answer: Some(Box::new(server_error.clone())),
             login_code: None,
             is_in_doubt: !is_rolled_back,
         }
@@ -74,7 +83,7 @@ impl From<Failure> for StoreError {
     }
 }
 
-/// Returns the server's message with the next step.
+/// Returns the server's message, with advice for the operator.
 fn explain(error: &DbError) -> String {
     let advice = match *error.code() {
         SqlState::UNDEFINED_FUNCTION | SqlState::UNDEFINED_TABLE => {
@@ -93,12 +102,12 @@ fn explain(error: &DbError) -> String {
     format!("{}{advice}", error.message())
 }
 
-/// Returns the server's message with the next step, if it has refused a login.
+/// Returns the server's message with advice for the operator, or `None` unless the error is a refused login.
 pub(super) fn explain_login(error: &DbError, wording: &SettingNames, has_tls: bool) -> Option<String> {
     let SettingNames { url, password_file, certificate, key_file, .. } = wording;
     let advice = match *error.code() {
         SqlState::INVALID_PASSWORD => format!("check the role in {url}, and the content of {password_file}"),
-        // One code stands for all refusals of a login. The server's function tells them apart in every language.
+        // Several causes share this code. The name of the server's routine distinguishes them in every locale.
         SqlState::INVALID_AUTHORIZATION_SPECIFICATION => match error.routine() {
             Some("InitializeSessionUserId") => format!("the role in {url} must exist, and needs LOGIN"),
             _ if !has_tls => {

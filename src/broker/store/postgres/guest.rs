@@ -1,5 +1,5 @@
-//! Parses the URL of a forward's database. That database belongs to somebody else, so more of libpq's forms are
-//! accepted than for a cell. No URL weakens a connection that leaves this machine.
+//! Parses the URL of a forward's database. That database belongs to a third party, so more of libpq's URL forms are
+//! accepted than for a cell. No URL can disable TLS for a connection that leaves this machine.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,14 +11,14 @@ use super::wording::SettingNames;
 
 const DEFAULT_PORT: u16 = 5432;
 
-/// URL of a forward's database, with its demands on the server's certificate.
+/// URL of a forward's database, with its requirements for the server's certificate.
 #[derive(Clone, Debug)]
 pub struct GuestUrl {
     /// Role, servers and database.
     pub url: DatabaseUrl,
     /// True with `sslrootcert=system`.
     pub trusts_system: bool,
-    /// True if the URL explicitly asks for the check of the host name.
+    /// True if the URL explicitly requires verification of the host name.
     pub demands_host_check: bool,
 }
 
@@ -59,12 +59,12 @@ impl GuestUrl {
             application_name: named.get_application_name().map(str::to_owned),
         }));
         let trusts_system = parameters.contains(&"sslrootcert=system");
-        // Anybody can get a certificate for some host from a public CA.
+        // Anybody can get a certificate for some host from a public CA, so the system's CAs require the host check.
         Ok(Self { url, trusts_system, demands_host_check: trusts_system || mode == Some("verify-full") })
     }
 }
 
-/// Checks all parameters, and decodes those with a free value.
+/// Checks all parameters, and decodes those that accept an arbitrary value.
 fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Result<Config, UrlError> {
     // As in libpq, the last of several values counts.
     let mut free = BTreeMap::new();
@@ -82,14 +82,14 @@ fn read_parameters(parameters: &[&str], wording: &'static SettingNames) -> Resul
     let mut pairs = Vec::new();
     for (name, value) in free {
         if name == "host" {
-            // The driver takes a list of hosts for one name.
+            // The driver would treat a list of hosts as a single name.
             let hosts = value.replace("%2C", ",").replace("%2c", ",");
             pairs.extend(hosts.split(',').map(|host| format!("host={host}")));
         } else {
             pairs.push(format!("{name}={value}"));
         }
     }
-    // The driver would take everything before an '@' for the role.
+    // The driver would treat everything before an '@' as the role.
     let query = pairs.join("&").replace('@', "%40");
     format!("postgresql://?{query}").parse().map_err(|_| UrlError::Malformed)
 }

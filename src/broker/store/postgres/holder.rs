@@ -1,7 +1,7 @@
-//! Runs the thread that takes and renews the [lease](super::lease), which makes one of the brokers that share a
-//! PostgreSQL database the active one. It also reports their state to operators.
+//! Runs the thread that acquires and renews the [lease](super::lease). Among the brokers that share a PostgreSQL
+//! database, the holder of the lease is the active one. This module also reports the cell's state to operators.
 //!
-//! The thread has a connection of its own, so neither a long statement nor the loading of the store delays a renewal.
+//! The thread has a dedicated connection, so neither a long statement nor the loading of the store delays a renewal.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -62,8 +62,12 @@ impl Postgres {
         let state = self.state.lock();
         let role = *self.role.borrow();
         let may_answer = self.may_answer();
-        let is_late = role != Role::Standby && !may_answer;
-        let late = is_late.then(|| "the lease is over, because the database is slow or does not answer".to_owned());
+        let has_expired = role != Role::Standby && !may_answer;
+        let expiry_problem = if has_expired {
+            Some("the lease is over, because the database is slow or does not answer".to_owned())
+        } else {
+            None
+        };
         CellStatus {
             role,
             active: state.active.clone(),
@@ -71,7 +75,7 @@ impl Postgres {
             is_spare: state.lease.is_spare(),
             takeovers: state.takeovers,
             errors: self.errors.load(Ordering::Relaxed),
-            problem: state.problem.clone().or_else(|| state.load_problem.clone()).or(late),
+            problem: state.problem.clone().or_else(|| state.load_problem.clone()).or(expiry_problem),
         }
     }
 
@@ -96,7 +100,7 @@ impl Postgres {
         }
     }
 
-    /// Stops answering, and offers the store to the other brokers.
+    /// Stops serving clients, and offers the store to the other brokers.
     pub(crate) fn leave(&self) {
         self.update(|state| state.lease.leave());
     }
@@ -105,19 +109,20 @@ impl Postgres {
         self.update(|state| state.lease.set_spare(is_spare));
     }
 
-    /// Leaves for good, and waits a moment until the database knows it.
+    /// Gives up the lease permanently, and waits briefly until the database has recorded the release.
     pub(crate) fn retire(&self) {
         self.update(|state| state.lease.retire());
         let limit = Duration::from_millis(RELEASE_MS_MAX);
         self.changed.wait_while_for(&mut self.state.lock(), |state| state.lease.is_leaving(), limit);
     }
 
-    /// Ends [`Self::hold`] and all statements.
+    /// Stops [`Self::hold`], and abandons all statements.
     pub(crate) fn stop(&self) {
         self.update(|state| state.is_stopped = true);
     }
 
-    /// Watches, takes and renews until [`Self::stop`]. `on_taken` must cause another thread to open the store.
+    /// Polls the owner row, and acquires and renews the lease, until [`Self::stop`]. `on_taken` must cause another
+    /// thread to open the store.
     pub(crate) fn hold(&self, on_taken: impl Fn()) {
         let pool = self.pool.sibling();
         while let Some(step) = self.next_step() {
@@ -131,7 +136,7 @@ impl Postgres {
             if let Err(error) = result {
                 self.update(|state| {
                     state.lease.on_failure(now());
-                    // Without the database, a standby does not know who is active.
+                    // Without the database, a standby cannot know which broker is active.
                     state.active = None;
                     state.note(Some(&error));
                 });
@@ -162,7 +167,7 @@ impl Postgres {
         let obstacle = cell_keys(&self.key_file, &row.master_id).err();
         self.update(|state| {
             state.lease.on_seen(row.owner, obstacle.is_none(), now());
-            // An earlier process or term of this broker serves nobody.
+            // If the row names this broker, it refers to an earlier process or term, which serves no clients.
             state.active = row.broker.filter(|broker| *broker != self.broker);
             if state.active.is_some() {
                 state.load_problem = None;
@@ -234,7 +239,7 @@ impl CellState {
         self.lease.on_deposed(term);
     }
 
-    /// Keeps the current problem, and logs it if it is new.
+    /// Stores the current problem, and logs it if it has changed.
     fn note(&mut self, problem: Option<&StoreError>) {
         let problem = problem.map(StoreError::report);
         if problem == self.problem {

@@ -1,15 +1,15 @@
 //! Elects the active broker among those that share a PostgreSQL database, by a lease that a standby takes over when it
 //! has expired. This module has no I/O and no clock.
 //!
-//! Each write of the active broker raises the *beat* in the owner row. The broker may answer for [`LEASE_MS`] after it
-//! *sent* its last successful write. A standby takes over if it has seen the same beat for [`TAKEOVER_MS`], and only if
-//! the row still has that beat. It saw the beat after the write was sent, so the lease has ended by then. The clocks
-//! need not agree; their speeds may differ by a sixth.
+//! Each write of the active broker increments the *beat* in the owner row. The broker may respond to clients for
+//! [`LEASE_MS`] after it *sent* its last successful write. A standby takes over if it has seen the same beat for
+//! [`TAKEOVER_MS`], and only if the row still has that beat. The standby first saw the beat after the write was sent,
+//! so the lease has expired by then. The clocks need not agree, and their speeds may differ by a sixth.
 //!
-//! Writes need no lease: the database refuses those of an ended term.
+//! Writes need no lease, because the database refuses writes of an earlier term.
 //!
 //! A *spare* is a broker that no tenant names as its home. It takes an idle store only for the commands of operators,
-//! and never answers clients. So any other broker may take the store from it at once.
+//! and never responds to clients. So any other broker may take the store from it at once.
 
 use glocal_core::time::Time;
 
@@ -20,7 +20,7 @@ use crate::limits::{LEASE_MS, POLL_INTERVAL_MS, RENEW_MS, TAKEOVER_MS};
 pub(crate) struct Owner {
     pub(crate) term: u64,
     pub(crate) beat: u64,
-    /// True if the last active broker has stopped answering, and said so.
+    /// True if the last active broker has released the lease.
     pub(crate) is_free: bool,
     pub(crate) is_spare: bool,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FencingToken {
     pub(crate) term: u64,
-    /// Number of the next commit. A database with a lower one has lost commits.
+    /// Number of the next commit. If the database has a lower number, it has lost commits.
     pub(crate) number: u64,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Claim {
     pub(crate) is_spare: bool,
 }
 
-/// Next work of a broker.
+/// Next action that the broker must perform for its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Wait(Time),
@@ -56,13 +56,13 @@ pub(crate) enum Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaseState {
-    /// Standby. It has the last row, and the time since which all looks have found it.
+    /// Standby. Holds the last owner row that was read, and the time since which that row has been unchanged.
     Watching(Option<(Owner, Time)>),
-    /// Standby that may take this row, which it has seen since this time.
+    /// Standby that may take over this owner row, which has been unchanged since this time.
     Taking(Owner, Time),
     /// Owner, with the time at which it sent its last successful write.
     Holding(FencingToken, Time),
-    /// Former owner of this term.
+    /// Former owner that has yet to release this term.
     Leaving(u64),
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Lease {
     state: LeaseState,
     /// Time before which no statement is sent.
     rests_until: Time,
-    /// Highest term that this broker has seen. A restored database may not know it.
+    /// Highest term that this broker has seen. A database that was restored from a backup may have a lower term.
     highest_term: u64,
     /// Term of the free row that this broker has left. Other brokers get the first chance to take it.
     left_term: Option<u64>,
@@ -92,19 +92,22 @@ impl Lease {
         }
     }
 
-    /// Returns the token of this broker, if it is the owner as far as it knows.
+    /// Returns the token of this broker, if the broker believes that it holds the lease.
     pub(crate) const fn fencing_token(&self) -> Option<FencingToken> {
         if let LeaseState::Holding(token, _) = self.state { Some(token) } else { None }
     }
 
-    /// Returns the time at which the last successful write becomes too old.
+    /// Returns the time at which the lease expires, or time 0 if this broker does not hold it.
     pub(crate) fn ends_at(&self) -> Time {
         if let LeaseState::Holding(_, sent) = self.state { sent.plus_millis(LEASE_MS) } else { Time(0) }
     }
 
-    /// Returns the term in which this broker may answer clients until [`Self::ends_at`].
+    /// Returns the term in which this broker may respond to clients until [`Self::ends_at`].
     pub(crate) fn answering_term(&self) -> Option<u64> {
-        self.fencing_token().filter(|_| !self.is_spare).map(|token| token.term)
+        if self.is_spare {
+            return None;
+        }
+        self.fencing_token().map(|token| token.term)
     }
 
     pub(crate) const fn is_spare(&self) -> bool {
@@ -128,11 +131,15 @@ impl Lease {
         }
     }
 
-    /// Takes the result of [`Step::Look`]. `is_able` is false if this broker could not serve the store.
+    /// Handles the result of [`Step::Look`]. `is_able` is false if this broker could not serve the store.
     pub(crate) fn on_seen(&mut self, owner: Owner, is_able: bool, now: Time) {
         let LeaseState::Watching(last) = self.state else { return };
         self.highest_term = self.highest_term.max(owner.term);
-        let since = last.filter(|(last, _)| *last == owner).map_or(now, |(_, since)| since);
+        let since = match last {
+            Some((last_owner, since)) if last_owner == owner => since,
+            _ => now,
+        };
+        // A row that another broker has released, or that a spare holds, can be taken without waiting.
         let is_offered = if owner.is_free { self.left_term != Some(owner.term) } else { owner.is_spare };
         let due_at = if is_offered && !self.is_spare { now } else { since.plus_millis(TAKEOVER_MS) };
         let may_take = is_able && !self.is_retired;
@@ -145,7 +152,7 @@ impl Lease {
         }
     }
 
-    /// Takes the result of [`Step::Take`], which is `None` if the row had changed.
+    /// Handles the result of [`Step::Take`], which is `None` if the row had changed.
     pub(crate) fn on_taken(&mut self, claim: Claim, taken: Option<FencingToken>, sent: Time) {
         let Some(token) = taken else {
             self.state = LeaseState::Watching(None);
@@ -158,7 +165,7 @@ impl Lease {
         }
     }
 
-    /// Takes the success of a renewal or commit. `token` has the number of the next commit.
+    /// Handles a successful renewal or commit. `token` has the number of the next commit.
     pub(crate) fn on_written(&mut self, token: FencingToken, sent: Time) {
         if let LeaseState::Holding(held, last_sent) = &mut self.state
             && held.term == token.term
@@ -169,19 +176,20 @@ impl Lease {
         }
     }
 
-    /// Takes the answer that the database has another term, or has lost commits of this one.
+    /// Handles the response that the database has another term, or has lost commits of this term.
     pub(crate) fn on_deposed(&mut self, term: u64) {
         if self.fencing_token().is_some_and(|token| token.term == term) {
             self.state = LeaseState::Watching(None);
         }
     }
 
-    /// Takes the end of [`Step::Release`]. After a failure, the other brokers wait as for a dead one.
+    /// Handles the completion of [`Step::Release`]. If the release failed, the other brokers wait for the lease to
+    /// expire.
     pub(crate) const fn on_released(&mut self) {
         self.state = LeaseState::Watching(None);
     }
 
-    /// Takes the failure of any other step. It may have had its effect.
+    /// Handles the failure of any step except a release. The step may still have taken effect.
     pub(crate) fn on_failure(&mut self, now: Time) {
         self.rests_until = now.plus_millis(POLL_INTERVAL_MS);
         match self.state {
@@ -200,7 +208,8 @@ impl Lease {
         }
     }
 
-    /// Makes this broker a spare, or an ordinary one. A change ends its term, because the owner row has the old value.
+    /// Makes this broker a spare, or an ordinary broker. A change ends the term, because the owner row has the old
+    /// value.
     pub(crate) const fn set_spare(&mut self, is_spare: bool) {
         if self.is_spare != is_spare {
             self.is_spare = is_spare;

@@ -1,5 +1,5 @@
-//! Pools the connections to PostgreSQL, and retries statements after transient failures. Safety needs no session state,
-//! so an external pooler may stand in between.
+//! Pools the connections to PostgreSQL, and retries statements after transient failures. Correctness does not depend on
+//! session state, so an external pooler may be placed between the broker and the database.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ pub(super) type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
 /// Limits of one call.
 pub(super) struct RetryPolicy<'a> {
-    /// Time in which failed attempts are repeated.
+    /// Time for which failed attempts are retried.
     pub(super) retries: Duration,
-    /// Gets the age of a statement, and returns false to give it up. Between statements and while connecting, it
-    /// gets 0.
+    /// Called with the age of a statement, and returns false to abandon the statement. Between statements and while
+    /// connecting, the age is 0.
     pub(super) waits: &'a dyn Fn(Duration) -> bool,
 }
 
@@ -45,15 +45,15 @@ pub(crate) struct Pool {
     known: Arc<Mutex<SharedFindings>>,
 }
 
-/// Findings that the pools of one broker share.
+/// Cached host, address and schema, which the pools of one broker share.
 #[derive(Debug, Default)]
 struct SharedFindings {
     /// Position of the host that accepted the last connection.
     host: usize,
-    /// Its address.
+    /// Address that accepted the last connection.
     address: Option<SocketAddr>,
     schema: Option<String>,
-    /// Time of the last search for the schema, unless a statement has missed the tables since.
+    /// Time of the last search for the schema. `None` if a statement has failed to find the tables since.
     found_at: Option<Instant>,
     /// Addresses that a test gives each host, before its real ones.
     #[cfg(test)]
@@ -65,7 +65,7 @@ impl Pool {
         Self { database, idle: Mutex::default(), known: Arc::default() }
     }
 
-    /// Returns a pool with connections of its own, to the same tables.
+    /// Returns a pool with separate connections to the same tables.
     pub(super) fn sibling(&self) -> Self {
         Self { known: Arc::clone(&self.known), ..Self::new(self.database.clone()) }
     }
@@ -75,7 +75,7 @@ impl Pool {
         self.known.lock().first_addresses.push(address);
     }
 
-    /// Calls a function as a transaction of its own, in one round trip. It must be harmless to call it twice.
+    /// Calls a function in a separate transaction, in one round trip. The function must be idempotent.
     pub(super) fn call(
         &self,
         call: Call,
@@ -119,7 +119,7 @@ impl Pool {
         let is_fresh = known.found_at.is_some_and(|time| time.elapsed() < Duration::from_millis(PLACE_MS_MAX));
         let last = known.schema.clone();
         drop(known);
-        if let Some(schema) = last.as_ref().filter(|_| is_fresh) {
+        if is_fresh && let Some(schema) = &last {
             return Ok(schema.clone());
         }
 
@@ -131,6 +131,7 @@ impl Pool {
         Ok(schema)
     }
 
+    /// Runs `work` on an idle or new connection, and retries it after transient failures as `policy` allows.
     pub(super) fn run<T>(
         &self,
         policy: &RetryPolicy<'_>,
@@ -153,7 +154,7 @@ impl Pool {
                 Err(failure) => failure,
             };
             is_in_doubt |= failure.is_in_doubt;
-            // The server may have closed an idle connection long ago, so its failure says nothing.
+            // The server may have closed an idle connection long ago, so such a failure is always retried at once.
             let is_stale = was_idle && failure.is_in_doubt;
             let has_time = is_stale || began.elapsed() < policy.retries;
             if !failure.is_transient() || !has_time || !policy.is_wanted() {
@@ -170,14 +171,14 @@ impl Pool {
             |failure: &Failure| failure.is_in_doubt || failure.code == Some(SqlState::READ_ONLY_SQL_TRANSACTION);
         let mut idle = self.idle.lock();
         if failure.is_some_and(is_lost) {
-            // The others lead to the same server.
+            // The idle connections go to the same server, so they are dropped too.
             idle.clear();
         } else if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
     }
 
-    /// Connects to the first address that accepts writes. It begins with the one that did so last.
+    /// Connects to the first address that accepts writes, beginning with the address that last succeeded.
     fn connect(&self, policy: &RetryPolicy<'_>) -> Result<Connection, Failure> {
         let login = self.login()?;
         let is_wanted = || policy.is_wanted();
@@ -211,7 +212,7 @@ impl Pool {
                 }
             }
         }
-        // The text stays the same in whatever order the hosts were tried.
+        // Sorting makes the text independent of the order in which the hosts were tried.
         reasons.sort();
         let text = format!("no connection to the database: {}", reasons.join("; "));
         Err(Failure { login_code, ..Failure::unsent(text) })

@@ -1,8 +1,8 @@
 //! Reads rows from PostgreSQL, and merges them with the *memtable*, the changes in memory since the last checkpoint.
 //!
-//! The memtable is that of the snapshot, but the table may have a later checkpoint. So each row is as it was at some
-//! moment of the read. The data keys in the snapshot's head decrypt every such row, because the change of a head waits
-//! for the older snapshots.
+//! The memtable belongs to the snapshot, but the table may already contain a later checkpoint. So each row reflects its
+//! state at some moment during the read. The data keys in the snapshot's head can decrypt all these rows, because a
+//! change of the head waits for the older snapshots.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -19,6 +19,9 @@ use crate::StoreError;
 use crate::address::{Address, address, key_in};
 use crate::embedded::snapshot::pass;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_RANGES_MAX, PAGE_ROWS_MAX};
+
+/// Factor by which each statement of a read may return more bytes than the previous one.
+const PAGE_GROWTH_FACTOR: usize = 4;
 
 const READ: Call = Call { function: "glocal_read", columns: "part, key, value" };
 
@@ -54,7 +57,7 @@ impl Snapshot<'_> {
         'pages: while !unread.is_empty() && (bytes < bytes_max || rows.is_empty()) {
             let page_bytes = bytes_max.saturating_sub(bytes).max(page_bytes_min);
             // The memtable may hide all rows of a page. Growing pages keep the number of statements small.
-            page_bytes_min = page_bytes.saturating_mul(4);
+            page_bytes_min = page_bytes.saturating_mul(PAGE_GROWTH_FACTOR);
             for (covered, mut found) in self.stored(space, &unread, page_bytes)? {
                 let Some(rest) = unread.front_mut() else { break };
                 found.extend(memtable.rows(space, covered).map(|(key, value)| Row { key, value: value.clone() }));
@@ -80,8 +83,8 @@ impl Snapshot<'_> {
         Ok(Rows { rows, rest: unread.into() })
     }
 
-    /// Returns the spaces with rows that are not in `named`. It reads only between the named ones, so most stores need
-    /// one statement.
+    /// Returns the spaces with rows that are not in `named`. Only the gaps between the named spaces are read, so most
+    /// stores need a single statement.
     pub(crate) fn spaces_except(&self, named: &BTreeSet<u64>) -> Result<BTreeSet<u64>, StoreError> {
         let mut found: BTreeSet<_> = self.view.memtable.spaces().filter(|space| !named.contains(space)).collect();
         // Space 0 has the catalog.
@@ -95,13 +98,13 @@ impl Snapshot<'_> {
             is_backward: false,
         };
         while !gaps.is_empty() {
-            let asked: Vec<_> = gaps.iter().take(PAGE_RANGES_MAX).map(bounds).collect();
-            let page = self.store.read_page(self.view.token, &asked, 1)?;
+            let requested: Vec<_> = gaps.iter().take(PAGE_RANGES_MAX).map(bounds).collect();
+            let page = self.store.read_page(self.view.token, &requested, 1)?;
             let Some((part, key, _)) = page.rows.first() else {
-                gaps.drain(..asked.len());
+                gaps.drain(..requested.len());
                 continue;
             };
-            gaps.drain(..asked.len().min(*part));
+            gaps.drain(..requested.len().min(*part));
             let Some(gap) = gaps.pop_front() else { break };
             // A key that is too short has no space.
             let space = key.first_chunk().copied().map(u64::from_be_bytes).filter(|space| gap.contains(space));
@@ -124,22 +127,22 @@ impl Snapshot<'_> {
         let memtable = &self.view.memtable;
         let mut parts: Vec<_> = ranges.iter().take(PAGE_RANGES_MAX).map(|range| (*range, Vec::new())).collect();
         let mut positions = Vec::new();
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         for (position, (range, _)) in parts.iter().enumerate() {
             if let Some(KeyRange { start, end, is_backward }) = memtable.unhidden(space, *range) {
                 positions.push(position);
-                asked.push(Bounds {
+                requested.push(Bounds {
                     start: address(space, start).into(),
                     end: address(space, end).into(),
                     is_backward,
                 });
             }
         }
-        if asked.is_empty() {
+        if requested.is_empty() {
             return Ok(parts);
         }
 
-        let page = self.store.read_page(self.view.token, &asked, bytes_max)?;
+        let page = self.store.read_page(self.view.token, &requested, bytes_max)?;
         let damaged = || StoreError::Corrupted("a key in the table glocal_rows is damaged".to_owned());
         let mut last = None;
         for (part, key, value) in page.rows {
@@ -152,7 +155,9 @@ impl Snapshot<'_> {
             }
             last = Some((position, key));
         }
-        if let Some((position, key)) = last.filter(|_| page.is_cut) {
+        if page.is_cut
+            && let Some((position, key)) = last
+        {
             parts.truncate(position + 1);
             match parts.last_mut() {
                 Some((range, _)) if range.is_backward => range.start = key,
@@ -165,7 +170,7 @@ impl Snapshot<'_> {
 }
 
 impl Postgres {
-    /// Reads rows of the table until they have `bytes_max` bytes, and at least one if there is one.
+    /// Reads rows of the table until they total `bytes_max` bytes. Returns at least one row if any exists.
     pub(super) fn read_page(
         &self,
         token: FencingToken,

@@ -1,7 +1,7 @@
 //! Finds the PostgreSQL schema that has the store's tables.
 //!
-//! The role's `search_path` can change at any time. If it alone chose the tables, two brokers could each be active in a
-//! set of their own.
+//! The role's `search_path` can change at any time. If only the `search_path` selected the tables, two brokers could be
+//! active at once, each with a different set of tables.
 
 use tokio_postgres::Row;
 
@@ -42,7 +42,8 @@ impl Schema {
     }
 }
 
-/// Returns the place of this broker's tables. `last` is the schema that it has used so far.
+/// Chooses the schema with this broker's tables. `last` is the schema that the broker has used so far, and is
+/// preferred.
 pub(super) fn choose<'p>(places: &'p [Schema], last: Option<&str>) -> Result<&'p Schema, StoreError> {
     let mut usable: Vec<_> = places.iter().filter(|place| place.is_visible || place.is_owned).collect();
     if let Some(place) = places.iter().find(|place| Some(place.schema.as_str()) == last) {

@@ -1,4 +1,5 @@
-//! Statements of another program than a broker, over connections that are made and verified as those of a cell.
+//! Runs SQL statements for a process other than a broker, such as a forward. Its connections are opened and verified
+//! like those of a cell.
 
 use std::time::Duration;
 
@@ -9,25 +10,25 @@ use super::address::Database;
 use super::failure::Failure;
 use super::pool::{Parameters, Pool, RetryPolicy};
 
-/// Longest wait for the answer to a statement. The system finds a dead host much sooner.
+/// Timeout for the response to a statement. TCP keepalives detect a dead host much sooner.
 const STATEMENT_WAIT: Duration = Duration::from_secs(120);
 
-/// Connection to the host of a database that accepts writes. It is made when a statement needs it.
+/// Connection to the database host that accepts writes. The connection is opened when a statement needs it.
 ///
-/// Each call blocks its thread, and is one transaction. It must be harmless to run it twice.
+/// Each call blocks its thread, and is one transaction. Statements must be idempotent, because they may be retried.
 #[derive(Debug)]
 pub struct Session(Pool);
 
 /// Reason why a statement of a [`Session`] has no result.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SessionError {
-    /// There is no connection, or no answer. The text has the next step.
+    /// Connecting failed, or the server did not respond. The text includes advice for the operator.
     #[error("{0}")]
     Unanswered(String),
-    /// A server has refused the connection with this code. The text has the next step.
+    /// A server has refused the connection with this code. The text includes advice for the operator.
     #[error("{0}")]
     NotAdmitted(String, SqlState),
-    /// The server has answered with an error.
+    /// The server has responded with an error.
     #[error("{}", .0.message())]
     Refused(Box<DbError>),
 }
@@ -50,7 +51,7 @@ impl Session {
     /// Runs one statement, and returns the number of rows that it has changed.
     ///
     /// # Errors
-    /// [`SessionError`]. The statement may have had its effect all the same.
+    /// [`SessionError`]. The statement may still have taken effect.
     pub fn execute(&self, sql: &str, values: &Parameters<'_>) -> Result<u64, SessionError> {
         self.run(async |client| client.execute_typed(sql, values).await)
     }

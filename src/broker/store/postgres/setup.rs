@@ -25,10 +25,11 @@ const SCHEMA: &str = include_str!("schema.sql");
 /// Oldest release of PostgreSQL, as in `server_version_num`.
 const SERVER_VERSION_MIN: i32 = 150_000;
 
+/// Call that reads the owner row.
 pub(super) const POLL_INTERVAL: Call =
     Call { function: "glocal_look", columns: "version, master_id, broker, term, beat, log_rows, is_spare" };
 
-/// Result of [`POLL_INTERVAL`].
+/// Owner row of a cell, as [`POLL_INTERVAL`] returns it.
 #[derive(Debug)]
 pub(super) struct OwnerRow {
     pub(super) owner: Owner,
@@ -109,7 +110,7 @@ impl Database {
         let mut setup = inspect_server(&pool, &policy)?;
         let places = pool.places(&policy)?;
         if places.is_empty() {
-            // A missing right must leave no key behind.
+            // A trial run comes first, so that a missing permission does not leave a new key file behind.
             pool.script(&format!("BEGIN; {SCHEMA} ROLLBACK"), &policy)?;
             setup.has_created_key = Keys::read(key_file)?.is_none();
             if setup.has_created_key {
@@ -161,7 +162,7 @@ fn inspect_server(pool: &Pool, policy: &RetryPolicy<'_>) -> Result<Setup, StoreE
     if column::<&str>(row, 5)? == "off" {
         warnings.push("full_page_writes is off, so a power cut can damage pages on most file systems".to_owned());
     }
-    // A direct connection has changed these two for itself.
+    // A direct connection overrides the next two settings, so they matter only behind a pooler or proxy.
     if column::<&str>(row, 6)? != "0" {
         warnings.push(
             "statement_timeout can fail every checkpoint behind a pooler or proxy; set it to 0 for this role"

@@ -1,7 +1,8 @@
 //! Builds the SQL statements that call the store's functions in PostgreSQL, with the session settings that they pin.
 //!
-//! A role, a database or another client of a pooler can change any setting of a session. So each statement sets those
-//! on which safety depends, for its own transaction. They last until its commit has waited for the standby.
+//! A role, a database or another client of a pooler can change any setting of a session. So each statement *pins* the
+//! settings on which safety depends, by setting them for its own transaction. They stay in effect until the commit has
+//! waited for the standby.
 
 /// Calls of `set_config` for every transaction.
 ///
@@ -16,12 +17,12 @@ pub(super) const PINS: &str = "pg_catalog.set_config('client_min_messages', 'war
      pg_catalog.set_config('exit_on_error', 'off', true), \
      pg_catalog.set_config('enable_indexscan', 'on', true)";
 
-/// First statement of a connection, with the address and the port that were dialled. Its result is `on` if the server
-/// accepts no writes.
+/// First statement of a connection. Its parameters are the address and the port that were dialled. Its result is `on`
+/// if the server accepts no writes.
 ///
-/// It also sets what a statement cannot change for itself. No such setting can lose a commit, but each can fail every
-/// long checkpoint. Behind a pooler, the server has another address or port, and nothing is set, because the session is
-/// shared with other clients.
+/// The statement also changes the session settings that a statement cannot change for itself. None of them can lose a
+/// commit, but each can make every long checkpoint fail. Behind a pooler, the server has another address or port.
+/// Nothing is set in that case, because the session is shared with other clients.
 pub(super) const GREETING: &str = "SELECT pg_catalog.current_setting('transaction_read_only'), \
      CASE WHEN pg_catalog.inet_server_addr() = $1 AND pg_catalog.inet_server_port() = $2 THEN pg_catalog.concat(\
        pg_catalog.set_config('statement_timeout', '0', false), \

@@ -1,9 +1,9 @@
 //! Runs the thread that vacuums the store's PostgreSQL tables, so that new rows reuse the space of dead ones.
 //!
-//! Autovacuum visits a database once a minute at most, and may be off. Until then, a busy queue would grow the tables
-//! by all that passes through it. So the active broker runs `VACUUM` when it has written a quarter of a table's size.
-//! The tables then stay within a small multiple of the most that was live at once, and the work stays in proportion to
-//! the writes.
+//! Autovacuum visits a database at most once a minute, and may be disabled. Between its visits, a busy queue would grow
+//! the tables by its whole throughput. So the active broker runs `VACUUM` when it has written a quarter of a table's
+//! size. The tables then stay within a small multiple of the peak size of the live data, and the cost of vacuuming
+//! stays proportional to the writes.
 
 use std::time::Duration;
 
@@ -15,6 +15,11 @@ use super::pool::{Pool, RetryPolicy};
 use super::{CellState, Length, Postgres};
 use crate::StoreError;
 use crate::limits::VACUUM_BYTES_MIN;
+
+/// A vacuum is due when the writes reach the size of the tables divided by this number.
+const DUE_DIVISOR: u64 = 4;
+/// A due vacuum is postponed while the writes are below the newly measured size divided by this number.
+const POSTPONE_DIVISOR: u64 = 8;
 
 /// Tables that grow together.
 #[derive(Clone, Copy, Debug)]
@@ -45,13 +50,13 @@ pub(super) struct Churn {
 #[derive(Debug, Default)]
 struct Growth {
     written_bytes: u64,
-    /// Size of the tables at the last look.
+    /// Size of the tables at the last measurement.
     table_bytes: u64,
 }
 
 impl Growth {
     fn is_due(&self) -> bool {
-        self.written_bytes >= VACUUM_BYTES_MIN.max(self.table_bytes / 4)
+        self.written_bytes >= VACUUM_BYTES_MIN.max(self.table_bytes / DUE_DIVISOR)
     }
 }
 
@@ -104,13 +109,15 @@ impl Postgres {
             let mut due = vec![Group::Log, Group::Rows];
             due.retain(|group| state.churn.of(*group).is_due());
             // A group that is always due must not starve the other one.
-            let most = due.into_iter().max_by_key(|group| state.churn.of(*group).written_bytes);
+            let busiest = due.into_iter().max_by_key(|group| state.churn.of(*group).written_bytes);
             #[cfg(test)]
             {
-                state.churn.is_running = most.is_some();
+                state.churn.is_running = busiest.is_some();
             }
-            if let Some(next) = most.zip(state.lease.fencing_token()) {
-                return Some(next);
+            if let Some(group) = busiest
+                && let Some(token) = state.lease.fencing_token()
+            {
+                return Some((group, token));
             }
             self.changed.wait(&mut state);
         }
@@ -125,13 +132,16 @@ impl Postgres {
         let sql = "SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(name::pg_catalog.regclass))::bigint \
                    FROM pg_catalog.unnest($1) AS name";
         let sizes = pool.query(sql, &[(&tables, Type::TEXT_ARRAY)], &policy)?;
-        let table_bytes = sizes.first().map_or(Ok(0), |row| number(row, 0))?;
+        let table_bytes = match sizes.first() {
+            Some(row) => number(row, 0)?,
+            None => 0,
+        };
 
         let mut state = self.state.lock();
         let growth = state.churn.of(group);
         growth.table_bytes = table_bytes;
         // A broker that has just taken over must not scan a large table for a few writes.
-        if written_bytes < table_bytes / 8 {
+        if written_bytes < table_bytes / POSTPONE_DIVISOR {
             growth.written_bytes += written_bytes;
             return Ok(());
         }

@@ -18,6 +18,9 @@ use crate::shared::streams::listing;
 use crate::shared::terminal::failure::{new_path, with_hint};
 use crate::shared::terminal::output::{complain, counted, escape, note, print, stderr_is_terminal};
 
+/// Interval at which the progress bar is redrawn.
+const PROGRESS_TICK: Duration = Duration::from_millis(200);
+
 pub(crate) const EXPORT_EXAMPLES: &str = "\
 Examples:
   glocal export acme-data                          all streams and buckets of your tenant's home
@@ -58,9 +61,13 @@ impl Args {
         self.stream.is_empty() && self.bucket.is_empty()
     }
 
-    /// Returns the chosen ones of these streams. A name that is not among them is an error.
+    /// Returns the streams in `all` that the arguments select. Fails if an argument names a stream or bucket that is
+    /// not in `all`.
     fn choose(&self, mut all: Vec<String>, place: &str) -> anyhow::Result<Vec<String>> {
-        let is_bucket = |stream: &str, bucket: &String| matches!(Kind::of(stream), (Kind::Keys | Kind::Objects, name) if name == bucket);
+        let is_bucket = |stream: &str, bucket: &String| {
+            let (kind, name) = Kind::of(stream);
+            matches!(kind, Kind::Keys | Kind::Objects) && name == bucket
+        };
         let streams = self.stream.iter().filter(|name| !all.contains(name));
         let buckets = self.bucket.iter().filter(|name| !all.iter().any(|stream| is_bucket(stream, name)));
         if let Some(unknown) = streams.chain(buckets).next() {
@@ -133,10 +140,10 @@ fn conclude(all: usize, failures: usize) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows the work on one stream after the other.
+/// Shows the progress and the result of each stream on the terminal.
 struct Terminal<'h> {
     home: &'h Home,
-    /// It disappears when it is dropped.
+    /// Progress bar of the current stream. Dropping the bar removes it from the terminal.
     bar: RefCell<Option<ProgressBar>>,
 }
 
@@ -157,7 +164,7 @@ impl<'h> Terminal<'h> {
         }
     }
 
-    /// Prints the result of one stream. Returns false if it has failed.
+    /// Prints the result of one stream. Returns false if the stream has failed.
     fn report(&self, stream: &str, verb: &str, result: Result<Exported, ArchiveError>) -> anyhow::Result<bool> {
         self.bar.take();
         let (kind, name) = Kind::of(stream);
@@ -167,18 +174,24 @@ impl<'h> Terminal<'h> {
             Err(error) => (None, Vec::new(), Some(format!("{:#}", self.explain(error)))),
         };
         let error = error.map(|text| text.strip_prefix(&format!("stream {stream}: ")).unwrap_or(&text).to_owned());
-        if let Some(error) = error.as_ref().filter(|_| !self.home.json) {
+        if !self.home.json
+            && let Some(error) = &error
+        {
             complain("error", &format!("{title}: {error}"));
             return Ok(false);
         }
         let mut document = json!({ "stream": stream, "count": count, "error": error });
-        if let Some(members) = document.as_object_mut().filter(|_| !left_behind.is_empty()) {
+        if !left_behind.is_empty()
+            && let Some(members) = document.as_object_mut()
+        {
             members.insert("left_behind".to_owned(), json!(left_behind));
         }
         let amount = counted(count.unwrap_or(0), if kind == Kind::Objects { "object" } else { "message" });
         print(self.home.json, &document, |out| out.line(&escape(format!("{title}: {amount} {verb}").as_bytes())))?;
-        for loss in left_behind.iter().filter(|_| !self.home.json) {
-            complain("warning", &format!("{title} moves without {loss}"));
+        if !self.home.json {
+            for loss in &left_behind {
+                complain("warning", &format!("{title} moves without {loss}"));
+            }
         }
         Ok(error.is_none())
     }
@@ -214,6 +227,6 @@ fn new_bar(stream: &str) -> ProgressBar {
     if let Ok(style) = ProgressStyle::with_template("{prefix} {bar:30.cyan} {percent} %, {eta} left") {
         bar.set_style(style);
     }
-    bar.enable_steady_tick(Duration::from_millis(200));
+    bar.enable_steady_tick(PROGRESS_TICK);
     bar
 }

@@ -1,4 +1,5 @@
-//! `glocal forward`: its options, and the contexts and the terminal with which the crate `glocal-forward` runs.
+//! `glocal forward`: parses the options, and gives the crate `glocal-forward` access to the user's contexts and
+//! terminal.
 
 mod database;
 
@@ -54,7 +55,7 @@ once. The package has a service: systemctl enable --now glocal-forward@NAME
 Exit codes: 0 stopped or done, 1 the consumer, a context or a file cannot be used, 2 wrong usage.
 With --until-empty, also 1 after an interruption, or if a message was refused or may be missing.";
 
-/// Shortest time between two questions to the controller while a broker refuses a certificate.
+/// Minimum interval between two requests to the controller for new keys, while a broker refuses a certificate.
 const REKEY_PAUSE: Duration = Duration::from_secs(15);
 
 /// Arguments of `glocal forward`.
@@ -107,14 +108,14 @@ pub(crate) struct Args {
 #[derive(Clone, Debug)]
 enum To {
     Context(String),
-    /// It is parsed later, because clap would print a wrong URL with its password.
+    /// URL of a database. It is parsed later, because clap would print an invalid URL together with its password.
     Url(String),
 }
 
-/// The user's contexts and terminal.
+/// Implementation of [`Host`] with the user's saved contexts and terminal.
 struct Terminal {
     is_json: bool,
-    /// Last time at which each context has asked the controller for new keys.
+    /// Time of each context's last request to the controller for new keys.
     asked: RefCell<BTreeMap<String, Instant>>,
 }
 
@@ -130,14 +131,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn receiver(text: &str) -> Result<To, String> {
-    // No context has these characters, and all forms in which drivers name a database have one.
+    // No context name contains these characters, and every form of connection string contains one of them.
     if text.contains([':', '=']) { Ok(To::Url(text.to_owned())) } else { context_store::name(text).map(To::Context) }
 }
 
 impl Args {
     fn into_forward(self) -> anyhow::Result<Forward> {
         let no_context = || usage("no current context is set", "name the context that reads the stream with --from");
-        // The name is read once, so that a later 'glocal context use' does not change what crosses.
+        // The name is read once, so that a later 'glocal context use' cannot change whose messages are forwarded.
         let from = match &self.from {
             Some(name) => name.clone(),
             None => Store::open()?.current()?.ok_or_else(no_context)?,
@@ -186,9 +187,9 @@ impl Args {
 }
 
 impl Terminal {
-    /// Fetches the new keys of the fabric, if it has any. A later attempt to connect reads them.
+    /// Fetches the fabric's new keys in the background, if there was a rekey. A later attempt to connect uses them.
     fn follow_rekey(&self, context: &str, options: &ConnectOptions) {
-        if self.asked.borrow().get(context).is_some_and(|asked| asked.elapsed() < REKEY_PAUSE) {
+        if self.asked.borrow().get(context).is_some_and(|last_request| last_request.elapsed() < REKEY_PAUSE) {
             return;
         }
         self.asked.borrow_mut().insert(context.to_owned(), Instant::now());
@@ -230,7 +231,7 @@ impl Host for Terminal {
     fn tell(&self, kind: &str, line: &str, event: &Value) {
         if self.is_json {
             let mut out = Out::new();
-            // The messages matter more than a reader of the events that has gone.
+            // Write errors are ignored, because forwarding must continue even if the reader of the events has exited.
             let _ = out.json(event).and_then(|()| out.flush());
             return;
         }

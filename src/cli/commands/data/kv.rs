@@ -146,7 +146,8 @@ async fn open(home: &Home, bucket: &str) -> anyhow::Result<KeyValue> {
     Ok(opened)
 }
 
-/// Opens the bucket that takes the changes of `bucket`. Returns also its name for the user.
+/// Opens the bucket that accepts writes for `bucket`: its origin if it is a mirror. Also returns that bucket's display
+/// name.
 async fn open_origin(home: &Home, bucket: &str) -> anyhow::Result<(KeyValue, String)> {
     let opened = open(home, bucket).await?;
     let origin = opened.origin().await.map_err(|error| buckets(home).advised(bucket, error))?;

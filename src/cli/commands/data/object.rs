@@ -151,7 +151,7 @@ async fn info(home: &Home, Info { bucket, name }: Info) -> anyhow::Result<ExitCo
     });
     let facts = [
         ("description", Some(object.meta.description.clone()).filter(|text| !text.is_empty())),
-        ("size", link.is_none().then(|| show_size(object.size))),
+        ("size", if link.is_none() { Some(show_size(object.size)) } else { None }),
         ("link", link),
         ("time", Some(show_time(object.time))),
         ("sha256", object.sha256.map(|digest| hex(&digest))),
@@ -233,7 +233,7 @@ async fn open(home: &Home, bucket: &str) -> anyhow::Result<ObjectStore> {
     home.streams.object_store(bucket).await.map_err(|error| buckets(home).advised(bucket, error))
 }
 
-/// Opens the bucket that takes the changes of `bucket`.
+/// Opens the bucket that accepts writes for `bucket`: its origin if it is a mirror.
 async fn open_origin(home: &Home, bucket: &str) -> anyhow::Result<ObjectStore> {
     open(home, bucket).await?.origin().await.map_err(|error| buckets(home).advised(bucket, error))
 }

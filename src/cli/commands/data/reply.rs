@@ -1,4 +1,4 @@
-//! `glocal reply`: answers requests with a fixed payload, their own payload, or a command's output.
+//! `glocal reply`: replies to requests with a fixed payload, with the request's payload, or with a command's output.
 
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
@@ -83,9 +83,9 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     report_ready(args.ready_file.as_deref())?;
     tokio::spawn(narrate(client.clone()));
     let mut out = Out::new();
-    let mut answered = 0;
-    while args.count.is_none_or(|count| answered < count) {
-        // Opening can be slower than messages arrive. Signals must still be seen.
+    let mut replied = 0;
+    while args.count.is_none_or(|count| replied < count) {
+        // Yield regularly so that signals are handled, because messages can arrive faster than they are decrypted.
         tokio::task::coop::consume_budget().await;
         let Some(request) = requests.next().await else {
             return Err(match requests.denied() {
@@ -101,24 +101,24 @@ async fn answer_all(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         if request.message.reply().is_none() {
             continue;
         }
-        let max = client.whoami().max_payload as usize;
-        let payload = answer(args, &request, max).await;
+        let payload_bytes_max = client.whoami().max_payload as usize;
+        let payload = answer(args, &request, payload_bytes_max).await;
         match payload.and_then(|payload| seal_if_asked(client, sealer.as_ref(), &request, payload)) {
             Ok(payload) => request.message.respond(payload).await.context("cannot answer")?,
-            // A bad request must not end the service.
+            // A bad request must not stop the service.
             Err(error) => {
                 complain("warning", &format!("{error:#}"));
                 continue;
             }
         }
-        answered += 1;
+        replied += 1;
     }
     let flushed = client.flush().await;
     flushed.map_err(|error| outcome_unknown("the last answer", error, "it may have reached the requester"))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Seals the answer to a sealed request.
+/// Seals the reply if the request was sealed.
 fn seal_if_asked(
     client: &Client,
     sealer: Option<&Sealer>,
@@ -139,12 +139,12 @@ async fn answer(args: &Args, request: &Received, max: usize) -> anyhow::Result<V
     }
 }
 
-/// Returns the sender for a command. Only a subscription that has asked for the header can trust it, and a seal proves
-/// more.
+/// Returns the sender for a command. The sender header is trusted only if the subscription has requested it. For a
+/// sealed request, the signer is used instead, because a signature is stronger proof.
 fn sender(args: &Args, request: &Received) -> String {
     let headers = request.message.headers();
     let is_verified = args.subject.starts_with(SENDER_PREFIX) && request.opened.is_none();
-    let verified = headers.value(SENDER_HEADER).filter(|_| is_verified);
+    let verified = if is_verified { headers.value(SENDER_HEADER) } else { None };
     verified.or_else(|| request.sender()).unwrap_or_default().to_owned()
 }
 

@@ -97,7 +97,7 @@ impl<'s> Request<'s> {
         if let Some(sealing) = sealing {
             let request = sealing.seal_for(client, &args.subject, &publish.payload).await?;
             publish.payload = request.envelope();
-            // A refused reply must not take the place of the true one.
+            // A reply that fails verification must not count against the limit and displace a genuine reply.
             replies_max = usize::MAX;
             sealed = Some((&sealing.sealer, request));
         }
@@ -108,12 +108,12 @@ impl<'s> Request<'s> {
         Ok(Self { replies, sealed, sent: Instant::now(), timeout: args.timeout })
     }
 
-    /// Explains why no reply has come.
+    /// Explains why no reply has arrived.
     fn failure(&self, client: &Client, args: &Args, error: RequestError) -> anyhow::Error {
         if !may_have_arrived(&error) || !self.replies.may_be_queued() {
             return advised(client, args, error);
         }
-        let cut = self.replies.unreached().map(|cut| format!(", and {}", cut.cause())).unwrap_or_default();
+        let cut = self.replies.unreached().map(|outage| format!(", and {}", outage.cause())).unwrap_or_default();
         let cause =
             format!("{error}{cut}; it may wait in a queue, such as that of a stored MQTT session, and arrive later");
         let foreign = grants::owner(client, &args.subject).map(|owner| grants::after_silence(owner, &args.subject));
@@ -130,7 +130,7 @@ impl<'s> Request<'s> {
                 Ok(opened) => return Ok(Received::opened(message, opened, sealer)),
                 Err(error) => warn_refused(sealer, "a reply", &error),
             }
-            // `replies` times out only when it is empty, and a flood of false replies keeps it full.
+            // `replies` times out only when it is empty, and a flood of forged replies would keep it full.
             if self.sent.elapsed() > self.timeout {
                 return Err(RequestError::Timeout);
             }
@@ -149,7 +149,7 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
     for seen in 0..args.replies {
         match request.next().await {
             Ok(reply) => print(&mut out, &reply, form)?,
-            // After a timeout, fewer replies than requested are a success, but none is a failure.
+            // After a timeout, the command succeeds if at least one reply has arrived.
             Err(RequestError::Timeout) if seen > 0 => break,
             Err(error) => {
                 out.flush()?;
@@ -163,9 +163,9 @@ async fn ask(client: &Client, args: &Args, sealing: Option<&Sealing>) -> anyhow:
 
 fn advised(client: &Client, Args { subject, .. }: &Args, error: RequestError) -> anyhow::Error {
     if matches!(error, RequestError::NoResponders(_))
-        && let Some(cut) = outages::unanswered(client, &error.to_string())
+        && let Some(outage_error) = outages::unanswered(client, &error.to_string())
     {
-        return cut;
+        return outage_error;
     }
     if may_have_arrived(&error) {
         let foreign = grants::owner(client, subject).map(|owner| grants::after_silence(owner, subject));
@@ -197,17 +197,17 @@ async fn measure(client: &Client, args: &Args, sealing: Option<&Sealing>, count:
         times.push(start.elapsed());
     }
     times.sort_unstable();
-    let at = |share: f64| -> u128 {
+    let quantile_us = |share: f64| -> u128 {
         let last = times.len().saturating_sub(1);
         // The index is at most `last`, which an f64 represents exactly.
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
         let index = (last as f64 * share).round() as usize;
         times.get(index.min(last)).map_or(0, Duration::as_micros)
     };
-    let min = at(0.0);
-    let p50 = at(0.5);
-    let p99 = at(0.99);
-    let max = at(1.0);
+    let min = quantile_us(0.0);
+    let p50 = quantile_us(0.5);
+    let p99 = quantile_us(0.99);
+    let max = quantile_us(1.0);
     let json = serde_json::json!({"requests": count, "min_us": min, "p50_us": p50, "p99_us": p99, "max_us": max});
     output::print(args.json, &json, |out| {
         out.line(&format!("{count} requests: min {min} µs, p50 {p50} µs, p99 {p99} µs, max {max} µs"))

@@ -1,7 +1,7 @@
 //! `glocal stream`: stored messages and work queues.
 //!
-//! The commands of tenants are requests of the JetStream API, sent over any broker to the tenant's *home*, the broker
-//! that stores its streams, or to a *site*, a further store.
+//! A tenant's commands are requests of the JetStream API. Any broker routes them to the tenant's *home*, the broker
+//! that stores its streams, or to a *site*, an additional store. An operator's commands use the broker's Unix socket.
 
 use std::process::ExitCode;
 

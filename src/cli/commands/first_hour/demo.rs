@@ -1,4 +1,5 @@
-//! `glocal demo`: its flags, its signals and its terminal. The crate `glocal-demo` runs the fabric and the checks.
+//! `glocal demo`: parses the flags, handles signals, and provides the terminal. The crate `glocal-demo` runs the fabric
+//! and the checks.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -37,7 +38,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
 }
 
-/// End of a demo that had no error of its own.
+/// Outcome of a demo that did not itself fail with an error.
 enum Outcome {
     /// Every step had the expected result.
     Good,
@@ -88,14 +89,14 @@ fn open_folder(dir: Option<PathBuf>) -> anyhow::Result<Folder> {
     let Some(dir) = dir else { return Folder::temporary().context("no temporary directory") };
     std::fs::create_dir_all(&dir).with_context(|| format!("cannot make '{}'", dir.display()))?;
     let path = dir.canonicalize().with_context(|| format!("cannot find '{}'", dir.display()))?;
-    // Files of an earlier run would be taken for those of this one, such as its ready files.
+    // Files of an earlier run, such as ready files, would be mistaken for those of this run.
     if std::fs::read_dir(&path)?.next().is_some() {
         return Err(usage(format!("'{}' is not empty", path.display()), "choose an empty or a new directory"));
     }
     Ok(Folder::at(path))
 }
 
-/// Standard output, and the store of contexts.
+/// Implementation of [`Host`] with standard output and the store of contexts.
 struct Terminal(Out);
 
 impl Host for Terminal {

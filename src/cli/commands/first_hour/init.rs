@@ -53,6 +53,8 @@ const TENANT_DEFAULT: &str = "main";
 
 /// Grace period of a new fabric, in seconds. It covers the restart of a broker.
 const GRACE_PERIOD_DEFAULT_S: u32 = 60;
+/// Lifetime of the token with which the first administrator is enrolled, in seconds. It is used at once.
+const ADMINISTRATOR_TOKEN_LIFETIME_S: u64 = 60;
 
 /// Arguments of `glocal init`.
 #[derive(Debug, clap::Args)]
@@ -195,8 +197,8 @@ fn create(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     })
 }
 
-/// Warns of a typing error in an address. It is no error, because a router may forward the address. Names are not
-/// looked up: they need to resolve only on other machines.
+/// Warns of an IP address that this machine does not have, which may be a typing error. This is only a warning, because
+/// a router may forward the address. Names are not looked up, because they need to resolve only on other machines.
 fn warn_of_foreign_addresses(hosts: &[String]) {
     for address in hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()) {
         if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
@@ -213,7 +215,7 @@ fn check_ports(node: &NodePlan) -> anyhow::Result<()> {
     Err(with_hint(error, format!("nothing was written; stop that program, or pass another {}", flag_of(listener))))
 }
 
-/// Refuses a single port that this user may not open. Most systems keep the ports below 1024 for root.
+/// Refuses a single port that this user may not open. Most systems reserve the ports below 1024 for root.
 fn check_privilege(node: &NodePlan) -> anyhow::Result<()> {
     let Some(port) = node.ports.get(Listener::Single) else { return Ok(()) };
     if !TcpListener::bind((node.listen, port)).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
@@ -225,7 +227,7 @@ fn check_privilege(node: &NodePlan) -> anyhow::Result<()> {
     Err(with_hint(anyhow::anyhow!("this user may not open port {port}, which needs CAP_NET_BIND_SERVICE"), hint))
 }
 
-/// Completes an interrupted first call, and warns of flags that come too late.
+/// Completes an interrupted `glocal init`, and warns of flags that have no effect because the fabric already exists.
 fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
     let plan = control.installation.as_owner(|| {
         let turn = control.directory.turn()?;
@@ -244,7 +246,7 @@ fn resume(args: &Args, control: &Control) -> anyhow::Result<Plan> {
         ("--enroll-address", is_moved(Listener::Enroll, &args.enroll_address)),
         ("--single-address", is_moved(Listener::Single, &args.single_address)),
     ];
-    let differing = differences.into_iter().filter_map(|(flag, differs)| differs.then_some(flag));
+    let differing = differences.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag);
     for flag in differing.chain(args.ports.differing(node)) {
         let dir = control.installation.dir.display();
         let page = if flag == "--host" { "docs/start/join.md" } else { "docs/operate/fabric.md" };
@@ -275,12 +277,12 @@ fn write_config(installation: &Installation, node: &NodePlan) -> anyhow::Result<
     installation.write_config(&node.id, &settings_of(node, "operator"), &paths, &more)
 }
 
-/// Enrols the first administrator, unless this user has its context. Returns `None` if the plan no longer has that
-/// client.
+/// Enrols the first administrator, unless this user already has that context. Returns `None` if the plan no longer has
+/// that client.
 fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -> anyhow::Result<Option<Stored>> {
     let root =
         control.installation.as_owner(|| Ok(std::fs::read_to_string(control.directory.path("root/root.pem"))?))?;
-    // The first root names the fabric, also after a rekey.
+    // The first root identifies the fabric, even after a rekey.
     let all_roots = control.installation.as_owner(|| Ok(control.directory.all_roots()?))?;
     let first_root =
         if all_roots.len() > 1 { pki::all_to_pem(all_roots.get(..1).unwrap_or_default()) } else { root.clone() };
@@ -300,7 +302,8 @@ fn first_context(control: &Control, keys: &Keys, plan: &Plan, node: &NodePlan) -
     let chain = control.installation.as_owner(|| {
         control.decide(|issuer| {
             issuer.mark_exposed(key.id())?;
-            let token: Token = issuer.create_token(purpose, 1, 60, Extras::default(), None)?.token.parse()?;
+            let created = issuer.create_token(purpose, 1, ADMINISTRATOR_TOKEN_LIFETIME_S, Extras::default(), None)?;
+            let token: Token = created.token.parse()?;
             Ok(issuer.enrol(&token.secret, place.region(), &key, "'glocal init'")?.1)
         })
     })?;
@@ -365,7 +368,7 @@ fn next_steps(control: &Control, plan: &Plan, node: &NodePlan, context: Option<&
     text
 }
 
-/// Names the ports of clients that a broker has only on request, each with a comma after it.
+/// Lists the optional client ports that a broker has, each followed by a comma.
 fn further_ports(node: &NodePlan) -> String {
     let kinds = [(Listener::NatsWs, "NATS over WebSocket"), (Listener::Http, "HTTP"), (Listener::Mqtt, "MQTT")];
     let named = |(listener, kind)| Some(format!("{} for {kind}, ", node.ports.get(listener)?));

@@ -19,7 +19,7 @@ mod agent;
 mod broker;
 mod checks;
 
-/// Largest input with a token, in bytes. The token may be part of a mail.
+/// Largest input with a token, in bytes. The token may be part of an email.
 const TOKEN_INPUT_BYTES_MAX: u64 = 64 * 1024;
 
 const EXAMPLES: &str = "\
@@ -133,7 +133,7 @@ fn refuse_for_broker(forms: &Forms) -> anyhow::Result<()> {
     Err(usage("--form is for clients, and this is a broker's token", "run the same command without --form"))
 }
 
-/// Returns a warning if the flags of the proxy have no effect, because the command does not change `file`.
+/// Returns a warning if the proxy flags have no effect, because the command does not change the existing `file`.
 fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bool) -> Option<String> {
     if args.proxy.contradicts(saved) {
         return Some(format!("--proxy is not saved, because {file} exists; set the key proxy there"));
@@ -144,10 +144,10 @@ fn unsaved_proxy(args: &Args, saved: Option<&Proxy>, file: &str, is_repeated: bo
     let warning = format!(
         "this password is not saved, because {file} exists; write it to the file that its proxy_password_file names"
     );
-    (is_repeated && args.proxy.has_password()).then_some(warning)
+    if is_repeated && args.proxy.has_password() { Some(warning) } else { None }
 }
 
-/// Prints the warnings of the checks. The machine has joined, so they are no errors.
+/// Prints the warnings of the checks. They are not errors, because the machine has already joined.
 fn warn(warnings: &[String]) {
     for warning in warnings {
         complain("warning", warning);
@@ -160,7 +160,10 @@ fn read_token(argument: &str) -> anyhow::Result<Token> {
         let bytes = glocal_files::read_start(&mut std::io::stdin(), TOKEN_INPUT_BYTES_MAX)?;
         // A token is ASCII, so the encoding of the text around it need not be known.
         let decoded = glocal_core::text::decode(&bytes);
-        text = decoded.map_or_else(|_| String::from_utf8_lossy(&bytes).into_owned(), |decoded| decoded.text);
+        text = match decoded {
+            Ok(decoded) => decoded.text,
+            Err(_) => String::from_utf8_lossy(&bytes).into_owned(),
+        };
     }
     text.parse().map_err(|error: glocal_enroll::TokenError| {
         usage(error.to_string(), "'glocal token create' prints a token; 'glocal join - < FILE' reads one from a file")

@@ -46,11 +46,17 @@ const MAY_ARRIVE: &str =
 /// Number of messages between two checks for refusals.
 const REFUSAL_CHECK_MESSAGES: u64 = 256;
 
-/// Number of different warnings that are not repeated.
+/// Number of recent warnings that are remembered, so that they are not printed again.
 const WARNINGS_KEPT: usize = 8;
 
-/// Size from which each message moves the progress bar, in bytes.
+/// Payload size from which each message updates the progress bar, in bytes.
 const SHOWN_BYTES_MIN: usize = 1024;
+/// Rate below which refusals are checked and the output is flushed after every message, in messages per second.
+const SLOW_RATE: f64 = 1000.0;
+/// Longest time without progress while the last acknowledgements are outstanding.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval at which the progress bar is updated while the command waits for those acknowledgements.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `glocal pub`.
 #[derive(Debug, clap::Args)]
@@ -97,7 +103,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// With --topic, takes the first argument for the payload.
+    /// With `--topic`, moves the first positional argument to the payload, and uses the topic as the subject.
     fn shift(&mut self) -> anyhow::Result<()> {
         let Some(name) = self.topic.take() else {
             topic::warn_of(&self.subject, "--topic");
@@ -173,7 +179,7 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
         }
         if sent.is_multiple_of(REFUSAL_CHECK_MESSAGES)
             || !events.receiver.is_empty()
-            || args.rate.is_some_and(|rate| rate < 1000.0)
+            || args.rate.is_some_and(|rate| rate < SLOW_RATE)
         {
             events.refusal()?;
             progress.set_position(sent);
@@ -184,7 +190,7 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
         confirmed = confirm(client) => confirmed,
         never = show_acknowledged(client, &progress) => match never {},
     };
-    // The broker's own reason says more than a missing confirmation.
+    // A refusal is reported first, because the broker's reason is more informative than a missing confirmation.
     events.refusal()?;
     confirmed?;
     progress.finish_and_clear();
@@ -195,14 +201,14 @@ async fn publish_all(client: &Client, args: &Args, events: &mut Events) -> anyho
 async fn confirm(client: &Client) -> anyhow::Result<()> {
     let flushed = client.flush().await;
     flushed.map_err(|error| outcome_unknown("the broker did not confirm the messages", error, MAY_ARRIVE))?;
-    let acknowledged = client.acknowledged_patiently(Duration::from_secs(30)).await;
+    let acknowledged = client.acknowledged_patiently(ACKNOWLEDGEMENT_TIMEOUT).await;
     acknowledged.map_err(|error| outcome_unknown("messages are without an acknowledgement", error, MAY_ARRIVE))
 }
 
 /// Keeps the progress bar moving while the last messages cross a slow path.
 async fn show_acknowledged(client: &Client, progress: &ProgressBar) -> std::convert::Infallible {
     loop {
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
         if let acknowledged @ 1.. = client.statistics().acknowledged {
             progress.set_position(acknowledged);
         }
@@ -245,7 +251,7 @@ fn report(client: &Client, args: &Args, mut out: Out, totals: Totals) -> anyhow:
         let what = if sent == 1 { "message" } else { "messages" };
         note(&format!("published {sent} {what} in {:.3} s ({rate:.0}/s)", elapsed.as_secs_f64()));
     }
-    // A closed pipe ends a command with success, so the failure comes first.
+    // The outage is reported before any output error, because a closed pipe counts as success.
     let finished = out.finish();
     outages::check(&unreached, sent)?;
     finished
@@ -263,11 +269,11 @@ fn acknowledgement(subject: &str, published: Published, unreached: Option<&Unrea
 /// Events of the command's connection.
 struct Events {
     receiver: broadcast::Receiver<Event>,
-    /// Reason that the broker has given for ending the session.
+    /// Reason that the broker has given for closing the session.
     goodbye: Option<String>,
-    /// Warnings about cuts that were printed.
+    /// Most recent warnings about outages that were printed.
     warned_of: Vec<String>,
-    /// True if the command goes on after a message has failed, and must say so at once.
+    /// True if the command continues after a message has failed, and must therefore warn at once.
     is_series: bool,
 }
 
@@ -277,7 +283,7 @@ impl Events {
         loop {
             match self.receiver.try_recv() {
                 Ok(Event::Unreached(unreached)) => self.warn(unreached.to_string()),
-                // The command goes on, so that a cut does not stop the messages for subscribers in reach.
+                // The command continues, so that an outage does not stop the messages for reachable subscribers.
                 Ok(Event::Denied(denied)) if outages::is_cut(&denied) => {
                     if self.is_series {
                         self.warn(denied.text);
@@ -303,11 +309,12 @@ impl Events {
         }
     }
 
-    /// Returns the broker's own reason for the end of the session, or else `symptom`.
+    /// Returns the broker's reason for closing the session, or `symptom` if the broker gave none.
     fn cause(&self, symptom: &impl ToString) -> String {
-        self.goodbye
-            .as_ref()
-            .map_or_else(|| symptom.to_string(), |text| format!("the broker ended the session: {text}"))
+        match &self.goodbye {
+            Some(text) => format!("the broker ended the session: {text}"),
+            None => symptom.to_string(),
+        }
     }
 }
 
@@ -368,7 +375,8 @@ impl Messages {
         };
         let mut publish = args.message.publish(&subject, payload)?;
         publish.reply.clone_from(&args.reply);
-        // The answer to the last message also tells whether the home has got it, and so those before it.
+        // The last message requests an acknowledgement, which shows whether the home has received it and all earlier
+        // ones.
         publish.ack = args.ack || matches!(self, Self::Repeated { done, count, .. } if done == count);
         Ok(Some(publish))
     }

@@ -1,5 +1,5 @@
-//! `glocal status`: shows the status or the log of a broker on this machine. At the controller, it can also ask another
-//! broker.
+//! `glocal status`: shows the status or the log of a broker on this machine. At the controller, it can also query
+//! another broker.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -37,8 +37,10 @@ With --check, 0 also means that no problem is critical, and no broker silent, cu
 for longer than its grace period. The check does not notice a device that has fallen silent.
 With --revoked, 0 also means that the certificate is revoked at this broker.";
 
-/// Number of brokers or edges above which a table leaves out the healthy ones.
+/// Number of brokers or edges above which a table omits the healthy ones.
 const TABLE_ROWS: usize = 20;
+/// Number of tenants above which an edge's row shows their count instead of their names.
+const EDGE_TENANTS_SHOWN: usize = 8;
 
 /// Arguments of `glocal status`.
 #[derive(Debug, clap::Args)]
@@ -78,7 +80,7 @@ pub(crate) fn run_status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let received: Received<Status> = ask(report, Query::Status)?;
     let list = problems::List::of(&received.report);
     let printed = output::print(json, &received.json, |out| show(out, &received.report, &list, all));
-    // The verdict holds also if the reader has closed the pipe.
+    // A failed check takes precedence over an output error, so that a closed pipe cannot hide it.
     if check {
         list.check()?;
     }
@@ -112,18 +114,21 @@ fn show(out: &mut Out, status: &Status, problems: &problems::List, lists_all: bo
     out.table(&["TENANT", "CLASS", "FILTERS", "PUBLISHED", "DELIVERED", "OUT", "IN", "DROPPED", "DENIED"], &tenants)?;
     let drops: Vec<_> = status.tenants.iter().flat_map(drop_rows).collect();
     further_table(out, &["TENANT", "CLASS", "DISCARDED", "REASON", "REMARK"], &drops)?;
-    let (listed, ok) = worst_of(&status.brokers, lists_all, |of| of.state == BrokerState::Ok);
+    let (listed, ok) = worst_of(&status.brokers, lists_all, |broker| broker.state == BrokerState::Ok);
     further_table(out, brokers::HEADER, &listed.into_iter().map(brokers::row).collect::<Vec<_>>())?;
     out.lines(ok.map(|count| format!("ok, and not listed: {}; --all lists them", counted(count, "broker"))))?;
-    print_lines(out, status.brokers.iter().filter(|_| lists_all).flat_map(brokers::lines))
+    if lists_all {
+        print_lines(out, status.brokers.iter().flat_map(brokers::lines))?;
+    }
+    Ok(())
 }
 
 /// Returns the items that a table lists, and the number of the healthy ones that a long table leaves out.
 fn worst_of<T>(items: &[T], lists_all: bool, is_healthy: fn(&T) -> bool) -> (Vec<&T>, Option<usize>) {
     let is_whole = lists_all || items.len() <= TABLE_ROWS;
     let listed: Vec<_> = items.iter().filter(|item| is_whole || !is_healthy(item)).collect();
-    let left_out = Some(items.len() - listed.len()).filter(|count| *count > 0);
-    (listed, left_out)
+    let omitted = items.len() - listed.len();
+    (listed, if omitted > 0 { Some(omitted) } else { None })
 }
 
 fn overview(status: &Status) -> Vec<String> {
@@ -154,7 +159,8 @@ fn awaited_row(section: &AwaitedSection) -> Vec<String> {
 fn edge_row(edge: &EdgeSummary) -> Vec<String> {
     let bridge = &edge.bridge;
     let (tenants, remark) = if edge.cut_off.is_empty() { (&edge.tenants, "") } else { (&edge.cut_off, " (cut off)") };
-    let tenants = if tenants.len() > 8 { format!("{} tenants", tenants.len()) } else { tenants.join(",") };
+    let tenants =
+        if tenants.len() > EDGE_TENANTS_SHOWN { format!("{} tenants", tenants.len()) } else { tenants.join(",") };
     let state =
         if bridge.detail.is_empty() { bridge.state.clone() } else { format!("{}: {}", bridge.state, bridge.detail) };
     vec![
@@ -184,7 +190,8 @@ fn tenant_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {
     tenant.classes.iter().map(row).collect()
 }
 
-/// Returns a row for each reason for which copies were discarded. DROPPED leaves out the copies that are not lost.
+/// Returns a row for each reason for which messages were discarded. Unlike the column DROPPED, the rows include
+/// messages that are not lost.
 fn drop_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for class in &tenant.classes {
@@ -196,16 +203,19 @@ fn drop_rows(tenant: &TenantStatus) -> Vec<Vec<String>> {
     rows
 }
 
-/// Returns the meaning of a drop. A broker of a later release may have unknown reasons.
+/// Describes the consequence of a drop. A broker of a later release may report reasons that are unknown here.
 fn remark(class: &str, reason: &str) -> &'static str {
     let class = Class::ALL.into_iter().find(|known| known.as_str() == class);
     let reason = DropReason::ALL.iter().find(|known| known.code() == reason);
-    match class.zip(reason).map(|(class, reason)| (reason.is_harmless(), reason.harm(class))) {
-        Some((true, _)) => "retransmitted",
-        Some((_, Harm::Nothing)) => "not owed",
-        Some((_, Harm::Refusal)) => "no message is lost",
-        Some((_, Harm::Owed)) => "acknowledged, and lost",
-        Some((_, Harm::Unpromised)) | None => "-",
+    let (Some(class), Some(reason)) = (class, reason) else { return "-" };
+    if reason.is_harmless() {
+        return "retransmitted";
+    }
+    match reason.harm(class) {
+        Harm::Nothing => "not owed",
+        Harm::Refusal => "no message is lost",
+        Harm::Owed => "acknowledged, and lost",
+        Harm::Unpromised => "-",
     }
 }
 

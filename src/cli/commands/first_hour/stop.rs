@@ -1,4 +1,4 @@
-//! `glocal stop`: stops the broker of this machine, and waits for its end.
+//! `glocal stop`: stops the broker of this machine, and waits until it has exited.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -23,9 +23,9 @@ Examples:
 The broker asks its clients to disconnect, as after SIGTERM. Its files stay, for 'glocal start'.
 If the broker is not running, the exit code is 0.";
 
-/// Maximum wait for the broker's end, which takes `lame_duck_ms` and `drain_ms` at most.
+/// Timeout for the broker's exit, which takes at most `lame_duck_ms` and `drain_ms`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum wait for a broker that starts or ends, and so has no socket.
+/// Timeout for a broker that is starting or exiting, and therefore has no socket.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// File that each start of a broker writes.
@@ -45,8 +45,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     installation.stop_service()?;
     if let Some(pid) = block_on(process_of(&installation))? {
         let number = pid.as_raw_nonzero();
-        // The owner of the directory chooses where its socket leads, and must not make root end the processes of
-        // others.
+        // The signal is sent as the directory's owner. That user controls where the socket leads, and must not be able
+        // to make root terminate other users' processes.
         installation
             .as_owner(|| Ok(kill_process(pid, Signal::TERM)?))
             .with_context(|| format!("the owner of '{}' cannot stop the process {number}", installation.dir.display()))
@@ -77,20 +77,19 @@ async fn process_of(installation: &Installation) -> anyhow::Result<Option<Pid>> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    // Without this check, a wrong directory would pass for a broker that is stopped.
+    // Without this check, a wrong directory would be mistaken for a stopped broker.
     let has_run = installation.dir.join(INCARNATION).metadata();
     has_run.with_context(|| format!("no broker has run in '{dir}'")).hint(sudo_or("pass its directory as --dir"))?;
     Ok(None)
 }
 
-/// Returns true if a broker holds the lock of its directory. It does so before it opens its socket, and after it has
-/// closed it.
+/// Returns true if a broker holds the lock of its directory. A broker takes the lock before it opens its socket, and
+/// releases it after closing the socket.
 fn is_locked(dir: &Path) -> bool {
     File::open(dir).is_ok_and(|directory| matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Returns the process that listens on the operators' socket. Unlike a file with a process id, the socket cannot be out
-/// of date.
+/// Returns the process that listens on the operators' socket. Unlike a PID file, the socket cannot be stale.
 async fn listener_of(installation: &Installation) -> anyhow::Result<Option<Pid>> {
     let dir = installation.dir.display();
     let stream = match glocal_os::socket::connect_async(&installation.socket()).await {
@@ -109,8 +108,7 @@ fn await_end(pid: Pid) -> anyhow::Result<()> {
     let pid = pid.as_raw_nonzero();
     let deadline = Instant::now() + STOP_TIMEOUT;
     while let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) {
-        // A process stays in the list until its parent asks for it. Its files are closed when its last thread has
-        // ended.
+        // A process remains a zombie until its parent reaps it. Its files are closed once its last thread has exited.
         if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
             break;
         }

@@ -19,7 +19,7 @@ use crate::shared::terminal::output::Out;
 use crate::shared::terminal::runtime::{block_on, interrupted, sleep_or_never};
 use crate::shared::terminal::units::seconds;
 
-/// Messages between the subscriptions of one command and its printer: enough to batch writes.
+/// Capacity of the channel from the command's subscriptions to its printer, in messages. It is enough to batch writes.
 const COMMAND_MERGE_MAX: usize = 1_024;
 
 const EXAMPLES: &str = "\
@@ -38,10 +38,10 @@ the broker has sent, for at most a second.";
 
 const WHOAMI: &str = "'glocal whoami' shows the identity that the broker sees";
 
-/// Message with its topic, if a filter of MQTT has matched it.
+/// Received message, with its topic if an MQTT filter has matched it.
 type Arrival = anyhow::Result<(Message, Option<String>)>;
 
-/// Time for the messages that are on their way when a signal comes.
+/// Time for which messages in flight are still printed after a signal.
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// Arguments of `glocal sub`.
@@ -116,7 +116,8 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
         tokio::select! {
             result = &mut printed => return result,
             () = interrupted() => {
-                // The broker counts these messages as delivered, and a queue group gives them to nobody else.
+                // Drain, because the broker counts these messages as delivered, and a queue group does not redeliver
+                // them.
                 let _ = tokio::time::timeout(DRAIN, async { tokio::join!(client.drain(), printed) }).await;
                 "interrupted"
             }
@@ -129,7 +130,8 @@ async fn receive(client: &Client, args: &Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Subscribes to the filters for one of MQTT. As for a device, it is enough that the rules allow one of them.
+/// Subscribes to the subject filters that correspond to one MQTT filter. As for a device, it is enough that the rules
+/// allow one of them.
 async fn subscribe_topics(
     client: &Client,
     Topics(filters): &Topics,
@@ -144,15 +146,20 @@ async fn subscribe_topics(
             Err(error) => return Err(error),
         }
     }
-    refusal.filter(|_| subscriptions.is_empty()).map_or(Ok(subscriptions), Err)
+    match refusal {
+        Some(error) if subscriptions.is_empty() => Err(error),
+        _ => Ok(subscriptions),
+    }
 }
 
-/// Forwards messages, and then the broker's refusal if that has ended the subscription. With a filter of `topics`, it
-/// forwards only the messages that a device would get.
+/// Forwards messages to `sender`, followed by the broker's refusal if it has closed the subscription. If `topics` is
+/// given, forwards only the messages that an MQTT device would receive.
 async fn forward(mut subscription: Subscription, topics: Option<RawFilter>, sender: mpsc::Sender<Arrival>) {
     while let Some(message) = subscription.next().await {
-        let shown = topics.as_ref().filter(|filter| !is_hidden(filter, message.subject()));
-        let topic = shown.and_then(|_| topic::of_name(message.subject()));
+        let topic = match &topics {
+            Some(filter) if !is_hidden(filter, message.subject()) => topic::of_name(message.subject()),
+            _ => None,
+        };
         if topics.is_some() && topic.is_none() {
             continue;
         }
@@ -174,7 +181,8 @@ async fn print_until(
 ) -> anyhow::Result<ExitCode> {
     let mut out = Out::new();
     while count.is_none_or(|count| *seen < count) {
-        // Opening can be slower than messages arrive. Signals and the time-out must still be seen.
+        // Yield regularly so that signals and the timeout are handled, because messages can arrive faster than they are
+        // decrypted.
         tokio::task::coop::consume_budget().await;
         let message = match messages.try_recv() {
             Ok(message) => message,

@@ -1,4 +1,4 @@
-//! `glocal token`: makes, lists and deletes the tokens with which machines join.
+//! `glocal token`: creates, lists and deletes the tokens with which machines join.
 
 use std::process::ExitCode;
 
@@ -133,7 +133,10 @@ fn show_list(tokens: &[TokenInfo], json: bool) -> anyhow::Result<ExitCode> {
 }
 
 fn delete(id: &str, common: &Common) -> anyhow::Result<ExitCode> {
-    let id = id.parse::<Token>().map_or_else(|_| id.to_owned(), |token| token.secret.id());
+    let id = match id.parse::<Token>() {
+        Ok(token) => token.secret.id(),
+        Err(_) => id.to_owned(),
+    };
     if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(usage("this is neither a token nor its id", "'glocal token list' shows the ids"));
     }

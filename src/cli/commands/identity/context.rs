@@ -149,7 +149,7 @@ fn add(store: &Store, args: AddArgs) -> anyhow::Result<ExitCode> {
     if args.make_current {
         store.set_current(&args.name)?;
     }
-    // The files may be copied later, so their faults are no errors.
+    // Problems with the files are only warnings, because the user may copy the files into place later.
     for fault in faults(&args.name, saved) {
         output::complain("warning", &format!("context '{}' is saved, but cannot connect yet: {fault}", args.name));
     }
@@ -206,7 +206,10 @@ fn show(store: &Store, name: Option<&str>, json: bool) -> anyhow::Result<ExitCod
     if let Some(object) = value.as_object_mut() {
         object.insert("name".to_owned(), name.as_str().into());
     }
-    let path = |p: Option<PathBuf>| p.map_or("-".to_owned(), |p| p.display().to_string());
+    let path = |file: Option<PathBuf>| match file {
+        Some(file) => file.display().to_string(),
+        None => "-".to_owned(),
+    };
     let mut rows = vec![
         ("name", name),
         ("server", saved.server.join(",")),

@@ -1,7 +1,8 @@
-//! `glocal enrol`: gives each device of a list a folder with its key and certificate, and renews these in a later run.
+//! `glocal enrol`: creates a folder with a key and a certificate for each device of a list. A later run renews the
+//! certificates.
 //!
-//! The whole list and all folders are checked before the first call. [`glocal_devices`] does the work, with tokens
-//! whose secrets never leave this process.
+//! The whole list and all folders are checked before the first request to the controller. [`glocal_devices`] does the
+//! work, with tokens whose secrets never leave this process.
 
 mod report;
 
@@ -56,9 +57,10 @@ administrator of your tenant.
 
 Exit codes: 0 each device has its certificate, 1 some have not, 2 wrong usage or a faulty list.";
 
-/// Number of devices for one token. At each use of a token, the controller counts its earlier uses.
+/// Maximum number of devices per token. The limit exists because the controller counts a token's earlier uses at each
+/// use.
 const DEVICES_PER_TOKEN: usize = 500;
-/// Validity of such a token, in seconds.
+/// Validity of each token, in seconds.
 const TOKEN_SECONDS: u64 = 3_600;
 
 /// Arguments of `glocal enrol`.
@@ -149,13 +151,14 @@ impl Args {
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    // Only devices without a key in their folders need the rights of the operator or an administrator (the *actor*).
+    // Only devices without a key in their folders need the permissions of the operator or an administrator (the
+    // *actor*).
     let actor = args.actor.actor();
     let (tenant, region) = place(&args.place, actor.as_ref().ok())?;
     let mut folders = open_folders(args, &tenant, &region)?;
     replace(args, &tenant, &region, &mut folders)?;
     let mut report = Report::new(folders.len(), args.json);
-    // The holder of a folder can renew it without the right to list the clients.
+    // The holder of a folder can renew its certificate without the permission to list the clients.
     let clients = actor.as_ref().ok().and_then(|actor| client_list::list(actor, Some(tenant.as_str())).ok());
     let folders = usable(&folders, &clients.unwrap_or_default(), &mut report)?;
     let (known, new): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.chain().is_some());
@@ -196,8 +199,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 /// Saves `--device-proxy` in each folder that exists, also after a failure for other devices.
 fn save_device_proxy(args: &Args, folders: &[&Folder]) -> anyhow::Result<()> {
     let Some(DeviceProxy(proxy)) = &args.device_proxy else { return Ok(()) };
-    let mut made = folders.iter().map(|folder| folder.path()).filter(|path| path.join(CERTIFICATE).exists());
-    Ok(made.try_for_each(|path| save_proxy(path, proxy.as_ref()))?)
+    let mut existing = folders.iter().map(|folder| folder.path()).filter(|path| path.join(CERTIFICATE).exists());
+    Ok(existing.try_for_each(|path| save_proxy(path, proxy.as_ref()))?)
 }
 
 /// Reads and checks the list, the folders and the requests.
@@ -234,7 +237,7 @@ fn warn_of_unlisted(out: &Path, prefix: &str, names: &[Label]) {
     }
 }
 
-/// Says which flags do not apply to the devices that have a certificate.
+/// Prints a note for each flag that does not apply to the devices that already have a certificate.
 fn note_what_stays(args: &Args, known: &[&Folder]) {
     if args.days.is_some() && !known.is_empty() {
         let advice = "for another life, give a device a new key with --replace";
@@ -254,7 +257,9 @@ fn note_what_stays(args: &Args, known: &[&Folder]) {
 /// Revokes the names of `--replace`, and deletes their folders. They then count as new devices.
 fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder]) -> anyhow::Result<()> {
     let places = Vec::from_iter(args.replace.iter().map(|name| NodeId::new(region.clone(), name.clone())));
-    if let Some(actor) = args.actor.actor().ok().filter(|_| !places.is_empty()) {
+    if let Ok(actor) = args.actor.actor()
+        && !places.is_empty()
+    {
         refuse_administrators(&actor, tenant, &places)?;
     }
     if !places.is_empty() && !args.dry_run {
@@ -283,7 +288,8 @@ fn replace(args: &Args, tenant: &TenantId, region: &Label, folders: &mut [Folder
     Ok(())
 }
 
-/// The token of this command enrols no administrator, so its name would be revoked and get no new key.
+/// Refuses to replace an administrator. This command's token cannot enrol one, so the administrator would be revoked
+/// without getting a new key.
 fn refuse_administrators(actor: &Actor, tenant: &TenantId, places: &[NodeId]) -> anyhow::Result<()> {
     let administrators = match actor {
         Actor::Operator(control) => {
@@ -315,7 +321,7 @@ fn proxy_of(actor: &Actor) -> Option<Proxy> {
     options.addresses.iter().find_map(Address::proxy).cloned()
 }
 
-/// Warns of the devices that the tenant's rules do not confine to subjects of their own.
+/// Warns of the devices that the tenant's rules do not confine to their own subjects.
 fn warn_of_rules(folders: &[&Folder], clients: &[ClientInfo]) {
     let names: BTreeSet<_> = folders.iter().map(|folder| folder.agent()).collect();
     let listed = clients.iter().filter(|client| names.contains(client.name.as_str()));
@@ -337,7 +343,7 @@ fn warn_of_known(actor: &Actor, tenant: &TenantId, new: &[&Folder]) -> anyhow::R
     Ok(())
 }
 
-/// Enrols new devices, and renews those with a request.
+/// Enrols new devices, and renews the devices that have supplied a certificate request.
 fn enrol_batch(
     actor: &Actor,
     request: NewToken,
@@ -350,7 +356,7 @@ fn enrol_batch(
     let proxy = proxy_of(actor);
     let result = block_on(enrol_all(batch, &secret, key_kind, proxy.as_ref(), report));
     if result.is_err() || report.has_failures() || batch.iter().any(|folder| folder.chain().is_some()) {
-        // A token that stays open does no harm, because nobody has its secret.
+        // Errors are ignored. A token that stays valid does no harm, because nobody has its secret.
         let _ = tokens::end(actor, &created.info.id);
     }
     result

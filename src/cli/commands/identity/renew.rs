@@ -43,7 +43,7 @@ Brokers and other commands renew by themselves. The package has a timer:
 
 Exit codes: 0 no renewal has failed, 1 one has, 2 wrong usage.";
 
-/// Interval at which `--watch` looks for new contexts.
+/// Interval at which `--watch` checks for new contexts.
 const NEW_CONTEXTS: Duration = Duration::from_secs(3_600);
 
 /// Arguments of `glocal renew`.
@@ -135,14 +135,15 @@ impl Args {
     }
 }
 
-/// Returns the current directory, if it has the files of a device, and they belong to none of these contexts.
+/// Returns the current directory if it holds the files of a device, and these files belong to none of the named
+/// contexts.
 fn folder_here(store: &Store, names: &[String]) -> Option<PathBuf> {
     let here = std::env::current_dir().ok()?;
     let certificate = here.join(CERTIFICATE).canonicalize().ok()?;
     let certificate_of = |name: &String| store.load(name).ok()?.cert?.canonicalize().ok();
     let is_of_context = names.iter().filter_map(certificate_of).any(|other| other == certificate);
     let is_complete = [ROOT, KEY].iter().all(|name| here.join(name).exists());
-    (is_complete && !is_of_context).then_some(here)
+    if is_complete && !is_of_context { Some(here) } else { None }
 }
 
 async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
@@ -153,7 +154,9 @@ async fn watch(args: &Args) -> anyhow::Result<ExitCode> {
                 Holder::Context(name) => options_of(name).ok().map(|options| spare::select(options, true)),
                 Holder::Folder(path) => renewal_options(path).ok(),
             };
-            options.map(|options| tasks.spawn(keep_renewed(options)));
+            if let Some(options) = options {
+                tasks.spawn(keep_renewed(options));
+            }
         }
         tokio::time::sleep(NEW_CONTEXTS).await;
     }
@@ -165,7 +168,7 @@ fn options_of(name: &str) -> anyhow::Result<ConnectOptions> {
 
 async fn renew_folder(path: &Path, args: &Args) -> anyhow::Result<Renewal> {
     let options = renewal_options(path)?;
-    // Otherwise a lost key would show only when the renewal is due.
+    // Load the key now. Otherwise a lost key would be noticed only when the renewal is due.
     options.tls()?;
     let renewal = renew_when_ready(&options, args).await?;
     update_forms(path)?;
@@ -173,7 +176,7 @@ async fn renew_folder(path: &Path, args: &Args) -> anyhow::Result<Renewal> {
 }
 
 async fn renew_when_ready(options: &ConnectOptions, args: &Args) -> anyhow::Result<Renewal> {
-    // Otherwise a daily job would look healthy until the certificate is due.
+    // Without this warning, a daily job that cannot renew would look healthy until the certificate is due.
     let warn = |obstacle| {
         if !args.force {
             let advice = "if the hub has moved, pass its new address as --controller";
@@ -181,8 +184,10 @@ async fn renew_when_ready(options: &ConnectOptions, args: &Args) -> anyhow::Resu
         }
     };
     let attempt = || async {
-        if let Some(address) = args.controller.clone().filter(|_| Controller::of(options).is_ok()) {
-            return renew_at(address, options).await.map(Renewal::Renewed);
+        if let Some(address) = &args.controller
+            && Controller::of(options).is_ok()
+        {
+            return renew_at(address.clone(), options).await.map(Renewal::Renewed);
         }
         match renew_or_check(options, warn).await? {
             Renewal::NotDue(_) | Renewal::Waiting(_) if args.force => renew(options).await.map(Renewal::Renewed),
@@ -195,8 +200,9 @@ async fn renew_when_ready(options: &ConnectOptions, args: &Args) -> anyhow::Resu
 async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     let saved = options_of(name)?;
     let options = spare::select(saved.clone(), args.force || args.controller.is_some());
-    if let Some((original, copy)) =
-        spare::file_of(&saved).zip(spare::file_of(&options)).filter(|(one, other)| one != other)
+    if let Some(original) = spare::file_of(&saved)
+        && let Some(copy) = spare::file_of(&options)
+        && original != copy
     {
         let (original, copy) = (original.display(), copy.display());
         complain(
@@ -209,7 +215,7 @@ async fn renew_context(name: &str, args: &Args) -> anyhow::Result<Renewal> {
     let renewal = renew_when_ready(&options, args).await?;
     forms::update(&options)?;
     forms::warn_of_unmaintained(&options);
-    // The certificate is valid, so a controller that is down is no failure.
+    // The certificate is valid at this point, so an unreachable controller is not a failure.
     if let Ok(controller) = Controller::of(&options)
         && let Ok(Ok(brokers)) = tokio::time::timeout(EARLY_TIMEOUT, controller.brokers()).await
         && Keys::open()?.update_brokers(name, brokers)?

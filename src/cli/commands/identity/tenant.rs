@@ -1,5 +1,5 @@
-//! `glocal tenant`: shows and changes what a tenant needs. Its administrator signs the requests about rules, and its
-//! home keeps streams, buckets and consumers.
+//! `glocal tenant`: shows and changes a tenant's rules, streams, buckets and consumers, as one tenant file. Changes of
+//! the rules are signed by the tenant's administrator. Changes of the rest go to the tenant's home.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -149,21 +149,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
     let options = common.connect.options()?;
-    let desk = AdminSession::open(options.clone(), common.timeout).await?;
-    let answer = desk.ask(None).await;
-    desk.close().await;
-    let answer = answer?;
-    let part = &answer.part;
-    let mut text = render_part(&answer);
+    let session = AdminSession::open(options.clone(), common.timeout).await?;
+    let response = session.ask(None).await;
+    session.close().await;
+    let response = response?;
+    let part = &response.part;
+    let mut text = render_part(&response);
     let mut value = json!({
-        "version": answer.version,
-        "base": hex(&answer.digest),
-        "owner_only_replies": part.owner_only_replies,
-        "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
-        "confine_sites": part.rules.iter().any(AgentRule::is_confining),
-        "rules": rules_document(&part.rules),
-        "grants": grants_document(&part.grants),
-        "revocations": answer.revocations().count() as u64 + answer.left_out(),
+    "version": response.version,
+    "base": hex(&response.digest),
+    "owner_only_replies": part.owner_only_replies,
+    "unlisted": if AgentRule::are_closed(&part.rules) { "deny" } else { "allow" },
+    "confine_sites": part.rules.iter().any(AgentRule::is_confining),
+    "rules": rules_document(&part.rules),
+    "grants": grants_document(&part.grants),
+    "revocations": response.revocations().count() as u64 + response.left_out(),
     });
     if with_streams {
         let home = Home::new(connect(options.clone()).await?, common.timeout, common.json);
@@ -178,8 +178,13 @@ async fn show(common: &Common, with_streams: bool) -> anyhow::Result<ExitCode> {
             consumer.retain(|key, value| key != "deliveries" || value.is_integer());
         }
         for (key, table) in [("streams", "stream"), ("buckets", "bucket"), ("consumers", "consumer")] {
-            let entries = parsed.get(table).map_or_else(|| json!([]), |entries| json!(entries));
-            value.as_object_mut().map(|value| value.insert(key.to_owned(), entries));
+            let entries = match parsed.get(table) {
+                Some(entries) => json!(entries),
+                None => json!([]),
+            };
+            if let Some(members) = value.as_object_mut() {
+                members.insert(key.to_owned(), entries);
+            }
         }
         text.push_str(&tables);
     }

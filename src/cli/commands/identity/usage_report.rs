@@ -1,4 +1,4 @@
-//! `glocal usage`: what each tenant has sent, got and stored in a month or some days.
+//! `glocal usage`: reports how much each tenant has sent, received and stored in a month, or in a range of days.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -40,7 +40,7 @@ lists the brokers that are unreachable.
 Exit codes: 0 all past days are complete, 1 days are missing or marked as incomplete, or the report
 has failed, 2 wrong usage.";
 
-/// Number of gaps that the warnings name.
+/// Maximum number of gaps that the warnings list.
 const GAPS_SHOWN: usize = 20;
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -96,8 +96,10 @@ fn month(text: &str) -> Result<Day, String> {
 impl Args {
     fn days(&self) -> anyhow::Result<(Day, Day)> {
         let today = Day::of(now());
-        let (from, to) =
-            self.from.map_or_else(|| self.month.unwrap_or(today).month(), |from| (from, self.to.unwrap_or(today)));
+        let (from, to) = match self.from {
+            Some(from) => (from, self.to.unwrap_or(today)),
+            None => self.month.unwrap_or(today).month(),
+        };
         if usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
             return Ok((from, to));
         }
@@ -107,7 +109,7 @@ impl Args {
         ))
     }
 
-    /// Returns the division, and the name of its column.
+    /// Returns the dimension by which the usage is broken down, and the name of its column.
     const fn by(&self) -> (By, &'static str) {
         match self.by {
             None => (By::Tenant, "tenant"),
@@ -147,7 +149,7 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
     let ((from, to), (by, part)) = (args.days()?, args.by());
     if args.here {
         let installation = args.actor.installation()?;
-        let own = installation
+        let broker = installation
             .configured_node()?
             .with_context(|| format!("there is no broker in '{}'", installation.dir.display()))
             .hint(sudo_or("name its directory with --dir"))?;
@@ -159,16 +161,19 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
             by,
             only,
             removals: BTreeMap::new(),
-            expected: BTreeSet::from([own.clone()]),
+            expected: BTreeSet::from([broker.clone()]),
             planned: None,
         };
         let state_dir = installation.state_dir()?;
-        return report(&state_dir, &own, question).with_context(|| state_dir.display().to_string());
+        return report(&state_dir, &broker, question).with_context(|| state_dir.display().to_string());
     }
     match args.actor.actor()? {
         Actor::Administrator(options) => {
             let own = Chain::of(&options).map(|chain| chain.name().tenant.to_string());
-            if let Some((wanted, own)) = args.tenant.as_ref().zip(own.ok()).filter(|(wanted, own)| *wanted != own) {
+            if let Some(wanted) = &args.tenant
+                && let Ok(own) = own
+                && *wanted != own
+            {
                 let text = format!("this context is of '{own}', and cannot see the usage of '{wanted}'");
                 return Err(usage(text, "the operator sees all tenants, on the controller's machine"));
             }
@@ -185,9 +190,9 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
                     let has_rows = report.rows.iter().any(|row| row.tenant == *name);
                     let id = if has_rows { name.clone() } else { tenant_id(issuer.plan, name)?.to_string() };
                     report.rows.retain(|row| row.tenant == id);
-                    // The brokers of other tenants take nothing from these figures.
-                    if let Some(tenant) = issuer.plan.tenant(&id).filter(|_| !report.rows.iter().any(|row| row.removed))
-                    {
+                    // Query again for this tenant alone, so that gaps at other tenants' brokers are not reported.
+                    let is_removed = report.rows.iter().any(|row| row.removed);
+                    if !is_removed && let Some(tenant) = issuer.plan.tenant(&id) {
                         report = usage(Some(&tenant.id))?;
                     }
                 }
@@ -197,14 +202,15 @@ fn fetch(args: &Args) -> anyhow::Result<Report> {
     }
 }
 
-/// Returns a function that tells if the controller with this socket misses a broker. One that does not run misses all.
+/// Returns a predicate that is true for a broker that the controller on this socket cannot reach. If the controller is
+/// not running, the predicate is true for all brokers.
 fn silence(socket: &Path) -> impl Fn(&NodeId) -> bool + use<> {
     let status = socket::ask::<Status>(socket, &Request::Status(None)).ok();
     move |broker| {
-        let is_missed = |one: &BrokerStatus| {
-            one.broker == broker.to_string() && matches!(one.state, BrokerState::Silent | BrokerState::CutOff)
+        let is_unreachable = |entry: &BrokerStatus| {
+            entry.broker == broker.to_string() && matches!(entry.state, BrokerState::Silent | BrokerState::CutOff)
         };
-        status.as_ref().is_none_or(|status| status.brokers.iter().any(is_missed))
+        status.as_ref().is_none_or(|status| status.brokers.iter().any(is_unreachable))
     }
 }
 
@@ -212,7 +218,9 @@ fn document(report: &Report, part: &str) -> Value {
     let mut document = json!(report);
     let rows = document.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
     for row in rows.filter_map(Value::as_object_mut) {
-        row.remove("part").map(|name| row.insert(part.to_owned(), name));
+        if let Some(name) = row.remove("part") {
+            row.insert(part.to_owned(), name);
+        }
     }
     document
 }
@@ -222,7 +230,7 @@ fn cells(row: &ReportRow, by: By, columns: &[&str], is_csv: bool) -> Vec<String>
     let tenant = text(&format!("{}{}", row.tenant, if row.removed { " (removed)" } else { "" }));
     let part = match by {
         By::Tenant => None,
-        // A day may be a date in the spreadsheet.
+        // A day is not escaped, so that a spreadsheet can treat it as a date.
         By::Day => Day::parse(&row.part).map(|day| day.to_string()),
         By::Broker | By::Edge => Some(text(&row.part)),
     };
@@ -230,6 +238,7 @@ fn cells(row: &ReportRow, by: By, columns: &[&str], is_csv: bool) -> Vec<String>
     [tenant].into_iter().chain(part).chain(figures).collect()
 }
 
+/// Prints the period of the report, and a warning for each gap in its data.
 fn tell(report: &Report) {
     let Report { from, to, .. } = report;
     let state = if report.rows.is_empty() { "nothing was counted" } else { "usage" };

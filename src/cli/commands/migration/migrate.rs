@@ -28,7 +28,7 @@ Use the context of one of the tenant's administrators. The command deletes and a
 on the NATS server. Streams stay closed to clients until a run without --follow has finished. Run
 the same command again after an interruption.";
 
-/// Pause between two passes of `--follow`, and before a new attempt.
+/// Pause between two passes of `--follow`, and before a retry.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Time without progress after which a run without `--follow` gives up.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -60,7 +60,7 @@ pub(crate) fn run(args: Remote<Args>) -> anyhow::Result<ExitCode> {
 async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut server = args.server.server(home.timeout)?;
     server.is_patient = home.streams.is_patient();
-    // Each 'glocal join' changes the current context, so the operator may have another tenant in mind.
+    // Name the target, because each 'glocal join' changes the current context, so it may not be the expected tenant.
     if !home.json {
         note(&format!("target: the tenant {}", home.client.whoami().tenant));
     }
@@ -81,9 +81,10 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     report::verdict(&plan)?;
 
     let work = async {
-        match args.follow {
-            true => follow(&mut migration, &progress).await.map(|()| Vec::new()),
-            false => persist(&mut migration, Some(TIMEOUT), Migration::finish).await,
+        if args.follow {
+            follow(&mut migration, &progress).await.map(|()| Vec::new())
+        } else {
+            persist(&mut migration, Some(TIMEOUT), Migration::finish).await
         }
     };
     let moved = tokio::select! {
@@ -95,7 +96,7 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     match moved {
         Some(moved) => {
             let moved = moved.map_err(|error| explained(home, error))?;
-            // The streams have moved, whatever this request says.
+            // An error of this request is ignored, because the streams have already moved.
             let closed = migration.closed().await.unwrap_or_default();
             report::moved(&moved, &closed, home.json)
         }
@@ -104,7 +105,7 @@ async fn migrate(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Catches up again and again. It ends only with an error.
+/// Copies new messages in a loop. Returns only with an error.
 async fn follow(migration: &mut Migration, progress: &Progress) -> Result<(), MigrateError> {
     persist(migration, None, Migration::catch_up).await?;
     progress.clear();
@@ -118,13 +119,13 @@ async fn follow(migration: &mut Migration, progress: &Progress) -> Result<(), Mi
     }
 }
 
-/// Repeats a call through outages of either side, for as long as it makes progress within `patience`.
+/// Retries a call during outages of either server. Gives up if the call has made no progress for `patience`.
 async fn persist<T>(
     migration: &mut Migration,
     patience: Option<Duration>,
     mut call: impl AsyncFnMut(&mut Migration) -> Result<T, MigrateError>,
 ) -> Result<T, MigrateError> {
-    let mut failing_since = None;
+    let mut failing_since: Option<Instant> = None;
     loop {
         let copied = migration.copied();
         let error = match call(migration).await {
@@ -136,7 +137,11 @@ async fn persist<T>(
             result => return result,
         };
         let is_new = failing_since.is_none() || migration.copied() > copied;
-        let since = *failing_since.insert(failing_since.filter(|_| !is_new).unwrap_or_else(Instant::now));
+        let since = match failing_since {
+            Some(since) if !is_new => since,
+            _ => Instant::now(),
+        };
+        failing_since = Some(since);
         if patience.is_some_and(|patience| since.elapsed() > patience) {
             return Err(error);
         }
@@ -148,7 +153,7 @@ async fn persist<T>(
     }
 }
 
-/// Adds the next step to an error.
+/// Adds a hint for the user to an error.
 fn explained(home: &Home, error: MigrateError) -> anyhow::Error {
     let hint = match error {
         MigrateError::Store { about, source } => return refused(home, &about, *source),

@@ -1,5 +1,5 @@
-//! `glocal proxy`: ports for programs that cannot use a certificate. This file starts the one for NATS, and [`mqtt`]
-//! those for devices.
+//! `glocal proxy`: opens ports for applications that cannot use a client certificate. This module starts the port for
+//! NATS, and [`mqtt`] starts the ports for devices.
 
 mod login;
 mod mqtt;
@@ -85,7 +85,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     block_on(async move {
         let hangups = signal(SignalKind::hangup())?;
-        // This session names the client, explains a refusal, and starts the renewal of the certificate.
+        // This short session identifies the client, explains a refusal, and starts the renewal of the certificate.
         let client = args.connect.connect(true).await?;
         let options = client.options().clone();
         let identity = client.whoami();
@@ -112,7 +112,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Returns the `INFO` of a broker, which also shows that the brokers serve a proxy.
+/// Returns the NATS `INFO` line of a broker. Success also shows that the brokers support a proxy.
 async fn first_info(options: &ConnectOptions) -> anyhow::Result<Vec<u8>> {
     match options.dial_nats().await {
         Ok(session) => Ok(session.info),
@@ -154,7 +154,7 @@ fn tell_ready(file: Option<&Path>, urls: &[String]) -> anyhow::Result<()> {
     std::fs::write(file, urls.join("\n") + "\n").with_context(|| format!("cannot write '{}'", file.display()))
 }
 
-/// Calls `reload` for each SIGHUP, until a signal ends the command.
+/// Calls `reload` for each SIGHUP, until the command is interrupted.
 async fn reload_until_interrupted(mut hangups: Signal, reload: impl Fn()) {
     let reloading = async {
         while hangups.recv().await.is_some() {

@@ -74,7 +74,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     done.map_err(advised)
 }
 
-/// Adds advice to an error of the load, if there is any.
+/// Adds a hint to an error of the load generator, if one applies.
 fn advised(error: anyhow::Error) -> anyhow::Error {
     let hint = match error.downcast_ref::<LoadError>() {
         Some(LoadError::Tenants { .. }) => {

@@ -1,4 +1,4 @@
-//! `glocal disconnect`: closes one client's connection to a broker, or ends its stored MQTT sessions.
+//! `glocal disconnect`: closes one client's connection to a broker, or deletes its stored MQTT sessions.
 
 mod stored;
 
@@ -55,9 +55,16 @@ struct Session {
     run: Option<String>,
 }
 
+/// Parses `[<region>/<broker>:]<number>[.<run>]`.
 fn session(text: &str) -> Result<Session, String> {
-    let (node, number) = text.rsplit_once(':').map_or((None, text), |(node, number)| (Some(node), number));
-    let (number, run) = number.split_once('.').map_or((number, None), |(number, run)| (number, Some(run.to_owned())));
+    let (node, number) = match text.rsplit_once(':') {
+        Some((node, number)) => (Some(node), number),
+        None => (None, text),
+    };
+    let (number, run) = match number.split_once('.') {
+        Some((number, run)) => (number, Some(run.to_owned())),
+        None => (number, None),
+    };
     match number.parse() {
         Ok(number) if node.is_none_or(|node| NodeId::parse(node).is_ok()) => {
             Ok(Session { node: node.map(str::to_owned), number, run })
@@ -70,25 +77,25 @@ fn session(text: &str) -> Result<Session, String> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { session, flags, common } = args;
     let Some(session) = session else { return stored::run(flags, &common) };
-    let (row, own) = block_on(async {
-        let way = common.open(Prefer::Socket, false).await?;
-        let ended = end(&way, common.tenant.as_deref(), &session).await;
-        let own = match &way {
+    let (row, own_session) = block_on(async {
+        let route = common.open(Prefer::Socket, false).await?;
+        let ended = end(&route, common.tenant.as_deref(), &session).await;
+        let own_session = match &route {
             InquiryRoute::Session(inquirer) => Some(OwnSession::of(&inquirer.client.whoami())),
             InquiryRoute::Socket(_) => None,
         };
-        way.close().await;
-        Ok((ended?, own))
+        route.close().await;
+        Ok((ended?, own_session))
     })?;
-    let answer = serde_json::json!({
+    let document = serde_json::json!({
         "disconnected": session_name(&row),
         "tenant": row.tenant,
         "agent": row.agent,
     });
-    output::print(common.json, &answer, |out| {
+    output::print(common.json, &document, |out| {
         out.line(&format!("disconnected {} of {}", session_name(&row).unwrap_or_default(), agent_name(&row)))?;
         out.lines(
-            revoke_command(&row, &common, own.as_ref())
+            revoke_command(&row, &common, own_session.as_ref())
                 .map(|command| format!("it may connect again; to keep it out: {command}")),
         )
     })
@@ -98,7 +105,7 @@ async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> any
     let question = Question::Disconnect { session: session.number, run: session.run.clone() };
     match way {
         InquiryRoute::Session(inquirer) => {
-            // The broker of the context may have another session with the same number.
+            // The broker must be named, because the context's broker may have another session with the same number.
             let Some(node) = &session.node else {
                 return Err(usage(
                     "a number alone does not say which broker is meant",
@@ -108,8 +115,8 @@ async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> any
             let mut desk = inquirer.desk(tenant).await?;
             let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
             if !brokers.contains(node) {
-                let cut = cuts.iter().find(|cut| cut.behind.contains(node));
-                let why = cut.map(|cut| format!(": {}", cut.text)).unwrap_or_default();
+                let outage = cuts.iter().find(|outage| outage.behind.contains(node));
+                let why = outage.map(|outage| format!(": {}", outage.text)).unwrap_or_default();
                 let error = anyhow::anyhow!("'{}' reaches no broker {node}{why}", desk.tenant);
                 return Err(with_hint(
                     error,
@@ -123,9 +130,11 @@ async fn end(way: &InquiryRoute, tenant: Option<&str>, session: &Session) -> any
             ended
         }
         InquiryRoute::Socket(socket) => {
-            // This broker may have another session with the same number.
+            // A session at another broker is refused, because this broker may have one with the same number.
             let own = socket.node()?;
-            if let Some(node) = session.node.as_ref().filter(|node| **node != own) {
+            if let Some(node) = &session.node
+                && *node != own
+            {
                 return Err(usage(
                     format!("the session is at {node}, but the broker of this machine is {own}"),
                     "pass the --context of an administrator, or run the command on that broker's machine",

@@ -37,7 +37,7 @@ pub(crate) fn run(args: report::Args) -> anyhow::Result<ExitCode> {
     report::run(args, Query::Edges, show)
 }
 
-/// Shows the edges of a broker, and what waits or was lost there.
+/// Shows the edges of a broker, with their queued and dropped messages.
 fn show(out: &mut Out, Edges { edges, windows, disabled, unreachable, lines, .. }: &Edges) -> anyhow::Result<()> {
     let rows: Vec<_> = edges.iter().map(edge_row).collect();
     let header = [
@@ -106,7 +106,7 @@ fn remarks(Edge { bridge: Bridge { name, detail, .. }, tenants, .. }: &Edge) -> 
     lines
 }
 
-/// Explains a cost that is more than its hop and its distance.
+/// Returns a line that explains an edge's cost, if the cost has parts other than the hop and the distance.
 fn cost_line(edge: &Edge) -> Option<String> {
     let parts = edge.cost_parts?;
     if parts.named().iter().all(|(name, addition)| *name == "distance" || *addition == 0) {
@@ -122,7 +122,7 @@ fn traffic_line(edge: &Edge) -> Option<String> {
     let traffic = EdgeTraffic { rate_bits_per_s, tenant_rate_bits_per_s, metric, is_drained: false };
     // A broker of 0.9.0 reports its metric, but not its rates.
     let is_limited = rate_bits_per_s.is_some() || tenant_rate_bits_per_s.is_some();
-    is_limited.then(|| format!("{}: {traffic}", edge.bridge.name))
+    if is_limited { Some(format!("{}: {traffic}", edge.bridge.name)) } else { None }
 }
 
 fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, ignored_by, .. }: &Line) -> String {

@@ -1,4 +1,4 @@
-//! `glocal page`: prints the address of a broker's web page, with a one-time key.
+//! `glocal page`: prints the address of a broker's dashboard, with a one-time key.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;

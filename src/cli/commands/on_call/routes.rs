@@ -34,7 +34,7 @@ fn show(out: &mut Out, Routes { node, edges, tenants }: &Routes) -> anyhow::Resu
     out.line("")?;
     let routes: Vec<_> = tenants.iter().flat_map(route_rows).collect();
     out.table(&["TENANT", "TO", "OVER", "COST"], &routes)?;
-    let behind: Vec<_> = tenants.iter().filter(|of| !of.in_sync).map(|of| of.tenant.as_str()).collect();
+    let behind: Vec<_> = tenants.iter().filter(|routes| !routes.in_sync).map(|routes| routes.tenant.as_str()).collect();
     if !behind.is_empty() {
         print_lines(out, [format!("not in sync yet: {}", behind.join(", "))])?;
         out.line("  this is normal for a tenant without publishers here, whose subscribers the broker need not know")?;
@@ -44,7 +44,7 @@ fn show(out: &mut Out, Routes { node, edges, tenants }: &Routes) -> anyhow::Resu
 
 fn edge_row(KnownEdge { name, ends: [from, to], cost, cost_parts }: &KnownEdge) -> Vec<String> {
     let state = if cost.is_some() { "up" } else { "down" };
-    let parts = cost_parts.filter(|_| cost.is_some());
+    let parts = if cost.is_some() { *cost_parts } else { None };
     let loss = optional(parts.map(|parts| parts.loss_percent()));
     vec![name.clone(), from.clone(), to.clone(), state.to_owned(), optional(*cost), loss, optional(parts)]
 }

@@ -1,7 +1,7 @@
 //! `glocal top`: shows the busiest tenants, clients and sessions live.
 //!
-//! One future asks the brokers, and another one draws and reads keys. So a broker that does not answer never blocks the
-//! keyboard.
+//! One future queries the brokers, and another one draws the screen and reads keys. So an unresponsive broker never
+//! blocks the keyboard.
 
 mod screen;
 
@@ -97,7 +97,7 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode>
         }
         match surveyor.survey(args.order.query(None)).await {
             Ok(survey) => is_whole &= ranking::print(&survey, &args.common)? == ExitCode::SUCCESS,
-            // A recording must go on during the outage that it is meant to capture.
+            // A recording must continue during the outage that it is meant to capture.
             Err(error) if number > 0 => {
                 is_whole = false;
                 complain("warning", &format!("no report this time: {error:#}"));
@@ -111,7 +111,8 @@ async fn print(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<ExitCode>
 async fn live(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
     let (_, rows) = ratatui::crossterm::terminal::size()?;
     let query = args.order.query(Some(rows.max(1)));
-    // An error in the first report is most likely a lack of rights, and belongs on the ordinary screen.
+    // The first report is fetched before raw mode. An error here is most likely a missing permission, and should stay
+    // visible on the normal screen.
     let screen = Screen::new(surveyor.survey(query).await?, query.sort);
     let (queries, wanted) = watch::channel(query);
     let (surveyed, surveys) = mpsc::channel(1);
@@ -122,7 +123,7 @@ async fn live(surveyor: &mut Surveyor, args: &Args) -> anyhow::Result<()> {
     }
 }
 
-/// The terminal in raw mode, which ends when this is dropped.
+/// Guard for the terminal's raw mode. Dropping it restores the terminal.
 struct Terminal(DefaultTerminal);
 
 impl Drop for Terminal {
@@ -172,7 +173,7 @@ async fn draw(
     }
 }
 
-/// Returns the events of the terminal. Their thread ends with the process.
+/// Returns the events of the terminal. The thread that reads them runs until the process exits.
 fn events() -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(1);
     std::thread::spawn(move || while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {});

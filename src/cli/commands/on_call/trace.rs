@@ -1,8 +1,8 @@
 //! `glocal trace`: shows the route that a message would take through the brokers, without sending it.
 //!
-//! The first broker names the next *edges*, its links to other brokers, and the target brokers behind them. The command
-//! asks the broker at the end of each edge in the same way. If one does not answer, or only relays a sealed tenant, the
-//! command asks its targets directly.
+//! The first broker reports the next *edges*, its links to other brokers, and the target brokers behind them. The
+//! command then sends the same query to the broker at the end of each edge. If that broker does not respond, or only
+//! relays a sealed tenant, the command queries its targets directly.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -31,7 +31,7 @@ Examples:
 
 Exit codes: 0 the message has a receiver, 1 it has none or the trace has failed, 2 wrong usage.";
 
-/// Maximum time for the home to name its stream. The trace is complete without the name.
+/// Timeout for the home's response with the name of the stream. The trace is complete without that name.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Arguments of `glocal trace`.
@@ -54,19 +54,23 @@ pub(crate) struct Args {
     common: Common,
 }
 
-/// Accepts a name with or without its tenant. The broker checks the parts.
+/// Accepts a client identity with or without its tenant. The broker validates the parts.
 fn agent(text: &str) -> Result<String, &'static str> {
-    text.contains('/').then(|| text.to_owned()).ok_or("a name with its region is needed, such as plant/press-7")
+    if text.contains('/') {
+        Ok(text.to_owned())
+    } else {
+        Err("a name with its region is needed, such as plant/press-7")
+    }
 }
 
-/// The whole way.
+/// Complete route of a message.
 #[derive(Debug, Default, Serialize)]
 struct Trace {
     /// True if a subscriber or a stream matches, at a broker that the message can reach.
     has_receiver: bool,
     /// Steps, by their distance from the first broker.
     steps: Vec<Step>,
-    /// Stream that stores the message, if the home names it to the asker.
+    /// Stream that stores the message, if the home reveals its name to this client.
     stream: Option<String>,
     silent: Vec<Silent>,
 }
@@ -80,13 +84,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // Without a tenant, the command traces the message that 'glocal pub' would send.
     let prefer = if common.tenant.is_some() { Prefer::Socket } else { Prefer::Context };
     let (mut trace, is_local) = block_on(async {
-        let way = common.open(prefer, false).await?;
-        let is_local = matches!(way, InquiryRoute::Socket(_));
-        let trace = trace(&way, common.tenant.as_deref(), probe).await;
-        way.close().await;
+        let route = common.open(prefer, false).await?;
+        let is_local = matches!(route, InquiryRoute::Socket(_));
+        let trace = trace(&route, common.tenant.as_deref(), probe).await;
+        route.close().await;
         Ok((trace?, is_local))
     })?;
-    trace.has_receiver &= !trace.steps.iter().flat_map(|step| &step.stops).any(|stop| stop.cause == "revoked");
+    let is_revoked = trace.steps.iter().flat_map(|step| &step.stops).any(|stop| stop.cause == "revoked");
+    if is_revoked {
+        trace.has_receiver = false;
+    }
     output::print(common.json, &serde_json::to_value(&trace)?, |out| show(out, &trace, agent.as_deref(), is_local))?;
     warn_of(&trace.silent);
     Ok(if trace.has_receiver { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -116,8 +123,8 @@ async fn trace(way: &InquiryRoute, tenant: Option<&str>, probe: Probe) -> anyhow
     Ok(trace)
 }
 
-/// Returns the first step at the broker of the publisher's region that has its session, or else at any broker there.
-/// `nearest` is the step at the asker's broker.
+/// Returns the first step of a trace for another publisher. It prefers the broker that has the publisher's session, and
+/// then any broker in the publisher's region. `nearest` is the step at this client's broker.
 async fn at_publisher(desk: &mut TenantInquiries, probe: &Probe, nearest: Step) -> anyhow::Result<Step> {
     let region = probe.agent.as_deref().and_then(|agent| agent.rsplit('/').nth(1));
     let is_in_region = |node: &str| node.split('/').next() == region;
@@ -136,24 +143,24 @@ async fn at_publisher(desk: &mut TenantInquiries, probe: &Probe, nearest: Step) 
     Ok(first)
 }
 
-/// Asks the brokers after the first one, each at most once.
+/// Queries the brokers after the first one in breadth-first order, each at most once.
 async fn follow(desk: &mut TenantInquiries, probe: &Probe, first: Step) -> Trace {
-    let mut asked = BTreeSet::from([first.node.clone()]);
+    let mut visited = BTreeSet::from([first.node.clone()]);
     let mut next = next_brokers(&first);
     let probe = Probe { has_site: first.site.is_some(), ..probe.clone() };
     let mut trace = Trace { steps: vec![first], ..Trace::default() };
     while !next.is_empty() {
-        let round: Vec<_> = next.drain(..).filter(|(node, _)| asked.insert(node.clone())).collect();
+        let round: Vec<_> = next.drain(..).filter(|(node, _)| visited.insert(node.clone())).collect();
         let question = |targets: &[String]| Question::Trace(Probe { targets: Some(targets.to_vec()), ..probe.clone() });
         let questions = round.iter().map(|(node, targets)| (node.clone(), question(targets))).collect();
-        for (answer, (node, targets)) in desk.ask_all::<Step>(questions).await.into_iter().zip(round) {
-            match answer {
+        for (response, (node, targets)) in desk.ask_all::<Step>(questions).await.into_iter().zip(round) {
+            match response {
                 Ok(step) => {
                     next.extend(next_brokers(&step));
                     trace.steps.push(step);
                 }
                 Err(reason) => {
-                    // An earlier broker knows of subscribers there.
+                    // If the silent broker is a target, an earlier broker has already reported subscribers there.
                     trace.has_receiver |= targets.contains(&node);
                     next.extend(directly(&targets));
                     trace.silent.push(Silent { node, reason });
@@ -165,7 +172,7 @@ async fn follow(desk: &mut TenantInquiries, probe: &Probe, first: Step) -> Trace
     trace
 }
 
-/// Returns the brokers to ask after a step, each with the targets for which it gets the message.
+/// Returns the brokers to query after a step, each with the targets for which it receives the message.
 fn next_brokers(step: &Step) -> Vec<(String, Vec<String>)> {
     let behind = |next: &Onward| {
         if next.is_relay { directly(&next.targets) } else { vec![(next.to.clone(), next.targets.clone())] }
@@ -181,7 +188,7 @@ fn receives(step: &Step) -> bool {
     step.subscriber_count + step.observer_count > 0 || step.home.as_ref() == Some(&step.node)
 }
 
-/// Returns the stream that stores a subject. The home checks the asker's rights.
+/// Returns the stream that stores a subject. The home checks this client's permissions.
 async fn stream_of(inquirer: &Inquirer, subject: &str) -> Option<String> {
     inquirer.client.streams(STREAM_TIMEOUT).stream_of(subject).await.ok()?
 }
@@ -201,7 +208,7 @@ fn show(out: &mut Out, trace: &Trace, agent: Option<&str>, is_local: bool) -> an
         lines.push(String::new());
         lines.push("with the --context of a client, the trace follows these edges".to_owned());
     }
-    // A line feed in a name must not begin a line of its own.
+    // Lines are escaped, so that a line feed in a name cannot start a new line.
     out.lines(lines.iter().map(|line| escape(line.as_bytes())))
 }
 
@@ -237,7 +244,9 @@ fn step_lines(step: &Step, stream: Option<&str>) -> Vec<String> {
     lines.extend(step.onward.iter().map(onward_line));
     lines.extend(step.queues.iter().map(|queue| format!("QUEUE: {}", queue.text)));
     lines.extend(step.stops.iter().map(|stop| format!("STOP {}: {}", stop.cause, stop.text)));
-    lines.extend((step.stops_omitted > 0).then(|| format!("STOP and {} more of these kinds", step.stops_omitted)));
+    if step.stops_omitted > 0 {
+        lines.push(format!("STOP and {} more of these kinds", step.stops_omitted));
+    }
     lines.extend(step.notes.iter().map(|note| format!("CAUTION: {note}")));
     if !step.similar.is_empty() {
         lines.push(format!("did you mean {}?", step.similar.join(" or ")));

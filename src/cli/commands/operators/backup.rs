@@ -1,5 +1,5 @@
-//! `glocal backup` saves a broker's files and streams, and `glocal restore` brings them back. [`glocal_backup`] does
-//! the work.
+//! `glocal backup` saves a broker's files and streams, and `glocal restore` restores them. [`glocal_backup`] does the
+//! work.
 
 mod host;
 mod key;

@@ -1,7 +1,8 @@
 //! `glocal check`: compiles configurations and reports all errors in them.
 //!
-//! It reads certificates, keys and the bundle as a broker does at its start, opens no port and changes nothing. The
-//! exit code is 0 if a broker would start and could serve its streams, as far as this is known without ports.
+//! The command reads certificates, keys and the bundle as a broker does at its start. It opens no port and changes
+//! nothing. The exit code is 0 if a broker would start and could serve its streams, as far as that can be determined
+//! without opening ports.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -92,11 +93,12 @@ impl Report {
     fn of(loaded: &Loaded, found: Findings) -> Self {
         let Loaded { config, notes } = loaded;
         let notes = notes.iter().chain(&found.notes);
-        let of = |warning| notes.clone().filter(move |note| note.warning == warning).map(|note| note.what.clone());
+        let problems =
+            |is_warning| notes.clone().filter(move |note| note.warning == is_warning).map(|note| note.what.clone());
         Self {
-            warnings: of(true).collect(),
-            notes: of(false).collect(),
-            node: found.errors.is_empty().then(|| (config.node.to_string(), config.role.as_str())),
+            warnings: problems(true).collect(),
+            notes: problems(false).collect(),
+            node: if found.errors.is_empty() { Some((config.node.to_string(), config.role.as_str())) } else { None },
             errors: found.errors,
             is_runnable: false,
             anonymous_tenant: match &config.clients {

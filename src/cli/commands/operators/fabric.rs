@@ -1,5 +1,5 @@
-//! `glocal fabric`: manages a *fabric*, a set of brokers that belong together. It changes a running one, or makes
-//! certificates, configurations and the bundle from a *plan*, the file that describes a fabric.
+//! `glocal fabric`: manages a *fabric*, a set of brokers that belong together. The command either changes a running
+//! fabric, or generates certificates, configurations and the bundle from a *plan*, the file that describes a fabric.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -325,7 +325,7 @@ fn plan(file: &Path, directory: Option<&Path>, options: Options, json: bool) -> 
     }
     output::print(json, &document(&plan, &applied, &events), |out| {
         print_plan(out, &plan, &applied)?;
-        // The files of an empty directory say nothing about a fabric that runs.
+        // Without --out, the preview assumes an empty directory, so its file list is meaningless for a running fabric.
         if directory.is_none() && file.with_file_name(APPLIED_PLAN).exists() {
             return out
                 .line("this is a controller's directory; 'glocal fabric apply' puts changes of its plan into force");
@@ -346,7 +346,7 @@ fn print_remarks(applied: &Applied) {
     }
 }
 
-/// Returns a line for each certificate that a revocation hits.
+/// Returns a line for each certificate that a revocation covers.
 fn hit_lines(word: &str, revocation: &NewRevocation) -> Vec<String> {
     let line = |Hit { path, owner, serial }: &Hit| {
         let path = output::escape(path.as_os_str().as_encoded_bytes());
@@ -444,7 +444,9 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
     if !json {
         let expires = date(applied.bundle_expires);
         out.line(&format!("bundle version {} of '{}', expires {expires}", applied.bundle_version, plan.fabric))?;
-        out.lines(plan.away.iter().flat_map(|_| plan.away_lines()))?;
+        if plan.away.is_some() {
+            out.lines(plan.away_lines())?;
+        }
     }
     out.finish()
 }
@@ -452,7 +454,7 @@ fn run_apply(file: &Path, directory: &Path, options: Options, json: bool) -> any
 fn document(plan: &Plan, applied: &Applied, events: &[Event]) -> Value {
     let files: Vec<Value> = events
         .iter()
-        .map(|e| json!({"action": e.action.as_str(), "path": e.path.display().to_string(), "what": e.what}))
+.map(|event| json!({"action": event.action.as_str(), "path": event.path.display().to_string(), "what": event.what}))
         .collect();
     let hit = |hit: &Hit| json!({"path": hit.path.display().to_string(), "owner": hit.owner, "serial": hit.serial});
     let revocation = |new: &NewRevocation| json!({"index": new.index, "what": new.what, "hits": new.hits.iter().map(hit).collect::<Vec<_>>()});

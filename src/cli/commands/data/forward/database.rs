@@ -54,7 +54,7 @@ impl DatabaseArgs {
             || self.database_tls12
     }
 
-    /// Returns the means to connect, unless the URL and the options contradict each other.
+    /// Returns the connection settings, or a usage error if the URL and the options contradict each other.
     pub(super) fn with_url(&self, url: &str) -> anyhow::Result<Database> {
         let GuestUrl { url, trusts_system, demands_host_check } = GuestUrl::parse(url, &FLAGS)
             .map_err(|error| usage(format!("the URL of --to {error}"), "'glocal forward --help' has an example"))?;

@@ -153,14 +153,22 @@ pub(super) struct Watch {
 /// Runs `glocal kv watch`.
 pub(super) async fn watch(home: &Home, args: Watch) -> anyhow::Result<ExitCode> {
     let advised = |error| buckets(home).advised(&args.bucket, error);
-    let from = if args.new { WatchFrom::Now } else { args.from.map_or(WatchFrom::Latest, WatchFrom::Revision) };
+    let from = match args.from {
+        _ if args.new => WatchFrom::Now,
+        Some(revision) => WatchFrom::Revision(revision),
+        None => WatchFrom::Latest,
+    };
     let mut watch = open(home, &args.bucket).await?.watch(&args.filter, from).await.map_err(advised)?;
     let mut out = Out::new();
     let mut printed = 0;
     while args.count.is_none_or(|count| printed < count) {
         match watch.next().await.map_err(advised)? {
             Watched::Entry(entry) => {
-                if home.json { out.json(&members(&entry)) } else { out.line(&line(&entry)) }?;
+                if home.json {
+                    out.json(&members(&entry))?;
+                } else {
+                    out.line(&line(&entry))?;
+                }
                 out.flush()?;
                 printed += 1;
             }
@@ -179,15 +187,20 @@ fn line(entry: &Entry) -> String {
     if entry.change == Change::Put { format!("{head} {}", escape(&entry.value)) } else { head }
 }
 
+/// Returns an entry as JSON. A value that is not UTF-8 is encoded in Base64.
 fn members(entry: &Entry) -> Value {
-    let value = (entry.change == Change::Put).then(|| std::str::from_utf8(&entry.value));
+    let (text, base64) = match (entry.change, std::str::from_utf8(&entry.value)) {
+        (Change::Put, Ok(text)) => (Some(text), None),
+        (Change::Put, Err(_)) => (None, Some(BASE64_STANDARD.encode(&entry.value))),
+        (Change::Delete | Change::Purge, _) => (None, None),
+    };
     without_nulls(json!({
         "key": entry.key,
         "revision": entry.revision,
         "time": show_time(entry.time),
         "change": word(entry.change),
-        "value": value.and_then(Result::ok),
-        "value_base64": matches!(value, Some(Err(_))).then(|| BASE64_STANDARD.encode(&entry.value)),
+    "value": text,
+    "value_base64": base64,
     }))
 }
 

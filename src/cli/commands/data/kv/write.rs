@@ -141,16 +141,16 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     Changing { home, bucket: &bucket, title: &title, key: &key, condition }.report(result, "purged")
 }
 
-/// Warns if the bucket keeps a revision for another time than `--ttl` says.
+/// Warns if the bucket's settings give a revision a different lifetime than `--ttl` requests.
 fn warn_of_lifetime(store: &KeyValue, bucket: &str, ttl: Option<Duration>) {
-    let Some(asked) = ttl else { return };
-    let kept = store.lifetime(asked);
-    let cause = match kept.cmp(&asked) {
+    let Some(requested) = ttl else { return };
+    let kept = store.lifetime(requested);
+    let cause = match kept.cmp(&requested) {
         Ordering::Equal => return,
         Ordering::Greater => "with a history, nothing expires before the bucket's --marker-ttl",
         Ordering::Less => "nothing outlives the bucket's --ttl",
     };
-    let [kept, asked] = [kept, asked].map(nanos).map(show_duration);
+    let [kept, asked] = [kept, requested].map(nanos).map(show_duration);
     complain(
         "warning",
         &format!("the revision expires after {kept}, not {asked}: {cause}; see 'glocal kv info {bucket}'"),
@@ -165,7 +165,7 @@ fn condition_of(revision: Option<u64>) -> Condition {
 struct Changing<'c> {
     home: &'c Home,
     bucket: &'c str,
-    /// Name of the bucket that takes the change, with its site.
+    /// Display name of the bucket that stores the change, with its site.
     title: &'c str,
     key: &'c str,
     condition: Condition,

@@ -1,4 +1,5 @@
-//! `glocal object get`. A file gets its name only when it is complete, verified and on disk.
+//! `glocal object get`: saves an object in a file, or prints it. The file gets its final name only when it is complete,
+//! verified and on disk.
 
 use std::fs::File;
 use std::io::Write;
@@ -75,7 +76,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                 file.flush().with_context(failed)?;
                 regular.finish(partial).with_context(failed)
             };
-            // The signal must be caught before the partial file exists, which is deleted when it is dropped.
+            // The signal handler must be installed before the partial file is created, so that an interruption drops
+            // and thereby deletes that file.
             tokio::select! {
                 biased;
                 () = interrupted() => return Err(anyhow!("interrupted; '{shown}' was not written")),
@@ -100,7 +102,7 @@ struct Transfer<'h> {
 impl Transfer<'_> {
     async fn print(&mut self) -> anyhow::Result<ExitCode> {
         let mut out = Out::new();
-        // A bar would mix with the contents.
+        // On a terminal, a progress bar would be interleaved with the contents.
         let bar = if stdout_is_terminal() { ProgressBar::hidden() } else { progress(Some(self.download.info().size)) };
         self.copy_with(&bar, |chunk| out.raw(chunk)).await?;
         out.finish()

@@ -58,7 +58,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let mut upload = store.upload(meta).map_err(advised)?;
     let source = Contents::open(&args.file).await?;
 
-    // The signal also ends the writer of a pipe. The end of its output must not be taken for the end of the object.
+    // Ctrl-C also stops the writer of a pipe. The resulting end of input must not be mistaken for the end of the
+    // object.
     let mut signal = pin!(interrupted());
     let copied = tokio::select! {
         biased;
@@ -91,7 +92,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 
 impl Args {
     fn meta(&self) -> anyhow::Result<ObjectMeta> {
-        let file_name = self.file.file_name().and_then(|name| name.to_str()).filter(|_| self.file != Path::new("-"));
+        let is_stdin = self.file == Path::new("-");
+        let file_name = if is_stdin { None } else { self.file.file_name().and_then(|name| name.to_str()) };
         let name =
             self.name.as_deref().or(file_name).ok_or_else(|| usage("the object has no name", "add --name NAME"))?;
         let mut meta =
@@ -108,7 +110,7 @@ struct Contents {
     reader: Box<dyn AsyncRead + Unpin>,
     /// Name for errors.
     title: String,
-    /// Size, if it is known before the end.
+    /// Size, if it is known in advance.
     bytes: Option<u64>,
 }
 
@@ -127,7 +129,8 @@ impl Contents {
             let hint = "store an archive of it: tar c DIRECTORY | glocal object put BUCKET --name NAME";
             return Err(with_hint(anyhow!("{title} is a directory"), hint));
         }
-        Ok(Self { reader: Box::new(file), title, bytes: metadata.is_file().then_some(metadata.len()) })
+        let bytes = if metadata.is_file() { Some(metadata.len()) } else { None };
+        Ok(Self { reader: Box::new(file), title, bytes })
     }
 
     /// Writes all contents, and waits until they are on disk.
@@ -137,7 +140,8 @@ impl Contents {
         advised: impl Fn(glocal_client::BucketError) -> anyhow::Error,
     ) -> anyhow::Result<()> {
         let bar = progress(self.bytes);
-        // The upload outlives this function, and must not keep the bar on the screen.
+        // The callback holds a weak reference, because the upload outlives this function and must not keep the bar on
+        // the screen.
         let shown = bar.downgrade();
         upload.on_stored(move |bytes| {
             if let Some(bar) = shown.upgrade() {

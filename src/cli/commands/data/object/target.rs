@@ -1,5 +1,5 @@
-//! Chooses and writes the output file of `glocal object get`. Any client of the tenant chooses the names of objects, so
-//! a name never selects a directory, and never leads through a symbolic link.
+//! Chooses and writes the output file of `glocal object get`. Any client of the tenant can choose the name of an
+//! object. So a name is never allowed to select a directory, or to follow a symbolic link.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,12 @@ use glocal_files::Draft;
 
 use crate::shared::terminal::failure::{WithHint as _, with_hint};
 
-/// Receiver of an object.
+/// Permission bits of a file's mode.
+const PERMISSION_BITS: u32 = 0o777;
+/// Mode of a new file, before the umask is applied.
+const NEW_FILE_MODE: u32 = 0o666;
+
+/// Destination to which an object is written.
 #[derive(Debug)]
 pub(super) enum Target {
     File(RegularFile),
@@ -61,10 +66,11 @@ impl RegularFile {
     /// Makes a temporary file in the same directory. It has the permissions of the file that it will replace.
     pub(super) fn begin(&self) -> io::Result<Draft> {
         let old = fs::symlink_metadata(&self.path).ok().filter(fs::Metadata::is_file);
-        let mode = old.map(|metadata| metadata.permissions().mode() & 0o777);
-        let draft = Draft::begin(&self.path, mode.unwrap_or(0o666))?;
+        let mode = old.map(|metadata| metadata.permissions().mode() & PERMISSION_BITS);
+        let draft = Draft::begin(&self.path, mode.unwrap_or(NEW_FILE_MODE))?;
         if let Some(mode) = mode {
-            // The umask has removed bits. Some file systems have no permissions.
+            // Restore the bits that the umask has removed. Errors are ignored, because some file systems have no
+            // permissions.
             let _ = draft.set_mode(mode);
         }
         Ok(draft)

@@ -1,5 +1,5 @@
 //! `glocal stream init` and `handover` manage a *cell*, a group of brokers that store streams in one PostgreSQL
-//! database. They prepare the database, and let another broker take over.
+//! database. `init` prepares the database, and `handover` lets another broker take over.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -48,7 +48,7 @@ pub(super) fn init(Init { config: file, define, json }: Init) -> anyhow::Result<
         );
     };
     let key_file = home::key_file(&config);
-    // The broker's user must be able to read a new key.
+    // Run as the owner of the key's directory, because the broker's user must be able to read a new key.
     let directory = key_file.ancestors().skip(1).find(|path| path.is_dir()).unwrap_or(Path::new("."));
     let setup = as_owner(directory, || {
         if key_file.starts_with(&config.state_dir) {
@@ -64,7 +64,7 @@ pub(super) fn init(Init { config: file, define, json }: Init) -> anyhow::Result<
     let url = database.url.to_string();
     let key_name = key_file.display().to_string();
     let place = escape(format!("{url} (PostgreSQL {})", setup.server_version).as_bytes());
-    let answer = json!({
+    let document = json!({
         "database": url,
         "server_version": setup.server_version,
         "created_tables": setup.has_created_tables,
@@ -72,7 +72,7 @@ pub(super) fn init(Init { config: file, define, json }: Init) -> anyhow::Result<
         "created_key": setup.has_created_key,
         "warnings": setup.warnings,
     });
-    output::print(json, &answer, |out| {
+    output::print(json, &document, |out| {
         if !setup.has_created_tables {
             return out.line(&format!("the tables in {place} exist, and {key_name} has their master key"));
         }
@@ -98,7 +98,7 @@ pub(super) struct Handover {
 
 /// Runs `glocal stream handover`.
 pub(super) fn handover(Handover { common }: Handover) -> anyhow::Result<ExitCode> {
-    let answer: Received<HandedOver> = ask(common.broker, Action::Handover, None)?;
-    let active = escape(answer.report.active.as_bytes());
-    output::print(common.json, &answer.json, |out| out.line(&format!("{active} has taken over")))
+    let response: Received<HandedOver> = ask(common.broker, Action::Handover, None)?;
+    let active = escape(response.report.active.as_bytes());
+    output::print(common.json, &response.json, |out| out.line(&format!("{active} has taken over")))
 }

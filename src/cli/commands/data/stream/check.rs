@@ -38,9 +38,9 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
         bar.set_style(style);
     }
     let socket = send(common.broker, Action::Check, tenant.as_ref(), None)?;
-    let answer = receive(socket, &mut io::sink(), |rows| bar.set_position(rows));
+    let response = receive(socket, &mut io::sink(), |rows| bar.set_position(rows));
     bar.finish_and_clear();
-    let Received::<Checked> { report, json } = answer?;
+    let Received::<Checked> { report, json } = response?;
     let damaged = report.damaged;
     let rows = counted(report.rows, "row");
     let tenants = counted(report.tenants, "tenant");

@@ -1,5 +1,5 @@
-//! `glocal stream confirm`: accepts that a broker has started without its earlier stream store, and so ends the warning
-//! about missing streams.
+//! `glocal stream confirm`: accepts that a broker has started without its earlier stream store, which clears the
+//! warning about missing streams.
 
 use std::process::ExitCode;
 
@@ -33,10 +33,11 @@ pub(super) struct Args {
 
 /// Runs the command.
 pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
-    // The confirmation opens the streams anew, and they forget what the home has asked for.
+    // The status is read first, because the confirmation reopens the streams, which clears the list of expected
+    // streams.
     let status = common.broker.clone().socket().and_then(|path| socket::ask::<Status>(&path, &Request::Status(None)));
-    let answer: Received<Confirmed> = ask(common.broker.clone(), Action::Confirm, tenant.as_ref())?;
-    let names = answer.report.confirmed;
+    let response: Received<Confirmed> = ask(common.broker.clone(), Action::Confirm, tenant.as_ref())?;
+    let names = response.report.confirmed;
     let is_confirmed =
         |stream: &&String| stream.split('/').next().is_some_and(|id| names.iter().any(|name| name == id));
     for stream in status.iter().flat_map(|status| &status.expected_streams).filter(is_confirmed) {
@@ -51,5 +52,5 @@ pub(super) fn run(Args { tenant, common }: Args) -> anyhow::Result<ExitCode> {
         ([], Some(tenant)) => format!("this broker misses no streams of {tenant}; nothing was changed"),
         _ => format!("this broker goes on without the earlier streams of {}", names.join(", ")),
     };
-    output::print(common.json, &answer.json, |out| out.line(&text))
+    output::print(common.json, &response.json, |out| out.line(&text))
 }

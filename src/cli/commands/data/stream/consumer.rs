@@ -15,6 +15,9 @@ use crate::shared::streams::home::Home;
 use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::output::counted;
 
+/// Shortest pause that must still be in effect when the store responds. A shorter one may expire during the request.
+const VERIFIED_PAUSE_MIN: Duration = Duration::from_secs(10);
+
 /// Arguments that select a consumer.
 #[derive(Debug, clap::Args)]
 pub(super) struct Choice {
@@ -112,19 +115,21 @@ pub(super) struct Pause {
 /// Runs `glocal stream pause`.
 pub(super) async fn pause(home: &Home, args: Pause) -> anyhow::Result<ExitCode> {
     let Consumer { stream, name, title, .. } = args.choice.find(home).await?;
-    let until = (!args.resume).then(|| SystemTime::now() + Duration::from_nanos(args.length.unwrap_or(CENTURY)));
-    let answer = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
-    // The end of a pause is a date, so the home finds it over if this machine's clock is behind.
-    let is_noticeable = args.length.is_some_and(|length| Duration::from_nanos(length) >= Duration::from_secs(10));
-    if is_noticeable && answer.pause_remaining.is_none() {
+    let length = Duration::from_nanos(args.length.unwrap_or(CENTURY));
+    let until = if args.resume { None } else { Some(SystemTime::now() + length) };
+    let response = home.repeat(&title, || home.streams.pause_consumer(&stream, &name, until)).await?;
+    // The end of a pause is an absolute time. If this machine's clock is behind, the home considers the pause expired.
+    let must_be_paused = args.length.is_some() && length >= VERIFIED_PAUSE_MIN;
+    if must_be_paused && response.pause_remaining.is_none() {
         let error =
             anyhow!("{title} is not paused, because the clock of {} is past the end of the pause", home.store());
         return Err(with_hint(error, "correct the clock that is wrong, or pause without --for"));
     }
-    home.say(answer.json(), &format!("{title} is {}", state(answer.pause_remaining)))
+    home.say(response.json(), &format!("{title} is {}", state(response.pause_remaining)))
 }
 
-/// Describes a consumer by the rest of its pause.
+/// Describes the state of a consumer, given the remaining time of its pause. An indefinite pause is stored as a
+/// century.
 pub(super) fn state(pause: Option<Duration>) -> String {
     match pause {
         None => "active".to_owned(),

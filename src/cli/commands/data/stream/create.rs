@@ -1,6 +1,6 @@
-//! `glocal stream create`: makes the missing parts of a stream or work queue. Repeating the command changes nothing.
+//! `glocal stream create`: creates the missing parts of a stream or work queue. The command is idempotent.
 //!
-//! A queue takes three requests. If one fails, the command undoes the earlier ones.
+//! Creating a queue takes three requests. If one fails, the command rolls back the earlier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -73,10 +73,10 @@ pub(super) struct Args {
     reader: Flags<ConsumerSettings>,
 }
 
-/// Stream or consumer that the command has dealt with.
+/// Stream or consumer that the command has created, updated or found unchanged.
 struct Part {
     stream: String,
-    /// Answer of the home.
+    /// Response of the home.
     info: Value,
     /// Line for the user.
     line: String,
@@ -120,7 +120,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Deletes a new stream, or restores the settings of an old one.
+/// Rolls back a part: deletes a new stream, or restores the settings of an updated one.
 async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::Result<()> {
     match change {
         Change::None => {}
@@ -137,14 +137,14 @@ async fn take_back(home: &Home, Part { stream, change, .. }: &Part) -> anyhow::R
     Ok(())
 }
 
-/// Makes the parts one after the other, and adds each to `parts`.
+/// Creates or updates the parts in order, and adds each one to `parts`, so that the caller can roll them back.
 async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, given: Flags(flags), reader: Flags(reader), .. } = args;
     let limits = &flags.limits;
     let mut given = StreamSettings { at_sites: args.sites.mark(), limits: Limits::default(), ..flags.clone() };
     let mut defaults = given.defaults(stream);
     let has_consumer = *reader != ConsumerSettings::default() || needs_workers(home, args).await;
-    // A lower limit deletes messages, which cannot be taken back. So an existing stream gets its limits last.
+    // A lower limit deletes messages, which cannot be rolled back. So an existing stream gets its limits last.
     let defers_limits = args.update && has_consumer;
     if defers_limits {
         limits.apply(&mut defaults);
@@ -174,8 +174,8 @@ async fn make(home: &Home, args: &Args, parts: &mut Vec<Part>) -> anyhow::Result
     Ok(())
 }
 
-/// Returns true if a work queue gets its consumer without any flag for it. That consumer would prevent another stream's
-/// source from collecting the jobs.
+/// Returns true if a work queue should get the default consumer although no flag requests one. It must not get one if
+/// another stream's source collects its jobs, because the consumer would prevent that.
 async fn needs_workers(home: &Home, args: &Args) -> bool {
     if args.given.0.is_queue != Some(true) || args.no_consumer {
         return false;
@@ -188,11 +188,11 @@ async fn needs_workers(home: &Home, args: &Args) -> bool {
         return false;
     }
     let consumers = home.streams.list(&format!("CONSUMER.LIST.{}", args.stream), "consumers").await;
-    let is_of_copy = |consumer: &Value| consumer.pointer("/config/metadata/glocal.copy").is_some();
-    !consumers.is_ok_and(|consumers| consumers.iter().any(is_of_copy))
+    let is_replication_consumer = |consumer: &Value| consumer.pointer("/config/metadata/glocal.copy").is_some();
+    !consumers.is_ok_and(|consumers| consumers.iter().any(is_replication_consumer))
 }
 
-/// Makes the consumer of the stream with this configuration, and the stream for its dead letters.
+/// Creates or updates the consumer of the stream with this configuration, and the stream for its dead letters.
 async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &mut Vec<Part>) -> anyhow::Result<()> {
     let Args { stream, reader: Flags(reader), .. } = args;
     let mut defaults = consumer_defaults(config, reader.consumer.as_deref().unwrap_or("workers"));
@@ -207,7 +207,7 @@ async fn make_consumer(home: &Home, args: &Args, config: &StreamConfig, parts: &
     Ok(())
 }
 
-/// Creates a stream, or compares the existing one with the given settings. Returns also its configuration.
+/// Creates a stream, or compares the existing one with the given settings. Also returns the stream's configuration.
 async fn ensure_stream(
     home: &Home,
     defaults: StreamConfig,
@@ -217,7 +217,10 @@ async fn ensure_stream(
     let stream = defaults.name.clone();
     let about = format!("stream {stream}");
     let old = home.found(&about, home.streams.stream_info(&stream).await, ErrorKind::StreamNotFound)?;
-    let mut config = old.as_ref().map_or(defaults, |info| info.config.clone());
+    let mut config = match &old {
+        Some(info) => info.config.clone(),
+        None => defaults,
+    };
     given.apply(&mut config, home.site().is_none());
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, may_update)?
@@ -226,11 +229,11 @@ async fn ensure_stream(
     }
     given.limits.fit_window(&mut config);
 
-    let (action, answer) = match old {
+    let (action, response) = match old {
         Some(_) => ("updated", home.streams.update_stream(&config).await),
         None => ("created", home.streams.create_stream(&config).await),
     };
-    let info = answer.map_err(|error| advised(home, &about, &config, error))?;
+    let info = response.map_err(|error| advised(home, &about, &config, error))?;
     if info.state.consumer_count > 0 && old.as_ref().is_some_and(|old| old.config.subjects != config.subjects) {
         complain(
             "warning",
@@ -246,17 +249,21 @@ async fn ensure_stream(
         complain("warning", &format!("{about} {risk}; set --max-bytes, with --update"));
     }
     let line = format!("{action} {} {}", home.placed(&about), inputs(&info.config));
-    let change = old.map_or(Change::Created, |old| Change::Updated(Box::new(old.config)));
+    let change = match old {
+        Some(old) => Change::Updated(Box::new(old.config)),
+        None => Change::Created,
+    };
     Ok((Part { stream, info: info.json().clone(), line, change }, info.config))
 }
 
-/// Says where the messages of a stream come from.
+/// Describes the inputs of a stream: its subjects, sources, mirror origin and sites.
 fn inputs(config: &StreamConfig) -> String {
-    let own = (!config.subjects.is_empty()).then(|| subjects(config.subjects.iter().map(String::as_str)));
+    let subject_list =
+        if config.subjects.is_empty() { None } else { Some(subjects(config.subjects.iter().map(String::as_str))) };
     let sources = Vec::from_iter(site_mark::own_sources(config).cloned());
-    let everywhere = site_mark::is_marked(config).then(|| "every site".to_owned());
+    let everywhere = if site_mark::is_marked(config) { Some("every site".to_owned()) } else { None };
     let inputs = [
-        ("for", own),
+        ("for", subject_list),
         ("from", origins(&sources)),
         ("as a mirror of", origins(config.mirror.as_slice())),
         ("at", everywhere),
@@ -274,18 +281,22 @@ async fn ensure_consumer(
 ) -> anyhow::Result<Part> {
     let stream = args.stream.clone();
     let about = format!("consumer {}", defaults.name);
-    let config = args.reader.0.apply(old.as_ref().map_or(defaults, |info| info.config.clone()));
+    let base = match &old {
+        Some(info) => info.config.clone(),
+        None => defaults,
+    };
+    let config = args.reader.0.apply(base);
     if let Some(old) = &old
         && !needs_update(&about, &old.config, &config, args.update)?
     {
         return Ok(Part::unchanged(stream, &about, old.json()));
     }
 
-    let (action, answer) = match old {
+    let (action, response) = match old {
         Some(_) => ("updated", home.streams.update_consumer(&stream, &config).await),
         None => ("created", home.streams.create_consumer(&stream, &config).await),
     };
-    let info = answer.map_err(|error| home.advised(&about, error))?;
+    let info = response.map_err(|error| home.advised(&about, error))?;
     warn_of_ignored(&about, &info.config.metadata);
     let line = format!("{action} {about} for {}", subjects(info.config.filters()));
     Ok(Part { stream, info: info.json().clone(), line, change: Change::Consumer })
@@ -303,7 +314,7 @@ fn needs_update<C: Serialize>(about: &str, old: &C, new: &C, may_update: bool) -
     Err(with_hint(error, "add --update to change them, or choose another name"))
 }
 
-/// Warns of a stream of the home that the devices of a site cannot reach in a cut.
+/// Warns if a site's devices publish to a stream of the home, which they cannot reach during an outage.
 async fn warn_of_devices(home: &Home, StreamConfig { name, subjects, .. }: &StreamConfig) {
     if home.site().is_some() || subjects.is_empty() {
         return;
@@ -320,8 +331,8 @@ fn warn_of_ignored(about: &str, metadata: &BTreeMap<String, String>) {
     }
 }
 
-/// Adds the next step to the refusal of a configuration. All invalid settings give the same kind of error, so this
-/// function finds out itself whether the duplicate window is the cause.
+/// Adds a hint to the refusal of a configuration. All invalid settings cause the same kind of error, so this function
+/// itself checks whether the duplicate window is the cause.
 fn advised(home: &Home, about: &str, config: &StreamConfig, error: StreamError) -> anyhow::Error {
     let age = config.max_age.filter(|age| !age.is_zero()).unwrap_or(Duration::MAX);
     let allowed =

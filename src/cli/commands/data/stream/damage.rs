@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::shared::streams::home::{Home, at, is_damage, number};
 use crate::shared::terminal::failure::with_hint;
 
-/// Adds the next step to an error of the request `STREAM.MSG.GET` with the body `which`. Names a damaged message.
+/// Adds a hint to an error of the request `STREAM.MSG.GET` with the body `which`. If a message is damaged, the error
+/// includes its sequence number.
 pub(super) async fn advised(home: &Home, stream: &str, which: &Value, error: StreamError) -> anyhow::Error {
     let found = if is_damage(&error) { Box::pin(locate(home, stream, which)).await } else { None };
     let Some(seq) = found else { return home.advised(stream, error) };
@@ -27,6 +28,7 @@ async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
     let error_of = async |which| home.streams.api(&request, from_byte(which, 0)).await.err();
     let from = number(which, "/seq").max(1);
     let is_damaged = async |seq: u64| error_of(json!({ "seq": seq })).await.is_some_and(|error| is_damage(&error));
+    // For a filter, search for the last sequence from which the request still reaches the selected message.
     let seq = if let Some(filter) = at(which, "/last_by_subj").as_str() {
         let has_next = async |seq| {
             error_of(json!({ "seq": seq, "next_by_subj": filter })).await.is_none_or(|error| is_damage(&error))
@@ -40,10 +42,10 @@ async fn locate(home: &Home, stream: &str, which: &Value) -> Option<u64> {
     } else {
         from
     };
-    is_damaged(seq).await.then_some(seq)
+    if is_damaged(seq).await { Some(seq) } else { None }
 }
 
-/// Asks for the part of a message that begins at a byte of its headers and payload.
+/// Changes a request so that it returns the message from this byte offset of its headers and payload onwards.
 fn from_byte(mut which: Value, byte: usize) -> Value {
     if let Some(keys) = which.as_object_mut() {
         keys.insert("glocal_from_byte".to_owned(), byte.into());
@@ -51,8 +53,8 @@ fn from_byte(mut which: Value, byte: usize) -> Value {
     which
 }
 
-/// Returns a number from `first` on for which `holds` is true, and false for the next one. It must be true for `first`.
-/// This is an exponential search, because deleted messages can leave long gaps.
+/// Returns a number of at least `first` for which `holds` is true, while it is false for the next number. `holds` must
+/// be true for `first`. The search is exponential, because deleted messages can leave long gaps.
 async fn end_of_run(first: u64, holds: impl AsyncFn(u64) -> bool) -> u64 {
     let mut last = first;
     let mut step = 1;

@@ -72,12 +72,14 @@ pub(super) async fn list(home: &Home, args: Dead) -> anyhow::Result<ExitCode> {
         }
     }
     if omitted > 0 {
-        // Other consumers may send their letters to the same subject.
+        // The number is an upper limit, because other consumers may send their dead letters to the same subject.
         complain("note", &format!("there are more dead letters, up to {omitted}; a higher --count shows them"));
-        found.last_mut().and_then(Value::as_object_mut).map(|last| last.insert("omitted".to_owned(), omitted.into()));
+        if let Some(last) = found.last_mut().and_then(Value::as_object_mut) {
+            last.insert("omitted".to_owned(), omitted.into());
+        }
     }
     let row = |dead: &Value| {
-        let payload = dead.get("payload").map_or_else(|| "(binary)".to_owned(), |_| text(dead, "payload"));
+        let payload = if dead.get("payload").is_some() { text(dead, "payload") } else { "(binary)".to_owned() };
         [cells(dead, &["seq", "subject", "deliveries", "reason"]), vec![payload]].concat()
     };
     let header = ["SEQUENCE", "SUBJECT", "DELIVERIES", "REASON", "PAYLOAD"];
@@ -96,7 +98,7 @@ async fn letters_of<'c>(home: &Home, consumer: &'c Consumer) -> anyhow::Result<O
     Ok(home.stream_of(subject).await?.map(|stream| (stream, subject)))
 }
 
-/// Returns a dead letter with its former sequence and subject, if it comes from this consumer.
+/// Returns a dead letter as JSON with its original sequence and subject, or `None` if it belongs to another consumer.
 fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
     let fact = |name| letter.headers.value(&format!("Glocal-Dead-{name}"));
     if fact("Stream")? != consumer.stream || fact("Consumer")? != consumer.name {
@@ -105,7 +107,8 @@ fn original(mut letter: Entry, consumer: &Consumer) -> Option<Value> {
     letter.seq = fact("Sequence")?.parse().ok()?;
     letter.subject = fact("Subject")?.to_owned();
     let deliveries = fact("Deliveries")?.parse::<u64>().ok();
-    // That is the origin of the letter, and the other members describe the message in it.
+    // The origin is dropped because it describes the dead letter, while the other members describe the original
+    // message.
     letter.facts.retain(|(name, _)| *name != "origin");
     letter.facts.push(("deliveries", deliveries.into()));
     letter.facts.push(("reason", fact("Reason").into()));
@@ -138,7 +141,7 @@ pub(super) async fn redrive(home: &Home, args: Redrive) -> anyhow::Result<ExitCo
     let mut count = home.repeat(title, || home.streams.redrive_consumer(stream, name)).await?;
     if let Some((letters, _)) = letters_of(home, &consumer).await? {
         count += home.streams.redrive_stream(&letters).await.map_err(|error| match error.kind() {
-            // The limits are those of the stream that takes the messages.
+            // These errors concern the limits of the stream that receives the messages.
             Some(ErrorKind::StreamFull | ErrorKind::MessageTooLarge) => home.advised(stream, error),
             _ => home.advised(&format!("from {letters} to {stream}"), error),
         })?;

@@ -1,4 +1,5 @@
-//! `glocal stream purge` and `delete`. On a terminal, both ask first.
+//! `glocal stream purge` and `delete`: delete messages, consumers and streams. On a terminal, both ask for
+//! confirmation.
 
 use std::process::ExitCode;
 
@@ -65,11 +66,13 @@ pub(super) async fn purge(home: &Home, args: Purge) -> anyhow::Result<ExitCode> 
     if let Some(count) = keep {
         selection = selection.keep(count);
     }
-    let answer = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
-    if let Some(filter) = subject.filter(|_| answer.purged == 0) {
-        warn_of_no_match(home, &stream, &filter).await;
+    let response = home.repeat(&stream, || home.streams.purge_stream(&stream, &selection)).await?;
+    if response.purged == 0
+        && let Some(filter) = &subject
+    {
+        warn_of_no_match(home, &stream, filter).await;
     }
-    home.say(answer.json(), &format!("deleted {} of {}", counted(answer.purged, "message"), home.placed(&stream)))
+    home.say(response.json(), &format!("deleted {} of {}", counted(response.purged, "message"), home.placed(&stream)))
 }
 
 /// Arguments of `glocal stream delete`.
@@ -105,12 +108,14 @@ pub(super) async fn delete(home: &Home, args: Delete) -> anyhow::Result<ExitCode
         _ => (format!("stream {stream}"), format!("STREAM.DELETE.{stream}")),
     };
     confirm(home, &about, args.yes)?;
-    let mut info = None;
-    if args.consumer.is_none() && args.message.is_none() {
-        info = home.info_if_told(stream).await;
-    }
-    let answer = home.ask(&about, &request, args.message.map_or(Value::Null, |seq| json!({ "seq": seq }))).await?;
+    let deletes_stream = args.consumer.is_none() && args.message.is_none();
+    let info = if deletes_stream { home.info_if_told(stream).await } else { None };
+    let body = match args.message {
+        Some(seq) => json!({ "seq": seq }),
+        None => Value::Null,
+    };
+    let response = home.ask(&about, &request, body).await?;
     warn_of_consumers(info.iter().flat_map(StreamInfo::copies));
     at_sites::warn_of_namesakes(home, info.as_ref());
-    home.say(&answer, &format!("deleted {}", home.placed(&about)))
+    home.say(&response, &format!("deleted {}", home.placed(&about)))
 }

@@ -1,4 +1,5 @@
-//! Explains a filter that finds nothing in a stream. The store answers such a filter like any other without messages.
+//! Warns of subject filters that are probably mistaken. The store's response does not distinguish a filter that can
+//! never match from one that currently has no messages.
 
 use glocal_core::home::explain_miss;
 use glocal_tenant::stream_settings::explain_outside;
@@ -7,7 +8,7 @@ use serde_json::json;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{complain, escape};
 
-/// Warns of the filters that match none of a stream's subjects. Returns true if there is one.
+/// Warns of each filter that matches none of a stream's subjects. Returns true if there was such a filter.
 pub(super) async fn warn_of_outside(home: &Home, stream: &str, filters: &[String]) -> bool {
     if filters.is_empty() {
         return false;
@@ -26,7 +27,10 @@ pub(super) async fn warn_of_no_match(home: &Home, stream: &str, filter: &str) {
     if filter == ">" || warn_of_outside(home, stream, &[filter.to_owned()]).await {
         return;
     }
-    let other = filter.strip_suffix(".>").map_or_else(|| format!("{filter}.>"), str::to_owned);
+    let other = match filter.strip_suffix(".>") {
+        Some(parent) => parent.to_owned(),
+        None => format!("{filter}.>"),
+    };
     let has_message =
         async |filter: &str| home.streams.message(stream, json!({ "last_by_subj": filter })).await.is_ok();
     if let Some(text) = explain_miss(filter, &other)

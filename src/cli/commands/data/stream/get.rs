@@ -26,7 +26,7 @@ Examples:
   glocal stream get images 7 --raw > cat.png
   glocal stream get orders --open --signed-by alice.pem   only what alice has sealed for you";
 
-/// Shortest and longest pause of `--follow` between two looks for a new message.
+/// Shortest and longest interval at which `--follow` polls for a new message.
 const PAUSES: Backoff<Duration> = Backoff { first: Duration::from_millis(25), longest: Duration::from_millis(400) };
 
 /// Arguments of `glocal stream get`.
@@ -86,11 +86,13 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         if let Some(sealer) = &sealer {
             entry.open(sealer).map_err(|error| refused(&format!("message {}", entry.seq), &error))?;
         }
-        entry.print(&mut out, home.json, args.raw.then_some(""))?;
+        let raw_end = if args.raw { Some("") } else { None };
+        entry.print(&mut out, home.json, raw_end)?;
         return out.finish();
     }
 
-    let raw_end = if args.count == Some(1) { "" } else { "\n" };
+    let separator = if args.count == Some(1) { "" } else { "\n" };
+    let raw_end = if args.raw { Some(separator) } else { None };
     let mut from = args.from;
     for number in 0..args.count.unwrap_or(u64::MAX) {
         let mut entry = Entry::next(home, &args.stream, &args.subject, &mut from).await?;
@@ -102,27 +104,32 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
         }
         let Some(entry) = entry else { break };
         let Some(entry) = entry.accept(sealer.as_ref()) else { continue };
-        entry.print(&mut out, home.json, args.raw.then_some(raw_end))?;
+        entry.print(&mut out, home.json, raw_end)?;
     }
     none_refused(sealer.as_ref())?;
     out.finish()
 }
 
-/// Waits for the next matching message. It needs no consumer, and so no further rights.
+/// Polls for the next matching message. Polling needs no consumer, and therefore no additional permissions.
 async fn await_next(home: &Home, args: &Args, from: &mut u64) -> anyhow::Result<Entry> {
     let mut pause = PAUSES.first;
-    let mut last_seq = None;
+    let mut last_seq: Option<u64> = None;
     loop {
         if let Some(entry) = Entry::next(home, &args.stream, &args.subject, from).await? {
             return Ok(entry);
         }
-        // No message up to that sequence matches, so the next search begins after it.
-        *from = last_seq.map_or(*from, |seq: u64| seq.saturating_add(1).max(*from));
+        // No message up to `last_seq` matches, so the next search begins after it.
+        if let Some(seq) = last_seq {
+            *from = seq.saturating_add(1).max(*from);
+        }
         tokio::time::sleep(pause).await;
         pause = PAUSES.after(pause);
         let info = if pause == PAUSES.longest { home.info_if_told(&args.stream).await } else { None };
         last_seq = info.map(|info| info.state.last_seq);
-        if let Some(seq) = last_seq.filter(|seq| *from > args.from && seq.saturating_add(1) < *from) {
+        if let Some(seq) = last_seq
+            && *from > args.from
+            && seq.saturating_add(1) < *from
+        {
             complain("warning", &format!("the stream has gone back to message {seq}, as after a restore"));
             *from = seq + 1;
         }
@@ -164,7 +171,7 @@ impl Entry {
         }
     }
 
-    /// Reads the first matching message from sequence `from` on, and moves `from` behind it.
+    /// Reads the first matching message with a sequence of at least `from`, and advances `from` past it.
     pub(super) async fn next(home: &Home, stream: &str, filter: &str, from: &mut u64) -> anyhow::Result<Option<Self>> {
         let which = json!({ "seq": from, "next_by_subj": filter });
         let entry = loop {
@@ -176,11 +183,13 @@ impl Entry {
             }
         };
         home.note_answer();
-        *from = entry.as_ref().map_or(*from, |entry| entry.seq.saturating_add(1));
+        if let Some(entry) = &entry {
+            *from = entry.seq.saturating_add(1);
+        }
         Ok(entry)
     }
 
-    /// Replaces subject and payload by the signed ones.
+    /// Decrypts and verifies a sealed message, and replaces the subject and the payload with the signed ones.
     fn open(&mut self, sealer: &Sealer) -> Result<(), OpenError> {
         let opened = sealer.open_stored(None, &self.payload)?;
         self.subject = opened.subject().to_owned();
@@ -224,7 +233,7 @@ impl From<StoredMessage> for Entry {
     }
 }
 
-/// Returns the member of a message's JSON object that has its identity, and the place and time of its first store.
+/// Returns the JSON member `origin`: the message's identity, and where and when it was first stored.
 pub(super) fn origin_fact(origin: &Origin) -> (&'static str, Value) {
     ("origin", origin.json())
 }

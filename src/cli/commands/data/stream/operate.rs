@@ -55,12 +55,12 @@ pub(super) struct Rotate {
 /// Runs `glocal stream rotate`.
 pub(super) fn rotate(Rotate { tenant, common, .. }: Rotate) -> anyhow::Result<ExitCode> {
     let Some(tenant) = tenant else {
-        let answer: Received<TenantCount> = ask(common.broker, Action::Rotate, None)?;
-        let text = format!("the new master key protects {}", counted(answer.report.tenants, "tenant"));
-        return output::print(common.json, &answer.json, |out| out.line(&text));
+        let response: Received<TenantCount> = ask(common.broker, Action::Rotate, None)?;
+        let text = format!("the new master key protects {}", counted(response.report.tenants, "tenant"));
+        return output::print(common.json, &response.json, |out| out.line(&text));
     };
-    let answer: Received<Done> = ask(common.broker, Action::Rotate, Some(&tenant))?;
-    output::print(common.json, &answer.json, |out| out.line(&format!("the streams of {tenant} have a new key")))
+    let response: Received<Done> = ask(common.broker, Action::Rotate, Some(&tenant))?;
+    output::print(common.json, &response.json, |out| out.line(&format!("the streams of {tenant} have a new key")))
 }
 
 /// Arguments of `glocal stream erase`.
@@ -91,12 +91,12 @@ pub(super) fn erase(Erase { tenant, yes, common, .. }: Erase) -> anyhow::Result<
         return Err(usage("an erasure cannot be undone", "add --yes to delete all streams of the tenant"));
     }
     let Some(tenant) = tenant else {
-        let answer: Received<TenantCount> = ask(common.broker, Action::DeleteOrphans, None)?;
-        let text = format!("erased the rows of {} without a head", counted(answer.report.tenants, "tenant"));
-        return output::print(common.json, &answer.json, |out| out.line(&text));
+        let response: Received<TenantCount> = ask(common.broker, Action::DeleteOrphans, None)?;
+        let text = format!("erased the rows of {} without a head", counted(response.report.tenants, "tenant"));
+        return output::print(common.json, &response.json, |out| out.line(&text));
     };
-    let answer: Received<Done> = ask(common.broker, Action::Erase, Some(&tenant))?;
-    output::print(common.json, &answer.json, |out| out.line(&format!("erased the streams of {tenant}")))
+    let response: Received<Done> = ask(common.broker, Action::Erase, Some(&tenant))?;
+    output::print(common.json, &response.json, |out| out.line(&format!("erased the streams of {tenant}")))
 }
 
 /// Arguments of `glocal stream export`.
@@ -130,9 +130,9 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     if key.is_none()
         && let Some(path) = key_file
     {
-        let drawn = draw_key(&path)?;
-        new_key = Some((drawn.text(), path));
-        key = Some(drawn);
+        let generated = draw_key(&path)?;
+        new_key = Some((generated.text(), path));
+        key = Some(generated);
     }
     if file.exists() {
         return Err(anyhow!("{} exists", file.display())).hint("an export never overwrites a file; use another name");
@@ -142,24 +142,24 @@ pub(super) fn export(Export { tenant, file, key_file, close, common }: Export) -
     let (action, done) = if close { (Action::Close, "closed and exported") } else { (Action::Export, "exported") };
     let socket = send(common.broker, action, Some(&tenant), key)?;
     let mut out = Paced::uncached(draft.file());
-    let answer: Received<Exported> = receive(socket, &mut out, |_| ())?;
+    let response: Received<Exported> = receive(socket, &mut out, |_| ())?;
     out.flush().with_context(|| name(&file))?;
 
-    // The key is on stable storage before the export appears.
+    // The key must be on stable storage before the export file appears.
     if let Some((text, path)) = new_key {
         let saved = glocal_files::create(&path, text.as_bytes(), SECRET);
         let saved = saved.with_context(|| format!("the key file {} cannot be created", name(&path)));
         saved.hint("no export was written; repeat the command")?;
     }
     draft.create().with_context(|| name(&file))?;
-    findings::warn_of_damage(&answer.report);
-    output::print(common.json, &answer.json, |out| {
+    findings::warn_of_damage(&response.report);
+    output::print(common.json, &response.json, |out| {
         out.line(&format!("{done} the streams of {tenant} to {}", name(&file)))
     })
 }
 
-/// Returns a new key, and checks that its file can be created. The file is created only after a successful export:
-/// deleting it after a failure could take the key from another export that has read it meanwhile.
+/// Returns a new key, and checks that its file can be created. The file is created only after a successful export. If
+/// it were created now and deleted after a failure, another export that has read it meanwhile would lose its key.
 fn draw_key(path: &Path) -> anyhow::Result<Keys> {
     let trial = tempfile::tempdir_in(path.with_file_name("."));
     let trial = trial.with_context(|| format!("the key file {} cannot be created", name(path)))?;
@@ -206,7 +206,7 @@ pub(super) fn import(
     let mut input = File::open(&file).with_context(|| name(&file))?;
     let action = if replace { Action::Replace } else { Action::Import };
     let mut socket = send_command(common.broker, Command { other_store, ..command(action, Some(&tenant), key) })?;
-    // A broker that refuses the file stops reading. Its answer tells the reason.
+    // A broker that refuses the file stops reading, and its response gives the reason.
     let closed = [io::ErrorKind::BrokenPipe, io::ErrorKind::ConnectionReset];
     if let Err(error) = io::copy(&mut input, &mut socket)
         && !closed.contains(&error.kind())
@@ -214,8 +214,8 @@ pub(super) fn import(
         bail!("{}: {error}", name(&file));
     }
     let _ = socket.shutdown(std::net::Shutdown::Write);
-    let answer: Received<Done> = receive(socket, &mut io::sink(), |_| ())?;
-    output::print(common.json, &answer.json, |out| out.line(&format!("imported the streams of {tenant}")))
+    let response: Received<Done> = receive(socket, &mut io::sink(), |_| ())?;
+    output::print(common.json, &response.json, |out| out.line(&format!("imported the streams of {tenant}")))
 }
 
 fn name(path: &Path) -> String {

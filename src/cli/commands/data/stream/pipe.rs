@@ -1,5 +1,5 @@
-//! Waits until the reader of a pipe on standard output has taken all bytes. A write only fills the buffer of the
-//! kernel, which is lost if the reader ends.
+//! Waits until the reader of a pipe on standard output has read all bytes. A write only fills the kernel's buffer,
+//! whose content is lost if the reader exits.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use rustix::fs::{FileType, fstat};
 
 use crate::shared::terminal::output::PipeClosed;
 
-/// Time for which the pipe is examined without a pause. A reader that waits for input takes it in this time.
+/// Time for which the pipe is polled without sleeping. A reader that is waiting for input reads it within this time.
 const SPIN: Duration = Duration::from_micros(200);
-/// Longest pause between two examinations. The kernel has no event for a pipe that becomes empty.
+/// Longest sleep between two polls. Polling is necessary because the kernel has no event for a pipe that becomes empty.
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
 
 /// Proof that standard output is a pipe or a FIFO.
@@ -23,7 +23,7 @@ impl Pipe {
     /// Returns `None` for a terminal, a file or a socket.
     pub(super) fn of_stdout() -> Option<Self> {
         let mode = fstat(io::stdout()).ok()?.st_mode;
-        (FileType::from_raw_mode(mode) == FileType::Fifo).then_some(Self(()))
+        if FileType::from_raw_mode(mode) == FileType::Fifo { Some(Self(())) } else { None }
     }
 
     /// Returns true if the pipe has no reader any more.
@@ -34,12 +34,12 @@ impl Pipe {
         polled.is_ok() && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
     }
 
-    /// Blocks until the reader has taken all bytes. Fails with [`PipeClosed`] if it leaves some.
+    /// Blocks until the reader has read all bytes. Fails with [`PipeClosed`] if the reader exits before that.
     pub(super) fn await_empty(self) -> anyhow::Result<()> {
         let began = Instant::now();
         loop {
-            // In the other order, a reader that takes the bytes and ends between both calls would seem to have left
-            // them.
+            // The order of these two calls matters. Otherwise a reader that reads the bytes and exits between them
+            // would seem to have left the bytes unread.
             let is_closed = self.is_closed();
             let unread = rustix::io::ioctl_fionread(io::stdout()).context("cannot examine standard output")?;
             if unread == 0 {
@@ -48,6 +48,7 @@ impl Pipe {
             if is_closed {
                 return Err(PipeClosed.into());
             }
+            // Sleeping for a quarter of the time waited so far keeps the added delay proportional to the wait.
             match began.elapsed() {
                 waited if waited < SPIN => std::thread::yield_now(),
                 waited => std::thread::sleep(LONGEST_PAUSE.min(waited / 4)),

@@ -1,8 +1,8 @@
 //! `glocal stream pull`: takes messages from a consumer. A message is acknowledged only after it is printed.
 //!
-//! With `--follow` into a pipe, a message counts as printed when the reader has taken its last byte. The pipe holds one
-//! message at a time, because a reader such as `head -1` takes all bytes that are there, and discards those that it
-//! does not need.
+//! With `--follow` into a pipe, a message counts as printed when the reader has read its last byte. The pipe holds only
+//! one message at a time, because a reader such as `head -1` reads all available bytes, and discards those that it does
+//! not need.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -43,7 +43,7 @@ a pipe: the command acknowledges or rejects a message only after the worker has 
 back the rest when the pipe closes. It also waits for a home that is down, and for a broker that
 restarts.";
 
-/// Longest time in which a batch must be printed for the next one to be larger.
+/// The next batch may be larger only if the current one was printed within this time.
 const QUICK_BATCH: Duration = Duration::from_millis(20);
 
 /// Arguments of `glocal stream pull`.
@@ -85,7 +85,7 @@ impl Args {
         self.follow
     }
 
-    /// Returns the requested answer to each message.
+    /// Returns the acknowledgement that the flags request for each message.
     fn answer(&self) -> Option<Acknowledgement<'_>> {
         if let Some(reason) = &self.term {
             Some(Acknowledgement::Terminate(reason))
@@ -105,17 +105,17 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     let consumer = args.choice.find(home).await?;
     let worker = Worker::new(home, &consumer, args.follow);
     let has_leases = consumer.info.config.ack_policy != AckPolicy::None;
-    let answer = if has_leases { args.answer() } else { None };
+    let acknowledgement = if has_leases { args.answer() } else { None };
     let wanted = if args.follow { usize::MAX } else { args.count as usize };
     let pipe = Pipe::of_stdout();
     let form = Form {
         is_json: home.json,
         raw_end: args.raw.then_some(if wanted == 1 { "" } else { "\n" }),
-        // Without --follow, the parent may wait for the end of the command before it reads.
-        awaited: pipe.filter(|_| args.follow && answer.is_some()),
+        // Without --follow, the parent process may wait for the command to exit before it reads.
+        awaited: if args.follow && acknowledgement.is_some() { pipe } else { None },
     };
 
-    // A message that is given back has used one of its deliveries, so few are taken ahead of a reader that may end.
+    // A returned message has used up one of its deliveries, so --follow prefetches few for a reader that may exit.
     let mut size = if args.follow { 1 } else { BATCH_MAX };
     let wait = Duration::from_nanos(args.wait);
     let mut prefetched = None;
@@ -130,7 +130,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             None => worker.take_timely(size.min(wanted - taken), wait).await?,
         };
         taken += batch.len();
-        // A refused message gets no answer. It returns after its lease, and another worker may have its key.
+        // A refused message is not acknowledged. It is redelivered after its lease, perhaps to a worker that has its
+        // key.
         let accept = |pulled: &Pulled| Some((pulled.clone(), entry(pulled).accept(sealer.as_ref())?));
         let (accepted, entries): (Vec<_>, Vec<_>) = batch.iter().filter_map(accept).unzip();
         // The next pull follows the acknowledgements without waiting for their responses, which saves a round trip.
@@ -141,7 +142,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             Ok(if is_due { Some(worker.take_timely(wanted - taken, wait).await) } else { None })
         };
         let (printed, next) =
-            tokio::try_join!(process(&worker, &accepted, entries, form, answer, all_answered), prefetch)?;
+            tokio::try_join!(process(&worker, &accepted, entries, form, acknowledgement, all_answered), prefetch)?;
         prefetched = next;
         if has_leases {
             worker.give_back(accepted.get(printed.count..).unwrap_or_default()).await;
@@ -160,7 +161,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     if taken == 0 {
         return Err(nothing(&consumer, args.wait));
     }
-    if answer.is_none() && has_leases && stderr_is_terminal() {
+    if acknowledgement.is_none() && has_leases && stderr_is_terminal() {
         complain("note", "without --ack, a message is delivered again when its lease is over");
     }
     Ok(ExitCode::SUCCESS)
@@ -171,7 +172,7 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
 struct Form {
     is_json: bool,
     raw_end: Option<&'static str>,
-    /// Pipe whose reader must take each message.
+    /// Pipe whose reader must read each message before the next one is printed.
     awaited: Option<Pipe>,
 }
 
@@ -180,11 +181,12 @@ struct Printed {
     /// Number of messages that were printed completely.
     count: usize,
     duration: Duration,
-    /// Error that has ended the output.
+    /// Error that has stopped the output.
     result: anyhow::Result<()>,
 }
 
-/// Prints messages, and answers each as soon as it is printed. Signals `all_answered` with the last acknowledgement.
+/// Prints messages, and acknowledges each as soon as it is printed. Signals `all_answered` with the last
+/// acknowledgement.
 async fn process(
     worker: &Worker<'_>,
     batch: &[Pulled],
@@ -201,7 +203,7 @@ async fn process(
     let mut all_answered = Some(all_answered);
     let answers = stream::poll_fn(|cx| results.poll_recv(cx)).zip(stream::iter(batch)).map(|((), pulled)| {
         printed.set(printed.get() + 1);
-        let signal = all_answered.take_if(|_| printed.get() == batch.len());
+        let signal = if printed.get() == batch.len() { all_answered.take() } else { None };
         async move {
             if let Some(signal) = signal {
                 let _ = signal.send(());
@@ -236,8 +238,8 @@ fn print(entries: &[Entry], form: Form, progress: &mpsc::Sender<()>) -> Printed 
     Printed { count, duration: began.elapsed(), result }
 }
 
-/// Returns the size of the next batch. The command takes only what its reader keeps up with, and leaves the rest to
-/// others.
+/// Returns the size of the next batch. The command pulls only as many messages as its reader can keep up with, and
+/// leaves the rest to other workers.
 fn next_size(size: usize, taken: usize, printing: Duration) -> usize {
     if printing > QUICK_BATCH {
         let fitting = taken as u128 * QUICK_BATCH.as_micros() / printing.as_micros();

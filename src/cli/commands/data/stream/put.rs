@@ -97,8 +97,10 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
             match storing.confirmed().await {
                 Ok(stored) => {
                     let stream = stored.stream;
-                    let place =
-                        stored.site.as_ref().map_or_else(|| stream.clone(), |site| format!("{stream} at site {site}"));
+                    let place = match &stored.site {
+                        Some(site) => format!("{stream} at site {site}"),
+                        None => stream.clone(),
+                    };
                     let seq = stored.seq;
                     let duplicate = stored.duplicate;
                     let text = match (duplicate, subject == args.subject) {
@@ -109,14 +111,15 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
                     let value = without_nulls(json!({
                         "line": line, "subject": subject, "stream": stream, "seq": seq, "duplicate": duplicate, "site": stored.site,
                     }));
-                    // A closed pipe must not end the command with success while input is left.
+                    // Output errors are ignored. Otherwise a closed pipe would end the command successfully while input
+                    // remains.
                     let _ = home.say(&value, &text);
                 }
                 Err(error) if first_error.is_none() => {
                     failed.notify_one();
                     first_error = Some(advised(home, &args, &about, &subject, error).await);
-                    // The hint must not propose `--site`: the site of this broker would have taken the message without
-                    // that flag.
+                    // The hint must not suggest `--site`, because this broker's site would have stored the message
+                    // without that flag.
                     home.set_in_vain(false);
                 }
                 Err(_) => {}
@@ -133,8 +136,8 @@ pub(super) async fn run(home: &Home, args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the site of the command's broker, if it takes a scheduled message. A schedule belongs to the store that
-/// would take its message now.
+/// For a scheduled message, returns the site on the command's broker if that site stores the subject. A schedule
+/// belongs to the store that would store its message if it were sent now.
 async fn scheduling_site(home: &Home, args: &Args) -> anyhow::Result<Option<Home>> {
     if args.delay.or(args.every).is_none() && args.at.is_none() {
         return Ok(None);
@@ -142,13 +145,13 @@ async fn scheduling_site(home: &Home, args: &Args) -> anyhow::Result<Option<Home
     let Some(site) = home.at_own_site().await else { return Ok(None) };
     match site.streams.stream_of(&args.subject).await {
         Ok(stream) => Ok(stream.map(|_| site)),
-        // The rules can keep a client from the requests of a site.
+        // The tenant's rules may deny this client the API of a site.
         Err(StreamError::Request(RequestError::Denied(_))) => Ok(None),
         Err(error) => Err(site.advised(&args.subject, error)),
     }
 }
 
-/// Message that waits for the answer of the home.
+/// Message that was sent, and awaits the store's acknowledgement.
 struct Sent {
     /// Number of its line in the input.
     line: u64,
@@ -161,8 +164,9 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
     let sealing = args.to.sealing(home.client.options()).await?;
     let at = args.delay.map(from_now).transpose()?.or_else(|| args.at.clone());
     let when = at.map(|at| format!("@at {at}")).or(args.every.map(|ns| format!("@every {}ms", ns / 1_000_000)));
-    if let Some(owner) =
-        grants::owner(&home.client, &args.subject).filter(|_| when.is_some() && args.schedule.is_none())
+    if when.is_some()
+        && args.schedule.is_none()
+        && let Some(owner) = grants::owner(&home.client, &args.subject)
     {
         let error = anyhow!("no grant lets you schedule messages in the streams of {owner}");
         return Err(with_hint(error, "store the message when it is due"));
@@ -172,21 +176,22 @@ async fn send_all(home: &Home, args: &Args, sent: mpsc::Sender<Sent>) -> anyhow:
         _ => None,
     };
     let send = async |line: u64, payload: Vec<u8>| {
-        let invented = schedules.as_ref().map(|token| format!("{token}.{:016x}", RandomState::new().hash_one(line)));
-        let subject = args.schedule.clone().or(invented).unwrap_or_else(|| args.subject.clone());
+        let generated = schedules.as_ref().map(|token| format!("{token}.{:016x}", RandomState::new().hash_one(line)));
+        let subject = args.schedule.clone().or(generated).unwrap_or_else(|| args.subject.clone());
         let id = args.id.as_ref().map(|id| if args.lines { format!("{id}-{line}") } else { id.clone() });
         let target = when.as_ref().map(|_| &args.subject);
-        let own = [("Nats-Msg-Id", id.as_ref()), ("Nats-Schedule", when.as_ref()), ("Nats-Schedule-Target", target)];
-        let own = own.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        let builtin =
+            [("Nats-Msg-Id", id.as_ref()), ("Nats-Schedule", when.as_ref()), ("Nats-Schedule-Target", target)];
+        let builtin = builtin.into_iter().filter_map(|(name, value)| Some((name, value?)));
         let mut publish = Publish::new(&subject, payload);
         if let Some(sealing) = &sealing {
             // A scheduled message is sealed for the subject on which it will appear.
             publish.payload = sealing.seal_for(&home.client, &args.subject, &publish.payload).await?.envelope();
         }
-        for (name, value) in own.chain(args.header.iter().map(|(name, value)| (name.as_str(), value))) {
+        for (name, value) in builtin.chain(args.header.iter().map(|(name, value)| (name.as_str(), value))) {
             publish.headers.add(name, value).with_context(|| format!("header '{name}'"))?;
         }
-        // Room is reserved first, so that no message is sent whose answer would not be reported.
+        // The channel slot is reserved first, so that no message is sent whose acknowledgement would not be reported.
         let permit = sent.reserve().await?;
         let storing = home.streams.send(publish).await.map_err(|error| home.advised(&subject, error))?;
         permit.send(Sent { line, subject, storing });
@@ -219,7 +224,7 @@ async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: St
         return advised;
     }
     let is_unanswered = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
-    // Without --site, the error does not tell which store has failed.
+    // Without --site, the error does not identify the store that has failed.
     if (is_unanswered || error.kind() == Some(ErrorKind::Unavailable))
         && let Some(site) = home.at_own_site().await
         && let Err(refusal) = site.streams.stream_of(subject).await
@@ -248,7 +253,7 @@ async fn advised(home: &Home, args: &Args, about: &str, subject: &str, error: St
     }
 }
 
-/// Returns the error for a subject of another tenant. The own home knows nothing about its streams.
+/// Returns the error for a subject of another tenant, whose streams the client's own home cannot look up.
 fn advised_under_grant(home: &Home, about: &str, subject: &str, error: &RequestError) -> Option<anyhow::Error> {
     let owner = grants::owner(&home.client, subject)?;
     match error {

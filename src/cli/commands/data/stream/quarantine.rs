@@ -38,11 +38,14 @@ pub(super) struct QuarantineArgs {
 impl QuarantineArgs {
     /// Returns the selected messages, or `None` without `--quarantine`.
     pub(super) fn selection<'a>(&'a self, stream: &'a str) -> Option<Selected<'a>> {
-        self.quarantine.then_some(Selected { stream, site: self.from.as_deref(), filter: self.subject.as_deref() })
+        if !self.quarantine {
+            return None;
+        }
+        Some(Selected { stream, site: self.from.as_deref(), filter: self.subject.as_deref() })
     }
 }
 
-/// Some messages in the quarantine of a stream.
+/// Selection of messages in the quarantine of a stream.
 pub(super) struct Selected<'a> {
     pub(super) stream: &'a str,
     pub(super) site: Option<&'a str>,
@@ -84,7 +87,7 @@ impl Selected<'_> {
         let row = |item: &Value| {
             let reason =
                 if at(item, "/reason").is_null() { "can be released".to_owned() } else { text(item, "reason") };
-            let payload = item.get("payload").map_or_else(|| "(binary)".to_owned(), |_| text(item, "payload"));
+            let payload = if item.get("payload").is_some() { text(item, "payload") } else { "(binary)".to_owned() };
             [cells(item, &["site", "seq", "subject"]), vec![reason, payload]].concat()
         };
         let which = if self.site.or(self.filter).is_some() { "no such" } else { "no" };
@@ -92,7 +95,7 @@ impl Selected<'_> {
         print_list(home, &found, &["SITE", "SEQUENCE", "SUBJECT", "REASON", "PAYLOAD"], row, &none)
     }
 
-    /// Releases the messages that the stream takes now. Fails if others stay.
+    /// Releases the messages that the stream now accepts. Fails if any selected message stays in the quarantine.
     pub(super) async fn release(&self, home: &Home) -> anyhow::Result<ExitCode> {
         let mut released = 0;
         let mut reasons = BTreeMap::<String, u64>::new();
@@ -141,8 +144,8 @@ impl Selected<'_> {
         let mut cursor = Value::Null;
         loop {
             let body = json!({ "site": self.site, "filter": self.filter, "cursor": cursor });
-            let answer = match home.streams.api(&request, body).await {
-                Ok(answer) => answer,
+            let response = match home.streams.api(&request, body).await {
+                Ok(response) => response,
                 Err(error) if error.kind() == Some(ErrorKind::UnknownSite) && self.site.is_some() => {
                     let hint =
                         "check --from; 'glocal stream info' names the sites that have messages in the quarantine";
@@ -155,7 +158,7 @@ impl Selected<'_> {
                     return Err(home.advised(&self.title(), error));
                 }
             };
-            let mut page = Page::deserialize(answer)?;
+            let mut page = Page::deserialize(response)?;
             cursor = page.cursor.take();
             if !take(page) || cursor.is_null() {
                 return Ok(());
@@ -182,7 +185,11 @@ impl Selected<'_> {
     }
 }
 
-/// Fails if the store is known to have a release without quarantines. A client that may not ask for the usage passes.
+/// Fails if the store is known to run a release without quarantines. The check passes if the usage cannot be requested,
+/// for example because the client lacks the permission.
 pub(super) async fn check_support(home: &Home) -> anyhow::Result<()> {
-    home.streams.api("USAGE", Value::Null).await.map_or(Ok(()), |usage| check_quarantine_support(home, &usage))
+    match home.streams.api("USAGE", Value::Null).await {
+        Ok(usage) => check_quarantine_support(home, &usage),
+        Err(_) => Ok(()),
+    }
 }

@@ -81,8 +81,9 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     let info = home.repeat(&stream, || home.streams.stream_info(&stream)).await?;
     let consumers = home.repeat(&stream, || home.streams.list_consumers(&stream)).await?;
     let StreamInfo { config, state, .. } = &info;
-    let edge = |seq: u64, time: Option<SystemTime>| {
-        time.filter(|_| state.messages > 0).map(|time| format!("{seq} at {}", show_time(time)))
+    let position = |seq: u64, time: Option<SystemTime>| match time {
+        Some(time) if state.messages > 0 => Some(format!("{seq} at {}", show_time(time))),
+        _ => None,
     };
     let facts = [
         ("kind", Some(kind(config))),
@@ -93,8 +94,8 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
         ("mirror", origins(config.mirror.as_slice())),
         ("messages", Some(state.messages.to_string())),
         ("size", Some(show_size(state.bytes))),
-        ("first", edge(state.first_seq, state.first_ts)),
-        ("last", edge(state.last_seq, state.last_ts)),
+        ("first", position(state.first_seq, state.first_ts)),
+        ("last", position(state.last_seq, state.last_ts)),
         ("max-messages", config.max_msgs.map(|max| max.to_string())),
         ("max-bytes", config.max_bytes.map(show_size)),
         ("max-age", config.max_age.map(show_period)),
@@ -107,16 +108,16 @@ pub(super) async fn info(home: &Home, Info { stream }: Info) -> anyhow::Result<E
     ];
     let facts: Vec<_> = facts.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), value?])).collect();
     let data = SiteData::of(home, &info).await;
-    let answer = info.json();
+    let response = info.json();
     let all = without_nulls(json!({
         "site": home.site(),
         "sources": data.added_to(&info, "sources"),
-        "mirror": answer.get("mirror"),
-        "sites": data.added_to(&info, "sites"),
-        "quarantine": answer.pointer("/state/glocal_quarantine"),
-        "config": answer.get("config"),
-        "created": answer.get("created"),
-        "state": answer.get("state"),
+    "mirror": response.get("mirror"),
+    "sites": data.added_to(&info, "sites"),
+    "quarantine": response.pointer("/state/glocal_quarantine"),
+    "config": response.get("config"),
+    "created": response.get("created"),
+    "state": response.get("state"),
         "consumers": consumers.iter().map(ConsumerInfo::json).collect::<Vec<_>>(),
     }));
     output::print(home.json, &all, |out| {
@@ -140,7 +141,7 @@ fn quarantined(info: &StreamInfo) -> Option<String> {
 /// Returns the names of the consumers that have a setting, if there are any.
 fn names_of(consumers: &[ConsumerInfo], has_it: impl Fn(&ConsumerConfig) -> bool) -> Option<String> {
     let names: Vec<_> = consumers.iter().filter(|info| has_it(&info.config)).map(|info| &*info.name).collect();
-    (!names.is_empty()).then(|| escape(names.join(" ").as_bytes()))
+    if names.is_empty() { None } else { Some(escape(names.join(" ").as_bytes())) }
 }
 
 fn has_sync(config: &ConsumerConfig, value: &str) -> bool {
@@ -184,11 +185,15 @@ pub(super) async fn usage(home: &Home, _: Usage) -> anyhow::Result<ExitCode> {
         let queued = if key == "bytes" { number(&usage, "/queued_bytes") } else { 0 };
         vec![key.to_owned(), show(number(&usage, &format!("/{key}")) + queued) + &quota.unwrap_or_default()]
     };
-    let of_mqtt =
+    let mqtt_keys =
         ["queued_bytes", "retained_bytes"].into_iter().filter(|key| number(&usage, &format!("/limits/{key}")) > 0);
-    let rolled = (number(&usage, "/rolled") > 0).then_some("rolled");
-    let counts = ["streams", "consumers", "messages", "published", "delivered", "acknowledged", "dead"];
-    let rows = Vec::from_iter(std::iter::once("bytes").chain(of_mqtt).chain(rolled).chain(counts).map(row));
+    let mut keys = vec!["bytes"];
+    keys.extend(mqtt_keys);
+    if number(&usage, "/rolled") > 0 {
+        keys.push("rolled");
+    }
+    keys.extend(["streams", "consumers", "messages", "published", "delivered", "acknowledged", "dead"]);
+    let rows = Vec::from_iter(keys.into_iter().map(row));
     output::print(home.json, &usage, |out| out.table(&["", ""], &rows))
 }
 
@@ -228,15 +233,15 @@ fn kind(config: &StreamConfig) -> String {
     }
 }
 
-/// Returns the subjects under which a stream takes publishes.
+/// Returns the subjects on which a stream accepts published messages, or `-` if it has none.
 fn own_subjects(config: &StreamConfig) -> String {
     if config.subjects.is_empty() { "-".to_owned() } else { subjects(config.subjects.iter().map(String::as_str)) }
 }
 
-/// Returns origins, separated by spaces.
+/// Returns the origins of these sources, separated by spaces, or `None` if there are no sources.
 pub(super) fn origins(sources: &[Source]) -> Option<String> {
     let all: Vec<_> = sources.iter().map(show_origin).collect();
-    (!all.is_empty()).then(|| escape(all.join(" ").as_bytes()))
+    if all.is_empty() { None } else { Some(escape(all.join(" ").as_bytes())) }
 }
 
 /// Returns the filters of a stream or consumer, separated by spaces.

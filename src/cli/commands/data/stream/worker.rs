@@ -1,5 +1,5 @@
-//! Pulls and acknowledges messages for `glocal stream pull`. It extends their *leases*, the deadlines for
-//! acknowledgements, while the output is blocked, and repeats acknowledgements across a restart of the store.
+//! Pulls and acknowledges messages for `glocal stream pull`. The worker extends their *leases*, the deadlines for
+//! acknowledgements, while the output is blocked. It retransmits acknowledgements across a restart of the store.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,14 +12,18 @@ use super::consumer::Consumer;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::complain;
 
-/// Least time after which an acknowledgement is repeated. A home that crashes does not answer, and a repetition is
-/// harmless.
+/// Minimum time after which an acknowledgement is retransmitted. A home that crashes does not respond, and a duplicate
+/// is harmless.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// Retransmission timeout as a multiple of the last round-trip time.
+const TIMEOUT_ROUND_TRIPS: u32 = 4;
+/// Number of times that a lease is extended within its length, so that a lost extension does no harm.
+const EXTENSIONS_PER_LEASE: u32 = 4;
 /// Size of the first pull, before the speed of the path is known.
 const FIRST_BATCH: usize = 8;
 /// Size of the largest pull: a second of small messages at 10 Mbit/s.
 pub(super) const BATCH_MAX: usize = 1_000;
-/// Least and greatest time that the messages of one pull should take to arrive.
+/// Lower and upper limit of the target time in which the messages of one pull should arrive.
 const PULL_DURATION_MIN: Duration = Duration::from_secs(2);
 const PULL_DURATION_MAX: Duration = Duration::from_secs(12);
 
@@ -27,16 +31,17 @@ const PULL_DURATION_MAX: Duration = Duration::from_secs(12);
 pub(super) struct Worker<'w> {
     home: &'w Home,
     consumer: &'w Consumer,
-    /// True if the worker waits for a home that is away.
+    /// True if the worker waits for a home that is unavailable.
     waits_for_home: bool,
     /// Number of messages that arrive well within their lease.
     timely: Cell<BatchSize>,
-    /// Time after which an acknowledgement is repeated. It follows the round-trip time.
+    /// Retransmission timeout of an acknowledgement. It adapts to the round-trip time.
     patience: Cell<Duration>,
 }
 
 impl<'w> Worker<'w> {
     pub(super) fn new(home: &'w Home, consumer: &'w Consumer, waits_for_home: bool) -> Self {
+        // A pull should take two fifths of the lease, which leaves time to print and acknowledge its messages.
         let duration = lease(consumer).map_or(PULL_DURATION_MAX, |lease| lease * 2 / 5);
         let duration = duration.clamp(PULL_DURATION_MIN, PULL_DURATION_MAX);
         let allowed = consumer.info.json().pointer("/config/max_batch").and_then(Value::as_u64);
@@ -45,17 +50,17 @@ impl<'w> Worker<'w> {
         Self { home, consumer, waits_for_home, timely: Cell::new(timely), patience: Cell::new(TIMEOUT) }
     }
 
-    /// Works as [`Self::take`], but takes no more than the path carries well within a lease.
+    /// Same as [`Self::take`], but limits the batch to the number of messages that arrive well within a lease.
     pub(super) async fn take_timely(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
         let mut timely = self.timely.get();
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         let batch = self.take(size.min(timely.messages()), wait).await?;
-        timely.note(batch.len(), asked_at.elapsed());
+        timely.note(batch.len(), requested_at.elapsed());
         self.timely.set(timely);
         Ok(batch)
     }
 
-    /// Takes up to `size` messages. Returns none if the home is away, or has none within `wait`.
+    /// Pulls up to `size` messages. The batch is empty if the home is unavailable, or has no message within `wait`.
     pub(super) async fn take(&self, size: usize, wait: Duration) -> anyhow::Result<Vec<Pulled>> {
         let mut batch = Vec::new();
         let pulled = async {
@@ -63,27 +68,27 @@ impl<'w> Worker<'w> {
             while let Some(pulled) = pull.next().await? {
                 batch.push(pulled);
             }
-            // An unanswered pull is a time-out. Only the store's answer shows that the consumer has no message.
+            // A pull without a response is a timeout. Only the store's response shows that the consumer has no message.
             if pull.is_unanswered() { Err(StreamError::from(RequestError::Timeout)) } else { Ok(()) }
         };
         match self.home.with_spinner(pulled).await {
             Ok(()) => self.home.note_answer(),
-            // Messages that have arrived are leased, so they are printed first. The next pull meets the error again.
+            // Messages that have arrived are leased, so they are printed first. The next pull gets the error again.
             Err(_) if !batch.is_empty() => {}
             Err(error) => self.home.outlast(&self.consumer.title, error).await?,
         }
         Ok(batch)
     }
 
-    /// Answers a delivery, and waits until the home has stored the answer.
+    /// Acknowledges a delivery, and waits until the home has stored the acknowledgement.
     pub(super) async fn answer(&self, pulled: &Pulled, how: Acknowledgement<'_>) -> anyhow::Result<()> {
         loop {
-            let patience = self.patience.get();
+            let timeout = self.patience.get();
             let streams = if self.waits_for_home { self.impatient() } else { self.home.streams.clone() };
             let sent_at = Instant::now();
             match streams.acknowledge(pulled, how).await {
                 Ok(()) => {
-                    self.set_timeout(4 * sent_at.elapsed());
+                    self.set_timeout(TIMEOUT_ROUND_TRIPS * sent_at.elapsed());
                     self.home.note_answer();
                     return Ok(());
                 }
@@ -93,7 +98,8 @@ impl<'w> Worker<'w> {
                 }
                 Err(error) => {
                     if error == RequestError::Timeout.into() {
-                        self.set_timeout(2 * patience);
+                        // Back off exponentially.
+                        self.set_timeout(2 * timeout);
                     }
                     self.home.outlast(&self.consumer.title, error).await?;
                 }
@@ -101,24 +107,25 @@ impl<'w> Worker<'w> {
         }
     }
 
-    /// Prolongs the leases of the messages from the index `printed` on, until it is dropped.
+    /// Extends the leases of the messages from the index `printed` on, until the future is dropped.
     pub(super) async fn prolong(&self, batch: &[Pulled], printed: &Cell<usize>) -> std::convert::Infallible {
         let streams = self.impatient();
         loop {
-            tokio::time::sleep(lease(self.consumer).unwrap_or_default() / 4).await;
+            tokio::time::sleep(lease(self.consumer).unwrap_or_default() / EXTENSIONS_PER_LEASE).await;
             let waiting = batch.iter().skip(printed.get());
-            // Errors are ignored here. If a lease has ended anyway, the final acknowledgement reports it.
+            // Errors are ignored here. If a lease has expired anyway, the final acknowledgement reports it.
             join_all(waiting.map(|pulled| streams.acknowledge(pulled, Acknowledgement::InProgress))).await;
         }
     }
 
-    /// Returns messages that no reader has taken, so that other workers get them at once.
+    /// Negatively acknowledges messages that no reader has read, so that other workers get them at once.
     pub(super) async fn give_back(&self, unread: &[Pulled]) {
         let streams = self.impatient();
-        // After a failure, the message returns at the end of its lease.
+        // After a failure, the message is redelivered when its lease expires.
         join_all(unread.iter().map(|pulled| streams.acknowledge(pulled, Acknowledgement::Retry(Duration::ZERO)))).await;
     }
 
+    /// Returns a handle whose requests time out after the current retransmission timeout.
     fn impatient(&self) -> Streams {
         self.home.streams.with_timeout(self.patience.get())
     }

@@ -30,7 +30,7 @@ pub(super) fn join(
 ) -> anyhow::Result<ExitCode> {
     let keys = Keys::open()?;
     let turn = keys.turn()?;
-    // The same command may have run meanwhile.
+    // Another run of the same command may have finished while this one waited for the lock.
     if let Some(stored) = keys.find(id, args.name.as_deref())? {
         return show_again(&stored, args, forms);
     }
@@ -39,20 +39,20 @@ pub(super) fn join(
         keys.check_name(name, &root, &applicant.purpose().name)?;
     }
     let key = keys.key(id)?;
-    let (enrolled, way, mut warnings) = block_on(async {
+    let (enrolled, access, mut warnings) = block_on(async {
         let enrolled = patiently(|| applicant.enrol(&key)).await?;
-        let mut way =
+        let mut access =
             BrokerAccess { brokers: patiently(|| enrolled.controller.brokers()).await?, proxy: proxy.cloned() };
-        let warnings = checks::brokers(&mut way, enrolled.chain.controller()).await;
-        Ok((enrolled, way, warnings))
+        let warnings = checks::brokers(&mut access, enrolled.chain.controller()).await;
+        Ok((enrolled, access, warnings))
     })?;
-    let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &way)?;
+    let stored = keys.store(id, args.name.as_deref(), &root, &enrolled.chain, &access)?;
     let form_files = write_forms(&stored, forms)?;
     drop(turn);
 
     warnings.extend(block_on(async { Ok(checks::renewal(&enrolled).await) })?);
-    warnings.extend(block_on(async { Ok(checks::session(&way, &root, &enrolled, &key).await) })?);
-    if way.brokers.servers.is_empty() {
+    warnings.extend(block_on(async { Ok(checks::session(&access, &root, &enrolled, &key).await) })?);
+    if access.brokers.servers.is_empty() {
         warnings.push("no region of this tenant has a broker yet, so commands need --server".to_owned());
     }
     show(&stored, &form_files, args.json, &warnings)
@@ -118,7 +118,7 @@ fn show(stored: &Stored, form_files: &[PathBuf], json: bool, warnings: &[String]
     Ok(code)
 }
 
-/// Returns a path as a string of JSON, which is also one of Python, JavaScript and Go.
+/// Returns a path as a JSON string, which is also a valid string literal in Python, JavaScript and Go.
 fn literal(path: &Path) -> String {
     json!(path.display().to_string()).to_string()
 }
@@ -127,7 +127,7 @@ fn nats_lines(stored: &Stored, url: &str) -> String {
     let [root, cert, key] = [&stored.root, &stored.certificate, &stored.key].map(|path| literal(path));
     let [root_word, cert_word, key_word] = [&stored.root, &stored.certificate, &stored.key].map(|path| quoted(path));
     let url_word = quoted(Path::new(url));
-    // For an address, nats.js would compare the certificate with 'localhost'.
+    // For an IP address, nats.js would verify the certificate against 'localhost' unless the host is given.
     let address = url.split_once("://").and_then(|(_, address)| address.parse::<std::net::SocketAddr>().ok());
     let host = address.map(|address| format!(", host: \"{}\"", address.ip())).unwrap_or_default();
     let url = json!(url);

@@ -1,7 +1,7 @@
 //! `glocal join` for a broker: writes its files and its configuration, and starts it.
 //!
-//! The file with the token's id is written last. Until then, the key has a name of its own, and the command can be
-//! repeated.
+//! The file with the token's id is written last, and marks the join as complete. Until then, the new key is kept under
+//! a temporary name, so that the command can be retried.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -30,9 +30,11 @@ use crate::shared::terminal::runtime::block_on;
 
 /// File with the id of the token with which the broker has joined.
 const JOINED: &str = "joined";
-/// File that a join locks. A running broker locks the directory itself.
+/// Lock file of a join. It is a separate file, because a running broker locks the directory itself.
 const LOCK: &str = ".join";
 const ROOT: &str = "root.pem";
+/// Interval at which the command checks whether the new certificate has become valid.
+const VALIDITY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) fn has_joined(installation: &Installation, id: &str) -> bool {
     std::fs::read_to_string(installation.dir.join(JOINED)).is_ok_and(|known| known.trim() == id)
@@ -78,7 +80,7 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
         write(&installation.dir.join(&paths.key), key.as_bytes())?;
         Ok(write_addresses(&installation.dir, &files.addresses, &files.tunnels)?)
     })?;
-    // A configuration that exists keeps its proxy, which must not get the password of another one.
+    // An existing configuration keeps its proxy, and must not get the password of a different proxy.
     let is_saved = |proxy: &&Proxy| {
         is_first || saved_proxy(&installation).is_some_and(|saved| saved.to_string() == proxy.to_string())
     };
@@ -96,18 +98,19 @@ pub(super) fn join(applicant: &Applicant, id: &str, args: &Args, proxy: Option<&
     drop(turn);
 
     let mut warnings = block_on(async {
-        let (of_renewal, of_edges) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files, proxy));
-        Ok(of_renewal.into_iter().chain(of_edges).collect::<Vec<_>>())
+        let (renewal_warning, edge_warnings) = tokio::join!(checks::renewal(&enrolled), checks::edges(&files, proxy));
+        Ok(renewal_warning.into_iter().chain(edge_warnings).collect::<Vec<_>>())
     })?;
     if !is_first {
         warnings.extend(kept_settings(&installation, &files));
     }
-    // After a revocation, the certificate starts at the controller's time, which may be a little ahead.
+    // After a revocation, the certificate's validity begins at the controller's time, which may be slightly ahead.
     while now() < chain.name().not_before {
-        std::thread::sleep(Duration::from_millis(200));
+        std::thread::sleep(VALIDITY_POLL_INTERVAL);
     }
     let taken = taken_port(files.settings.listen, files.settings.ports);
-    if let Some((listener, number)) = taken.filter(|_| is_first && !args.no_start) {
+    let starts_first_time = is_first && !args.no_start;
+    if starts_first_time && let Some((listener, number)) = taken {
         warn(&warnings);
         let key = listener.key();
         let config = installation.config();
@@ -146,12 +149,13 @@ fn save_proxy(installation: &Installation, proxy: &Proxy) -> anyhow::Result<Stri
     Ok(lines)
 }
 
-/// Refuses a directory with another broker, before the token is used.
+/// Refuses a directory that belongs to another broker or fabric. This runs before the token is consumed.
 fn check_installation(installation: &Installation, node: &NodeId, applicant: &Applicant) -> anyhow::Result<()> {
     let dir = installation.dir.display();
     let refuse = |text: String, hint: &str| Err(usage(text, format!("{hint}; the token is not used")));
     let file = installation.dir.join(ROOT);
-    let known_root = file.exists().then(|| glocal_fabric::key_files::read_certificates(&file).unwrap_or_default());
+    let known_root =
+        if file.exists() { Some(glocal_fabric::key_files::read_certificates(&file).unwrap_or_default()) } else { None };
     if installation.directory().exists() || known_root.as_ref().is_some_and(|known| !applicant.is_under(known)) {
         return refuse(format!("'{dir}' belongs to a controller, or to another fabric"), "pass another --dir");
     }

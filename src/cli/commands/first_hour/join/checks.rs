@@ -18,12 +18,12 @@ use tokio::time::timeout;
 use crate::shared::connection::keys::BrokerAccess;
 use crate::shared::terminal::output::complain;
 
-/// Time for the answer to a probe over UDP. With a round trip of 600 ms, eight probes can be answered within it.
+/// Timeout of the UDP check. With a round trip of 600 ms, eight probes can get a response within this time.
 const UDP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval at which a probe is sent again.
+/// Interval at which a probe is retransmitted.
 const RESEND: Duration = Duration::from_millis(300);
 /// Start of a QUIC packet with a reserved version (RFC 9000 section 15), and two connection ids of 8 bytes. A server
-/// answers with its versions, and keeps no state (section 6.1).
+/// responds with its supported versions, and keeps no state (section 6.1).
 const PROBE_HEAD: &[u8] = b"\xc0\x1a\x2a\x3a\x4a\x08glocal-d\x08glocal-s";
 /// Servers ignore smaller datagrams (RFC 9000 section 14.1).
 const PROBE_BYTES: usize = 1_200;
@@ -41,9 +41,9 @@ pub(super) async fn renewal(enrolled: &Enrolled) -> Option<String> {
     ))
 }
 
-/// Dials a client's brokers through its proxy. A broker that only a direct connection reaches is added to the proxy's
-/// exceptions. Such a broker is inside the local network. Returns a warning for each one that is out of reach in both
-/// ways.
+/// Dials a client's brokers through its proxy. A broker that is reachable only directly is in the local network, and is
+/// added to the proxy's exceptions. Returns a warning for each broker that is unreachable both through the proxy and
+/// directly.
 pub(super) async fn brokers(way: &mut BrokerAccess, controller: Option<HostPort>) -> Vec<String> {
     let Some(mut proxy) = way.proxy.take() else { return Vec::new() };
     let addresses = way.brokers.servers.iter().filter_map(|address| HostPort::parse(address).ok());
@@ -69,8 +69,8 @@ pub(super) async fn brokers(way: &mut BrokerAccess, controller: Option<HostPort>
     warnings
 }
 
-/// Returns a warning if a client's only broker is its controller, and its proxy carries no session there. A site's
-/// enrolment proxy accepts that target, so only a handshake shows it.
+/// Returns a warning if a client's only broker is its controller, and no session can be opened through the proxy. A
+/// site's enrolment proxy accepts a connection to that address, so only a full handshake reveals the problem.
 pub(super) async fn session(way: &BrokerAccess, root: &str, enrolled: &Enrolled, key: &str) -> Option<String> {
     let controller = enrolled.chain.controller()?;
     let proxy = way.proxy.as_ref().filter(|proxy| proxy.serves(controller.host(), controller.port()))?;
@@ -85,7 +85,7 @@ pub(super) async fn session(way: &BrokerAccess, root: &str, enrolled: &Enrolled,
     Some(format!("the broker at {controller} is out of reach through the proxy: {error}. {SITE_PROXY_ADVICE}"))
 }
 
-/// Returns a warning for each edge whose peer is out of reach both over UDP and for a tunnel.
+/// Returns a warning for each edge whose peer is unreachable both over UDP and through a tunnel.
 pub(super) async fn edges(files: &NodeFiles, proxy: Option<&Proxy>) -> Vec<String> {
     let names: BTreeSet<_> = files.addresses.keys().chain(files.tunnels.keys()).collect();
     let checks = names.into_iter().map(|name| {
@@ -95,7 +95,7 @@ pub(super) async fn edges(files: &NodeFiles, proxy: Option<&Proxy>) -> Vec<Strin
     join_all(checks).await.into_iter().flatten().collect()
 }
 
-/// Tries the transports in the order of the broker.
+/// Tries the transports of one edge in the order that the broker uses. Returns a warning if none works.
 async fn edge(
     name: &str,
     listen: IpAddr,
@@ -131,35 +131,36 @@ async fn edge(
     ))
 }
 
+/// Returns the reason why a peer is unreachable over UDP, or `None` if it responds.
 async fn udp_obstacle(listen: IpAddr, address: &HostPort) -> Option<String> {
     let (host, port) = (address.host(), address.port());
     let targets: Vec<_> = lookup_host((host, port)).await.into_iter().flatten().collect();
     if targets.is_empty() {
         return Some(format!("this machine cannot resolve the host {host}"));
     }
-    // A broker that listens on loopback cannot dial other machines. The probe would not show this, because it has a
-    // socket of its own.
+    // A broker that listens on loopback cannot dial other machines. The probe would not detect this, because it uses a
+    // separate socket.
     let reasons: Option<Vec<_>> = targets.iter().map(|target| beyond_loopback(listen, target.ip())).collect();
     if let Some(reason) = reasons.and_then(|reasons| reasons.into_iter().next()) {
         return Some(format!("the token had no --host, so {reason}"));
     }
     let probes = select_ok(targets.into_iter().map(|target| Box::pin(probe(target))));
-    let has_answer = timeout(UDP_TIMEOUT, probes).await.is_ok_and(|result| result.is_ok());
-    (!has_answer).then(|| format!("no answer from UDP port {port} of {host}"))
+    let has_response = timeout(UDP_TIMEOUT, probes).await.is_ok_and(|result| result.is_ok());
+    if has_response { None } else { Some(format!("no answer from UDP port {port} of {host}")) }
 }
 
-/// Waits until a server of QUIC answers.
+/// Sends probes until a QUIC server responds.
 async fn probe(target: SocketAddr) -> std::io::Result<()> {
-    let own: SocketAddr =
+    let local: SocketAddr =
         if target.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
-    let socket = UdpSocket::bind(own).await?;
+    let socket = UdpSocket::bind(local).await?;
     socket.connect(target).await?;
     let mut packet = PROBE_HEAD.to_vec();
     packet.resize(PROBE_BYTES, 0);
     loop {
         socket.send(&packet).await?;
-        if let Ok(answer) = timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
-            return answer.map(drop);
+        if let Ok(response) = timeout(RESEND, socket.recv(&mut [0; PROBE_BYTES])).await {
+            return response.map(drop);
         }
     }
 }

@@ -14,19 +14,22 @@ pub(super) fn backup_line(backup: &LastBackup) -> String {
     format!("last backup: {}", backup.age_s.map_or_else(|| none.to_owned(), ago))
 }
 
-/// Returns a line for each problem that a broker reports. The list of problems quotes only one of the brokers that
-/// report alike ones.
+/// Returns a line for each problem that a broker reports. The main list of problems quotes only one broker for each
+/// group of similar problems.
 pub(super) fn lines(of: &BrokerStatus) -> impl Iterator<Item = String> {
     let verb = if of.state == BrokerState::Silent { "has last reported" } else { "reports" };
     of.problems.iter().map(move |problem| format!("{} {verb}: {}", of.broker, problem.text))
 }
 
-/// Returns a line about the brokers that are within their grace periods. Those whose periods end first come first.
+/// Returns a line about the unreachable brokers that are within their grace periods, sorted by the remaining time.
 pub(super) fn away_line(brokers: &[BrokerStatus]) -> Option<String> {
-    let mut away = Vec::from_iter(brokers.iter().filter_map(|of| Some((of.grace_left_s?, &of.broker))));
+    let mut away = Vec::from_iter(brokers.iter().filter_map(|status| Some((status.grace_left_s?, &status.broker))));
+    if away.is_empty() {
+        return None;
+    }
     away.sort_unstable();
     let names = some(away.iter().map(|(left_s, broker)| format!("{broker} ({} left)", span(*left_s))));
-    (!away.is_empty()).then(|| format!("away within the grace period: {names}"))
+    Some(format!("away within the grace period: {names}"))
 }
 
 pub(super) fn row(of: &BrokerStatus) -> Vec<String> {

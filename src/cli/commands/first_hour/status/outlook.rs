@@ -1,5 +1,5 @@
-//! Prints the forecast in `glocal status` for a *site*, a tenant's further stream store: how long it can work without
-//! its link.
+//! Prints the forecast in `glocal status` for a *site*, an additional stream store of a tenant: how long the site can
+//! operate without its link.
 
 use glocal_core::time::UnixTime;
 use glocal_protocol::status::{Outlook, SiteOutlook};

@@ -12,13 +12,13 @@ use crate::shared::terminal::output::{self, counted};
 /// Maximum number of problems that get a line without `--all`. With the summary, they fit on one screen.
 const LINES: usize = 20;
 
-/// The problems of one broker, the worst first.
+/// The problems of one broker, the most severe first.
 pub(super) struct List {
     problems: Vec<Problem>,
-    /// Number of further problems that the broker has left out.
+    /// Number of additional problems that the broker has omitted.
     omitted: usize,
     pub(super) summary: Option<Summary>,
-    /// Release of a broker that has no list of its own.
+    /// Release of the broker, if it is too old to report a list of problems.
     older: Option<String>,
 }
 
@@ -31,7 +31,7 @@ impl List {
         Self { problems, omitted: status.problems_omitted.unwrap_or(0), summary: status.summary, older: None }
     }
 
-    /// Returns a line for each of the worst problems, and one that counts the others.
+    /// Returns a line for each of the most severe problems, and one that counts the others.
     pub(super) fn lines(&self, lists_all: bool) -> Vec<String> {
         let mut lines: Vec<_> =
             self.problems.iter().take(if lists_all { usize::MAX } else { LINES }).map(line).collect();
@@ -43,7 +43,7 @@ impl List {
         lines
     }
 
-    /// Returns the lines of the problems that can keep a new bundle from this broker.
+    /// Returns the lines of the problems that can prevent a new bundle from reaching this broker.
     pub(super) fn about_rules(&self) -> impl Iterator<Item = String> {
         let is_about_rules = |problem: &&Problem| {
             problem.brokers.is_empty() && matches!(problem.kind, Kind::Bundle | Kind::File | Kind::Enrolment)

@@ -1,4 +1,5 @@
-//! `glocal status --revoked`: checks that a running broker revokes a certificate. Every doubt counts as "not revoked".
+//! `glocal status --revoked`: checks that a certificate is revoked at a running broker. Any uncertain case counts as
+//! "not revoked".
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -37,7 +38,7 @@ struct BundleInForce<'s> {
     refused: &'s [RefusedBundle],
 }
 
-/// Asks the broker for its revocations, and compares them with the certificate in `file`.
+/// Requests the broker's revocations, and compares them with the certificate in `file`.
 pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let chain = read_certificates(file)?;
     let name = escape(file.as_os_str().as_encoded_bytes());
@@ -72,9 +73,13 @@ pub(super) fn check(broker: Broker, file: &Path, json: bool) -> anyhow::Result<E
     Ok(if is_revoked { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Returns true if a revocation in a broker's status covers the leaf. One without a tenant is for brokers.
+/// Returns true if a revocation in a broker's status covers the leaf. A revocation without a tenant applies to brokers.
 fn covers(Revoked { tenant, scope }: &Revoked, leaf: &LeafName, issuer: KeyId) -> bool {
-    if !tenant.as_ref().map_or(leaf.node.is_some(), |tenant| tenant == leaf.tenant.as_str()) {
+    let is_same_tenant = match tenant {
+        Some(tenant) => tenant == leaf.tenant.as_str(),
+        None => leaf.node.is_some(),
+    };
+    if !is_same_tenant {
         return false;
     }
     match scope {

@@ -1,4 +1,4 @@
-//! The output of `glocal enrol`: a line for each device, progress, and the sums.
+//! Prints the output of `glocal enrol`: a line for each device, a progress bar, and the totals.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -51,7 +51,7 @@ impl Report {
         self.counts.contains_key(FAILED)
     }
 
-    /// Shows the sums. `result` is the error that has ended the run early.
+    /// Prints the totals. `result` holds the error that has stopped the run early, if there was one.
     pub(super) fn finish(self, result: anyhow::Result<()>) -> anyhow::Result<ExitCode> {
         self.bar.finish_and_clear();
         if !self.counts.is_empty() {

@@ -1,4 +1,5 @@
-//! Warns of the effects of new rules that their file does not show.
+//! Warns of side effects of new rules that are not obvious from the tenant file, such as clients that lose their
+//! permissions.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use crate::shared::terminal::output::{complain, note};
 
 pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
     warn_of_one_access(&part.rules);
-    if part.revocations.iter().any(|one| !held.revocations.contains(one)) {
+    if part.revocations.iter().any(|revocation| !held.revocations.contains(revocation)) {
         complain(
             "warning",
             "brokers cannot tell if a revocation hits a certificate; compare region and client with the output of \
@@ -27,45 +28,48 @@ pub(super) fn warn_of_file(part: &TenantPart, held: &TenantPart) {
     }
 }
 
-/// Refuses a closed tenant in which this administrator could send no further request, and prints the rules that it
-/// needs. The controller refuses other such rules by itself.
+/// Refuses rules that deny unlisted clients and would lock out this administrator, and prints the rules that the
+/// administrator needs. The controller itself refuses other rules that cause a lockout.
 pub(super) fn check_own_permissions(options: &ConnectOptions, after: &Section) -> anyhow::Result<()> {
-    let Some((own, refusal)) = lock_out(options, after).filter(|_| AgentRule::are_closed(&after.rules)) else {
+    if !AgentRule::are_closed(&after.rules) {
         return Ok(());
-    };
-    print_rules(&own);
+    }
+    let Some((identity, refusal)) = lock_out(options, after) else { return Ok(()) };
+    print_rules(&identity);
     Err(with_hint(
         refusal.into(),
         "nothing was changed; administrators need rules, too, so add the two above to the file",
     ))
 }
 
-/// Tells an administrator how it gives itself rules, if a request about streams has failed because the rules in force
-/// keep it from the brokers.
+/// Explains to an administrator which rules it must add for itself, if a request about streams has failed because the
+/// current rules lock it out of the brokers.
 pub(super) async fn explain_lock_out<T>(
     options: &ConnectOptions,
     timeout: Duration,
     result: anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let Err(error) = result else { return result };
-    // Only the controller's own port answers such an administrator.
-    let Ok(desk) = AdminSession::open(options.clone(), timeout).await else { return Err(error) };
-    let held = if desk.is_at_controller() { desk.ask(None).await.ok() } else { None };
-    let section = held.map(|held| Section::new(desk.tenant.clone(), [0; 32]).with_part(held.part, 0));
-    desk.close().await;
-    let Some((own, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
-    print_rules(&own);
+    // Only the controller's own port still responds to an administrator that is locked out.
+    let Ok(session) = AdminSession::open(options.clone(), timeout).await else { return Err(error) };
+    let held = if session.is_at_controller() { session.ask(None).await.ok() } else { None };
+    let section = held.map(|held| Section::new(session.tenant.clone(), [0; 32]).with_part(held.part, 0));
+    session.close().await;
+    let Some((identity, _)) = section.and_then(|section| lock_out(options, &section)) else { return Err(error) };
+    print_rules(&identity);
     let hint = "you have no rules of your own yet. Run 'glocal tenant show > rules.toml', add the two rules above, and run \
                 'glocal tenant apply rules.toml'. Then repeat this command, with these rules in its file, too";
     Err(rehint(error, |_| Some(hint.to_owned())))
 }
 
-/// Returns this client's name, if it could send no request under these rules.
+/// Returns this client's identity and the refusal, if these rules would not let the client send any request.
 fn lock_out(options: &ConnectOptions, section: &Section) -> Option<(NodeId, TenantRefusal)> {
     let chain = Chain::of(options).ok()?;
     let name = chain.name();
-    let own = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
-    Some((NodeId::new(name.region.clone()?, name.agent.clone()?), section.check_reach(&own).err()?))
+    let principal = Principal::announced(name.tenant.clone(), name.region.clone(), name.agent.clone());
+    let identity = NodeId::new(name.region.clone()?, name.agent.clone()?);
+    let refusal = section.check_reach(&principal).err()?;
+    Some((identity, refusal))
 }
 
 fn print_rules(own: &NodeId) {
@@ -76,7 +80,7 @@ fn print_rules(own: &NodeId) {
     }
 }
 
-/// Names the clients that lose all rights in a closed tenant.
+/// Warns of the clients that lose all permissions in a *closed* tenant, one that denies unlisted clients.
 pub(super) async fn warn_of_closing(desk: &AdminSession, before: &Section, after: &Section) {
     if !AgentRule::are_closed(&after.rules) {
         return;

@@ -1,5 +1,5 @@
-//! `glocal tenant diff` and `apply`: checks the whole file, then changes the streams, and then the rules. A dry run is
-//! the first of these parts. An apply that has stopped can be repeated.
+//! `glocal tenant diff` and `apply`: check the whole file, then change the streams, and then the rules. A dry run does
+//! only the check. An apply that was interrupted can be run again.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -32,7 +32,8 @@ use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::input::{agrees, is_interactive, read_plan_text};
 use crate::shared::terminal::output::{self, complain, escape, note};
 
-/// Time in which new rules usually reach a home that is not the controller. Only then does it know who has lost rights.
+/// Time in which new rules usually reach a home that is not the controller. Until then, the home cannot report which
+/// sites have lost permissions.
 const RULES_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub(super) struct Change<'c> {
     pub(super) consent: Consent,
 }
 
-/// The rules of a file, beside those in force.
+/// The rules of a file, together with the current rules and the differences between them.
 struct Rules<'d> {
     desk: &'d AdminSession,
     file: PartFile,
@@ -73,7 +74,7 @@ impl Change<'_> {
                 "nothing was changed; to remove all rules, write the line: unlisted = \"allow\"",
             ));
         }
-        // A file with nothing but streams leaves the rules alone, and needs no administrator.
+        // A file with only streams leaves the rules unchanged, and needs no administrator.
         let desk =
             if part.is_given { Some(AdminSession::open(self.options.clone(), self.timeout).await?) } else { None };
         let needs_home = !declared.is_empty() || !part.purposes.is_empty();
@@ -102,7 +103,8 @@ impl Change<'_> {
         result
     }
 
-    /// Returns what the home has, and the steps from there. Expands the rules by purpose for the result of these steps.
+    /// Returns the home's current state, and the steps that lead from it to the declared state. Also expands the file's
+    /// rules by purpose, based on the result of these steps.
     async fn compare_streams(
         &self,
         home: &Home,
@@ -147,7 +149,7 @@ impl Change<'_> {
         Ok(Rules { desk, file, held, lines })
     }
 
-    /// Returns the way to send the steps. Fails if the home or the re-signer would refuse a part of the file.
+    /// Returns the mode in which to send the steps. Fails if the home or the re-signer would refuse a part of the file.
     async fn check(
         &self,
         rules: Option<&Rules<'_>>,
@@ -155,17 +157,20 @@ impl Change<'_> {
         held: &HomeState,
         steps: &Steps,
     ) -> anyhow::Result<SendMode> {
-        let way = match home {
+        let send_mode = match home {
             Some(home) => requests::check(home, held, steps, self.mode != Mode::Diff).await?,
             None => SendMode::Together,
         };
-        // Where the rules are the only change, the apply checks them by itself.
+        // If the rules are the only change, applying them checks them anyway.
         let needs_check = self.mode == Mode::DryRun || (self.mode != Mode::Diff && !steps.steps.is_empty());
-        if let Some(rules) = rules.filter(|rules| needs_check && !rules.lines.is_empty()) {
+        if needs_check
+            && let Some(rules) = rules
+            && !rules.lines.is_empty()
+        {
             rules.desk.check(rules.file.part.clone()).await?;
         }
         steps.warnings.iter().for_each(|warning| complain("warning", &escape(warning.as_bytes())));
-        Ok(way)
+        Ok(send_mode)
     }
 
     async fn change(
@@ -175,7 +180,7 @@ impl Change<'_> {
         declared: &Declared,
         (held, steps): (HomeState, Steps),
     ) -> anyhow::Result<ExitCode> {
-        let way = self.check(rules.as_ref(), home, &held, &steps).await?;
+        let send_mode = self.check(rules.as_ref(), home, &held, &steps).await?;
         let mut lines: Vec<_> =
             steps.steps.iter().flat_map(|step| &step.lines).map(|line| escape(line.as_bytes())).collect();
         lines.extend(rules.iter().flat_map(|rules| rules.lines.clone()));
@@ -196,11 +201,11 @@ impl Change<'_> {
             confirm(&losses, rules.as_ref())?;
         }
 
-        // The administrator may revoke itself.
-        let asks_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
-        let reporter = if asks_brokers { Reporter::open(self.options, self.wait).await? } else { None };
+        // The reporter connects before the change, because the administrator may revoke itself.
+        let queries_brokers = rules.as_ref().is_some_and(|rules| self.wait.wait.is_some() || !rules.lines.is_empty());
+        let reporter = if queries_brokers { Reporter::open(self.options, self.wait).await? } else { None };
         if let Some(home) = home {
-            requests::make(home, &steps.steps, &way).await?;
+            requests::make(home, &steps.steps, &send_mode).await?;
             for stream in &steps.copies {
                 copies::warn_of_origins(home, stream).await;
             }
@@ -241,7 +246,7 @@ impl Change<'_> {
         }
         let lacking = at_sites::await_sites(home, streams, self.wait.wait, true).await;
         match lacking.context("the changes are made, but the state of the sites is not known") {
-            // The new rules may have ended this client's right to ask.
+            // The new rules may have removed this client's permission for the request.
             Err(error) if self.wait.wait.is_none() => {
                 complain("warning", &format!("{error:#}"));
                 Ok(Vec::new())
@@ -258,10 +263,12 @@ impl Change<'_> {
         has_streams: bool,
     ) -> anyhow::Result<()> {
         let mut document = json!({"version": version, "differences": lines});
-        if let Some(document) = document.as_object_mut().filter(|_| has_streams) {
+        if has_streams && let Some(document) = document.as_object_mut() {
             document.insert("lacking_sites".to_owned(), json!(lacking));
         }
-        let last = match (lines.is_empty(), self.mode, version.filter(|_| !has_streams)) {
+        // The bundle's version covers only the rules, so it is not shown for a file that also has streams.
+        let shown_version = if has_streams { None } else { version };
+        let last = match (lines.is_empty(), self.mode, shown_version) {
             (true, _, Some(version)) => Some(format!("no difference to version {version} of the bundle")),
             (true, _, None) => Some("no difference".to_owned()),
             (false, Mode::Apply { .. }, Some(version)) => {
@@ -276,18 +283,18 @@ impl Change<'_> {
 }
 
 impl Rules<'_> {
-    /// Returns the version of the bundle afterwards.
+    /// Applies the rules, and returns the resulting version of the bundle.
     async fn apply(self, steps: &Steps) -> anyhow::Result<u64> {
         let Self { desk, file: PartFile { base, part, .. }, held, lines } = self;
         if lines.is_empty() {
             return Ok(held.version);
         }
         let checks_fleets = part.has_fleet_rules() && part.rules != held.part.rules;
-        let answer = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
-        if answer.is_err() && !steps.steps.is_empty() {
+        let response = desk.ask(Some(TenantChange { base: base.unwrap_or(held.digest), part })).await;
+        if response.is_err() && !steps.steps.is_empty() {
             requests::tell_done(steps.steps.iter());
         }
-        let version = answer?.version;
+        let version = response?.version;
         if checks_fleets {
             match desk.clients().await {
                 Some(clients) => warn_of_confinement(clients.iter(), "if these are devices, add a rule for them"),
@@ -300,15 +307,15 @@ impl Rules<'_> {
         Ok(version)
     }
 
-    /// Returns true if the file ends all rules of the tenant.
+    /// Returns true if the file removes all rules and grants of the tenant.
     fn ends_all(&self) -> bool {
         let is_bare = |part: &TenantPart| part.rules.is_empty() && part.grants.is_empty();
         is_bare(&self.file.part) && !is_bare(&self.held.part)
     }
 }
 
-/// Fails unless the user accepts the losses. The end of all rules needs an answer only at a terminal, because scripts
-/// have relied on it.
+/// Fails unless the user accepts the losses. Removing all rules needs confirmation only on a terminal, because existing
+/// scripts rely on doing it without one.
 fn confirm(losses: &[String], rules: Option<&Rules<'_>>) -> anyhow::Result<()> {
     for loss in losses {
         complain("warning", loss);

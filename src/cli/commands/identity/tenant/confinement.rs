@@ -1,4 +1,5 @@
-//! Tells what confined sites may do under new rules, and which clients and copies stop when they become confined.
+//! Reports the permissions of confined sites under new rules, and warns of the clients and the replication that stop
+//! when the sites become confined.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,10 +21,10 @@ use crate::shared::control::desk::AdminSession;
 use crate::shared::ranking::survey::Surveyor;
 use crate::shared::terminal::output::{complain, escape};
 
-/// Time for the answers of the sites. One that is cut off must not hold up the apply.
+/// Timeout for the responses of the sites. An unreachable site must not delay the apply.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Prints the rights of confined sites under new rules, and warns of what a thief would get.
+/// Prints the permissions of confined sites under new rules, and warns of the access that a stolen site would have.
 pub(super) async fn tell(desk: &AdminSession, options: &ConnectOptions, before: &Section, after: &Section) {
     if before.confines_sites() && !after.confines_sites() {
         complain(
@@ -67,8 +68,8 @@ async fn tell_of_clients(client: Client, regions: &[Label]) {
     let Ok(survey) = survey else {
         return complain("note", "their clients were not checked; 'glocal sessions' lists them");
     };
-    let strangers: BTreeSet<_> = survey.report.agents.iter().flat_map(|row| strangers(row, regions)).collect();
-    warn_of("these clients lose their sessions there", strangers.iter());
+    let foreign_clients: BTreeSet<_> = survey.report.agents.iter().flat_map(|row| strangers(row, regions)).collect();
+    warn_of("these clients lose their sessions there", foreign_clients.iter());
     if !survey.silent.is_empty() {
         let silent = some(survey.silent.iter().map(|silent| escape(silent.node.as_bytes())));
         complain("note", &format!("the clients of {silent} were not checked, for lack of an answer"));
@@ -78,17 +79,23 @@ async fn tell_of_clients(client: Client, regions: &[Label]) {
     }
 }
 
-/// Returns a client with each of its brokers that is in one of `regions`, but not in the client's own.
+/// Returns `<client> at <broker>` for each broker of a client that is in one of `regions`, but not in the client's
+/// region.
 fn strangers(row: &Row, regions: &[Label]) -> Vec<String> {
-    let own = row.agent.as_deref().and_then(|name| NodeId::parse(name).ok());
+    let identity = row.agent.as_deref().and_then(|name| NodeId::parse(name).ok());
     let refuses = |broker: &NodeId| {
-        regions.contains(broker.region()) && own.as_ref().is_none_or(|own| own.region() != broker.region())
+        regions.contains(broker.region())
+            && identity.as_ref().is_none_or(|identity| identity.region() != broker.region())
     };
-    let name = own.as_ref().map_or_else(|| "a client without a name".to_owned(), ToString::to_string);
+    let name = match &identity {
+        Some(identity) => identity.to_string(),
+        None => "a client without a name".to_owned(),
+    };
     let brokers = row.nodes.iter().filter_map(|node| NodeId::parse(node).ok());
     brokers.filter(refuses).map(|broker| format!("{name} at {broker}")).collect()
 }
 
+/// Warns of the streams at these sites whose replication from another store will stop.
 async fn tell_of_copies(client: &Client, sites: &[String]) {
     let list = async |site: &String| {
         let streams = client.streams(TIMEOUT).at_site(site).ok()?;
@@ -118,7 +125,8 @@ async fn tell_of_copies(client: &Client, sites: &[String]) {
     }
 }
 
-/// Returns the stores from which a stream copies, unless the home has defined it for all sites.
+/// Returns the stores from which a stream replicates. Returns none for a stream that the home has defined for all
+/// sites.
 fn origins(stream: &Value) -> impl Iterator<Item = &str> {
     let is_defined = stream
         .pointer("/config/metadata")

@@ -1,5 +1,5 @@
-//! Checks the effects of `confine_sites` in a tenant's file on its brokers: the paths that it takes away, and the
-//! brokers that it leaves unconfined.
+//! Checks how `confine_sites` in a tenant file affects the tenant's brokers: which paths it removes, and which brokers
+//! stay unconfined.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use crate::shared::control::consent::refused;
 use crate::shared::control::desk::AdminSession;
 use crate::shared::terminal::output::{complain, escape};
 
-/// Time for a broker's response.
+/// Timeout for a broker's response.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Refuses a file that cuts off brokers, unless the user accepts that, or the file also revokes certificates.
+/// Refuses a file that disconnects brokers from the tenant, unless the user accepts that, or the file also revokes
+/// certificates.
 pub(super) async fn check(
     desk: &AdminSession,
     options: &ConnectOptions,

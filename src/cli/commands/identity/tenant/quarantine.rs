@@ -10,9 +10,10 @@ use serde_json::Value;
 
 use crate::shared::terminal::output::{complain, escape};
 
-/// Prints a note if such a stream has no quarantine after the apply, unless the file turns it off on purpose.
+/// Prints a note if a stream that collects from confined sites has no quarantine after the apply, unless the file
+/// explicitly disables the quarantine.
 pub(super) fn recommend(held: &HomeState, declared: &Declared, steps: &Steps, part: &TenantPart) {
-    // The home also knows if the operator's plan confines the sites.
+    // The home reports confinement too, because the operator's plan can also confine the sites.
     let is_confined = held.usage.get("has_confined_sites") == Some(&Value::Bool(true));
     if !is_confined && !part.rules.iter().any(AgentRule::is_confining) {
         return;

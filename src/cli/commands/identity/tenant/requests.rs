@@ -1,9 +1,9 @@
-//! Has the steps of a tenant's file checked, and sends them. The dry run and the apply make the same check, and it is
-//! the home's own code.
+//! Checks the steps of a tenant file, and sends them to the home. The dry run and the apply use the same check, which
+//! runs the home's own code.
 //!
-//! The home checks and makes all steps as one *set of changes*. A home of release 0.8.0 knows no sets, and a set has a
-//! limited size. The steps are then sent one by one, in an order that has worked on a copy of the home's settings, the
-//! *rehearsal*.
+//! The home checks and applies all steps as one *set of changes*. A home of release 0.8.0 does not support sets, and a
+//! set has a limited size. In those cases the steps are sent one by one, in an order that has succeeded on a local copy
+//! of the home's settings, the *rehearsal*.
 
 use std::time::Duration;
 
@@ -19,18 +19,19 @@ use crate::shared::streams::home::Home;
 use crate::shared::terminal::failure::{rehint, with_hint};
 use crate::shared::terminal::output::{complain, counted, escape};
 
-/// Longest wait for the refusal of an unknown site. A site that exists may be out of reach.
+/// Timeout for the refusal of an unknown site. A site that exists may be unreachable, and then does not respond.
 const SITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Way in which checked steps are sent.
+/// Mode in which checked steps are sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SendMode {
     Together,
-    /// One by one, with these positions in the list of steps.
+    /// One by one, in this order of indices into the list of steps.
     Singly(Vec<usize>),
 }
 
-/// Checks the steps, and changes nothing. With `asks_home`, that needs the rights for the steps.
+/// Checks the steps without changing anything. With `asks_home`, the home does the check, which requires the
+/// permissions for the steps.
 pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home: bool) -> anyhow::Result<SendMode> {
     let steps = &all.steps;
     if steps.is_empty() {
@@ -40,9 +41,9 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
     if held.takes_sets() && asks_home {
         match send_set(home, steps, false).await {
             Err(error) if is_too_large(&error) => limitation = "the changes are too many for one request",
-            answer => {
-                let answer = answer.map_err(|error| refusal_of_set(home, steps, error))?;
-                require(&Outcome::deserialize(answer)?, steps)?;
+            response => {
+                let response = response.map_err(|error| refusal_of_set(home, steps, error))?;
+                require(&Outcome::deserialize(response)?, steps)?;
                 return Ok(SendMode::Together);
             }
         }
@@ -66,7 +67,7 @@ pub(super) async fn check(home: &Home, held: &HomeState, all: &Steps, asks_home:
     Ok(SendMode::Together)
 }
 
-/// Sends the steps. After a failure, it says which ones are done.
+/// Sends the steps. After a failure, prints the steps that have succeeded.
 pub(super) async fn make(home: &Home, steps: &[Step], way: &SendMode) -> anyhow::Result<()> {
     let mut made = Vec::new();
     let result = match way {
@@ -79,7 +80,7 @@ pub(super) async fn make(home: &Home, steps: &[Step], way: &SendMode) -> anyhow:
     result
 }
 
-/// Says what an apply has done before it has failed.
+/// Prints the steps that an apply has completed before it failed.
 pub(super) fn tell_done<'s>(steps: impl Iterator<Item = &'s Step>) {
     for line in steps.flat_map(|step| &step.lines) {
         complain("note", &format!("done: {}", escape(line.as_bytes())));
@@ -88,13 +89,13 @@ pub(super) fn tell_done<'s>(steps: impl Iterator<Item = &'s Step>) {
 }
 
 async fn make_together(home: &Home, steps: &[Step], made: &mut Vec<usize>) -> anyhow::Result<()> {
-    let answer = send_set(home, steps, true).await.map_err(|error| {
+    let response = send_set(home, steps, true).await.map_err(|error| {
         let repeat = "the home may have made some of the changes: 'glocal tenant diff' shows the rest; run the same \
                       command again to apply them";
         let error = home.advised("the changes of the streams", error);
         rehint(error, |hint| Some(hint.map_or_else(|| repeat.to_owned(), |hint| format!("{hint}; {repeat}"))))
     })?;
-    let outcome = Outcome::deserialize(answer)?;
+    let outcome = Outcome::deserialize(response)?;
     made.clone_from(&outcome.made);
     Ok(require(&outcome, steps)?)
 }
@@ -119,24 +120,27 @@ fn is_too_large(error: &StreamError) -> bool {
 
 fn refusal_of_set(home: &Home, steps: &[Step], error: StreamError) -> anyhow::Error {
     let is_denied = matches!(error, StreamError::Request(RequestError::Denied(_)));
-    let about = steps.first().filter(|_| is_denied).map_or("the check of the streams", |first| &first.title);
+    let about = match steps.first() {
+        Some(first) if is_denied => &*first.title,
+        _ => "the check of the streams",
+    };
     home.advised(about, error)
 }
 
-/// Returns the sites that the steps name, without those that the home does not know.
+/// Returns the sites that the steps refer to, except those that the home reports as unknown.
 async fn known_sites(home: &Home, steps: &Steps) -> Vec<SiteName> {
     let mut known = Vec::new();
     for site in steps.stores.iter().filter_map(|store| SiteName::parse_store(store).ok()?) {
         let Ok(streams) = home.streams.at_site(site.as_str()) else { continue };
-        let answer = tokio::time::timeout(SITE_TIMEOUT, streams.api("USAGE", Value::Null)).await;
-        if !matches!(answer, Ok(Err(error)) if error.kind() == Some(ErrorKind::UnknownSite)) {
+        let response = tokio::time::timeout(SITE_TIMEOUT, streams.api("USAGE", Value::Null)).await;
+        if !matches!(response, Ok(Err(error)) if error.kind() == Some(ErrorKind::UnknownSite)) {
             known.push(site);
         }
     }
     known
 }
 
-/// Fails with the refusals of a set, and says how many are left out.
+/// Fails with the refusals of a set of changes, and prints how many refusals the home has omitted.
 fn require(outcome: &Outcome, steps: &[Step]) -> Result<(), ConfigErrors> {
     if let more @ 1.. = outcome.omitted() {
         complain("note", &format!("the errors below leave out {}", counted(more as u64, "further table")));

@@ -1,4 +1,5 @@
-//! Reads the home's streams, buckets and consumers for `glocal tenant`, and writes them as tables of its file.
+//! Reads the home's streams, buckets and consumers for `glocal tenant`, and renders them as the tables of a tenant
+//! file.
 
 use std::fmt::Write as _;
 
@@ -19,8 +20,8 @@ use crate::shared::streams::home::{self, Home};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::complain;
 
-/// Reads what the home has. With `declared`, it reads only the consumers that the file needs, and checks that the home
-/// can follow the file.
+/// Reads the home's streams, buckets and consumers. With `declared`, reads only the consumers that the file needs, and
+/// checks that the home supports the file's settings.
 pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Result<HomeState> {
     let usage = home.ask("usage", "USAGE", Value::Null).await?;
     let marks = declared.into_iter().flat_map(|declared| {
@@ -30,16 +31,16 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     if marks.flatten().any(|is_marked| is_marked) {
         at_sites::check_store(home, &usage)?;
     }
-    let ends_schedules =
-        declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.takes_schedules == Some(false));
-    if ends_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
+    let disables_schedules =
+        declared.iter().flat_map(|file| &file.streams).any(|entry| entry.settings.takes_schedules == Some(false));
+    if disables_schedules && usage.get("schedules_key") != Some(&Value::Bool(true)) {
         let error = anyhow::anyhow!("the home has a release that would ignore 'schedules = false'");
         return Err(with_hint(
             error,
             "nothing was changed; remove the setting, or ask the operator to upgrade the home to 0.9.0",
         ));
     }
-    if declared.iter().flat_map(|file| &file.streams).any(|one| one.settings.quarantine_bytes > Some(0)) {
+    if declared.iter().flat_map(|file| &file.streams).any(|entry| entry.settings.quarantine_bytes > Some(0)) {
         home::check_quarantine_support(home, &usage)?;
     }
     let mut held = HomeState { usage, ..HomeState::default() };
@@ -50,9 +51,10 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
         let is_declared = declared.is_some_and(|file| file.streams.iter().any(|entry| entry.name == name));
         if info.state.consumer_count > 0 && (is_needed || is_declared) {
             let consumers = home.repeat(&name, || home.streams.list_consumers(&name)).await;
-            // Other consumers only improve a warning, so a client without the right to list them goes on.
+            // Other consumers only improve a warning, so a client without the permission to list them can continue.
             let consumers = if is_needed { consumers? } else { consumers.unwrap_or_default() };
-            held.consumers.extend(consumers.into_iter().map(|one| ((name.clone(), one.name), one.config)));
+            held.consumers
+                .extend(consumers.into_iter().map(|consumer| ((name.clone(), consumer.name), consumer.config)));
         }
         held.streams.insert(name, info.config);
     }
@@ -64,7 +66,7 @@ pub(super) async fn read(home: &Home, declared: Option<&Declared>) -> anyhow::Re
     Ok(held)
 }
 
-/// Returns the tables for all that the home has and a file can declare.
+/// Returns the TOML tables for everything at the home that a tenant file can declare.
 pub(super) fn render(held: &HomeState) -> String {
     let mut text = String::new();
     let mut push = |kind: &str, names: &[(&str, &str)], keys: &Keys| {
@@ -99,15 +101,16 @@ pub(super) fn render(held: &HomeState) -> String {
     text
 }
 
-/// Returns true for a consumer that reads all subjects of its stream, and some former ones. A new tenant would refuse
-/// such a list.
+/// Returns true for a consumer whose filters cover all subjects of its stream, plus subjects that the stream no longer
+/// has. Applying such a list to a new tenant would be refused.
 fn has_followed(consumer: &ConsumerConfig, stream: &StreamConfig) -> bool {
     let is_former = |filter| !stream.subjects.iter().any(|subject| collide(subject, filter));
     let is_plain = stream.mirror.is_none() && site_mark::own_sources(stream).next().is_none();
     is_plain && consumer.filters().any(is_former) && reads_all(consumer, own_subjects(stream).map(String::as_str))
 }
 
-/// Returns false for a consumer that a program makes for itself: a reader, a copy or a forward.
+/// Returns true for a durable pull consumer for workers. Returns false for a consumer that a reader, a replication or a
+/// forward has created for itself.
 fn is_of_workers(config: &ConsumerConfig) -> bool {
     let is_pushed = serde_json::json!(config).get("deliver_subject").is_some();
     let has_owner = ["glocal.copy", "forward_root"].iter().any(|key| config.metadata.contains_key(*key));

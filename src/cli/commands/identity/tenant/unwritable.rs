@@ -1,5 +1,5 @@
-//! Warns of a stream at the sites that no device may write. A mistyped topic in the stream or in a rule has this
-//! effect.
+//! Warns of a stream at the sites to which no device may publish. The usual cause is a mistyped topic in the stream or
+//! in a rule.
 
 use std::time::Duration;
 
@@ -19,24 +19,26 @@ use crate::shared::control::desk::AdminSession;
 use crate::shared::streams::home::Home;
 use crate::shared::terminal::output::{complain, escape};
 
-/// Time for reading the half that a file does not state. The apply does not need it, and goes on without the warning.
+/// Timeout for reading the current rules or streams, if the file does not state them. After the timeout, the apply
+/// continues without the warning.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The facts that tell rules for devices from those for the headquarters.
+/// Data that distinguishes the rules for devices from the rules for the headquarters.
 struct Places {
-    /// Empty if there is no site yet, or if no controller tells.
+    /// Regions with a site. Empty if there is no site yet, or if no controller has responded.
     site_regions: Vec<String>,
     administrators: Vec<NodeId>,
 }
 
-/// Prints the warnings for a file with these rules and steps. If it has only one of them, the other half is the one in
-/// force.
+/// Prints the warnings for a file with these rules and steps. If the file has only rules or only streams, the current
+/// state is used for the other part.
 pub(super) async fn warn(
     options: &ConnectOptions,
     rules: Option<(&AdminSession, &[AgentRule])>,
     steps: Option<&Steps>,
 ) {
-    let streams = steps.map(|steps| Vec::from_iter(steps.streams.values().filter(|one| is_collected(one)).cloned()));
+    let streams =
+        steps.map(|steps| Vec::from_iter(steps.streams.values().filter(|stream| is_collected(stream)).cloned()));
     if streams.as_ref().is_some_and(Vec::is_empty) {
         return;
     }
@@ -60,7 +62,10 @@ async fn in_time(lines: impl Future<Output = Option<Vec<String>>>) -> Option<Vec
 }
 
 async fn for_rules(options: &ConnectOptions, desk: &AdminSession, rules: &[AgentRule]) -> Option<Vec<String>> {
-    let places = Some(Places::read(desk, options).await).filter(|places| !places.site_regions.is_empty())?;
+    let places = Places::read(desk, options).await;
+    if places.site_regions.is_empty() {
+        return None;
+    }
     let home = Home::new(connect(options.clone()).await.ok()?, TIMEOUT, false);
     let held = streams::read(&home, Some(&Declared::default())).await;
     home.client.close().await;
@@ -92,28 +97,30 @@ impl Places {
             // The topic `a/#` gives the subjects `a` and `a.>`, and devices need only one of them.
             let is_used = |subject: &str| {
                 let stem = subject.strip_suffix(".>").unwrap_or(subject);
-                let mut pair = stream.subjects.iter().filter(|one| one.strip_suffix(".>").unwrap_or(one) == stem);
-                pair.any(|one| is_writable(one, &rules))
+                let mut pair = stream.subjects.iter().filter(|other| other.strip_suffix(".>").unwrap_or(other) == stem);
+                pair.any(|other| is_writable(other, &rules))
             };
             let unused = some(own_subjects(stream).filter(|subject| !is_used(subject)));
-            (!unused.is_empty()).then(|| {
-                format!(
-                    "the stream {} is at the sites, but no rule lets a device there write {unused}; compare its topics with \
+            if unused.is_empty() {
+                return None;
+            }
+            Some(format!(
+                "the stream {} is at the sites, but no rule lets a device there write {unused}; compare its topics with \
                      those of the write rules",
-                    stream.name
-                )
-            })
+                stream.name
+            ))
         };
         streams.iter().filter_map(describe).collect()
     }
 
     fn is_for_devices(&self, rule: &AgentRule) -> bool {
         let is_for_administrator =
-            self.administrators.iter().any(|one| rule.agent_text().as_deref() == Some(one.agent().as_str()));
+            self.administrators.iter().any(|identity| rule.agent_text().as_deref() == Some(identity.agent().as_str()));
         let is_at_site = match &rule.region {
             None => true,
+            // Without known sites, every region without an administrator is assumed to have a site.
             Some(region) if self.site_regions.is_empty() => {
-                self.administrators.iter().all(|one| one.region() != region)
+                self.administrators.iter().all(|identity| identity.region() != region)
             }
             Some(region) => self.site_regions.iter().any(|site| site == region.as_str()),
         };
@@ -127,19 +134,19 @@ fn own_name(options: &ConnectOptions) -> Option<NodeId> {
     Some(NodeId::new(name.region.clone()?, name.agent.clone()?))
 }
 
-/// Returns true if the write rules for devices leave a part of a subject to some device.
+/// Returns true if the write rules for devices let at least one device publish to some part of `subject`.
 fn is_writable(subject: &str, rules: &[&AgentRule]) -> bool {
     let is_for_all = |rule: &AgentRule| rule.region.is_none() && rule.agent.is_none();
     if rules.iter().any(|rule| rule.deny && is_for_all(rule) && covers(rule.filter.as_str(), subject)) {
         return false;
     }
     let allowing = || rules.iter().filter(|rule| !rule.deny);
-    // A client without an allow rule may write everything. Rules for single clients leave the other devices so.
+    // A client without an allow rule may write everything. Rules for single clients do not restrict the other devices.
     let are_devices_limited = allowing().any(|rule| rule.agent.is_none() || rule.is_for_fleet());
     !are_devices_limited || allowing().any(|rule| !rule.is_closing() && collide(subject, &widest_filter(rule)))
 }
 
-/// Returns a filter for all that a rule gives to any of its clients.
+/// Returns a filter that covers every subject that a rule allows to any of its clients.
 fn widest_filter(rule: &AgentRule) -> String {
     let region = rule.region.as_ref().map_or("*", |region| region.as_str());
     rule.filter.as_str().replace("{region}", region).replace("{agent}", "*")

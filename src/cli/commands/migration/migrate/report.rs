@@ -1,4 +1,4 @@
-//! Output of `glocal migrate`: its forecast, its progress and its result.
+//! Prints the output of `glocal migrate`: the plan of a dry run, the progress, and the result.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -13,16 +13,16 @@ use serde_json::json;
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{complain, counted, escape, note, print};
 
-/// Next step for a stream whose messages may be too large for the link between two servers.
+/// Hint for a stream whose messages may be too large for the link between two servers.
 pub(super) const TOO_FAR: &str = "run this against the server that has the stream. Or declare with \
                                   --nats-largest-message that no message exceeds 70 % of that max_payload; if the \
                                   stream has allow_direct, the limit is max_payload minus 2 KiB";
-/// Reason why the server's own streams stay.
+/// Reason why the NATS server's internal streams are not migrated.
 const LEFT_OUT: &str = "left out; sessions and retained messages of MQTT do not move";
 /// Time between two lines of progress in a log.
 const LOG_PERIOD: Duration = Duration::from_secs(10);
 
-/// A bar on a terminal, and elsewhere a line now and then.
+/// Progress display: a bar on a terminal, and otherwise a line every [`LOG_PERIOD`].
 #[derive(Clone)]
 pub(super) struct Progress {
     bar: ProgressBar,
@@ -110,7 +110,7 @@ fn need(Need { key, needed, limit }: &Need) -> String {
     format!("{key}: {} needed, {} allowed", show(needed), show(limit))
 }
 
-/// Names the streams that are left out, and the settings of new streams that change.
+/// Prints notes about the streams that are skipped, and about the settings of new streams that change.
 pub(super) fn warnings(plan: &Plan) {
     if !plan.left_out.is_empty() {
         complain("note", &format!("{}: {LEFT_OUT}", plan.left_out.join(", ")));
@@ -157,9 +157,9 @@ pub(super) fn moved(streams: &[StreamResult], closed: &[String], is_json: bool) 
             if moved.cancelled_schedules > 0 {
                 out.line(&format!("  left out: {}", counted(moved.cancelled_schedules, "cancelled schedule")))?;
             }
-            for one in &moved.consumers {
-                let (there, here) = (one.unfinished, one.pending);
-                out.line(&format!("  consumer {}: {there} unfinished there, {here} waiting here", one.consumer))?;
+            for consumer in &moved.consumers {
+                let (there, here) = (consumer.unfinished, consumer.pending);
+                out.line(&format!("  consumer {}: {there} unfinished there, {here} waiting here", consumer.consumer))?;
             }
         }
         if streams.is_empty() { out.line("no stream to move") } else { Ok(()) }

@@ -1,5 +1,5 @@
-//! Flags that name the NATS server and the login there. Secrets come from files, so that no list of processes shows
-//! them.
+//! Flags of `glocal migrate` for the NATS server and its login. Secrets are read from files, so that they never appear
+//! in the process list.
 
 use std::path::PathBuf;
 use std::time::Duration;

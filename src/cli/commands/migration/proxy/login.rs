@@ -1,4 +1,5 @@
-//! `glocal proxy add-login` and `remove-login`: change the file of logins. Its other lines and its comments stay.
+//! `glocal proxy add-login` and `remove-login`: edit the file of logins. Its other lines and its comments are
+//! preserved.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -75,7 +76,7 @@ pub(super) fn run(command: &Command) -> anyhow::Result<ExitCode> {
     let listed = logins.list.as_deref().map(|list| read_names(list, logins.column.as_deref(), None)).transpose()?;
     let listed = listed.iter().flatten().map(ToString::to_string);
     let names: BTreeSet<_> = logins.names.iter().cloned().chain(listed).collect();
-    let _turn = lock(&logins.file)?;
+    let _lock = lock(&logins.file)?;
     let text = passwords::read(&logins.file)?.unwrap_or_default();
     let known: BTreeSet<_> = text.lines().filter_map(name_in).collect();
     match command {
@@ -108,11 +109,12 @@ fn add(logins: &Logins, text: &str, new: &BTreeSet<String>, kept: &BTreeSet<Stri
         if logins.json {
             out.json(&json!({ "name": name, "password": password }))?;
         } else {
-            // Devices get the name from this line, so it has no mark for spreadsheets.
+            // The name is not escaped against spreadsheet formulas, because devices are configured from this line.
             out.line(&format!("{},{password}", quoted_cell(name)))?;
         }
     }
-    // A password that nobody has seen must not replace one that works.
+    // The passwords are printed before they are saved, so that a password that nobody has seen never replaces a working
+    // one.
     out.flush()?;
     if !new.is_empty() {
         write(&logins.file, &text).context("the new passwords are not in force")?;
@@ -124,7 +126,7 @@ fn add(logins: &Logins, text: &str, new: &BTreeSet<String>, kept: &BTreeSet<Stri
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes other commands wait. The file itself is replaced, so its directory has the lock.
+/// Takes a lock that makes concurrent commands wait. The directory is locked, because the file itself is replaced.
 fn lock(file: &Path) -> anyhow::Result<File> {
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let locked = File::open(directory).and_then(|opened| opened.lock().map(|()| opened));

@@ -21,7 +21,8 @@ use crate::shared::terminal::failure::{new_path, usage, with_hint};
 use crate::shared::terminal::output::{complain, print};
 use crate::shared::terminal::runtime::block_on;
 
-/// Each broker's directory has one of these. A broker stores `bundle.glocal` only when the fabric changes.
+/// Files that identify a broker's directory: each has at least one of them. `bundle.glocal` alone is not enough,
+/// because a broker stores it only when the fabric changes.
 const BROKER_FILES: [&str; 4] = ["bundle.glocal", "fetched.glocal", "node.toml", "incarnation"];
 
 /// Flags for MQTT.
@@ -140,7 +141,9 @@ impl Args {
         options.extend(self.broker.iter().map(|broker| format!("--broker={}", name_of(broker))));
         options.extend(self.origin.iter().map(|origin| format!("--origin={origin}")));
         options.extend(self.metrics.map(|address| format!("--metrics={address}")));
-        options.extend(self.plain.then(|| "--plain".to_owned()));
+        if self.plain {
+            options.push("--plain".to_owned());
+        }
         options
     }
 
@@ -154,27 +157,30 @@ impl Args {
             let dir = installation?.dir;
             let has_broker = BROKER_FILES.iter().any(|file| dir.join(file).exists());
             anyhow::ensure!(has_broker, "--dir: no broker has its files in {}", quoted(&dir));
-            // The broker's user must be able to read the record, and could lead root to any file.
+            // The broker's user must be able to read the record, and could use a symbolic link to make root write any
+            // file.
             anyhow::ensure!(other_owner(&dir).is_none(), "--dir: run the proxy as the owner of {}", quoted(&dir));
             return Ok(Some(dir));
         }
-        let has_port =
-            |config: Config| brokers.iter().any(|broker| config.ports.get(Listener::Mqtt) == Some(broker.port()));
-        let installation = installation.ok().filter(|installation| other_owner(&installation.dir).is_none());
-        let own =
-            installation.filter(|one| Config::load(&one.config(), &[], []).is_ok_and(|loaded| has_port(loaded.config)));
-        Ok(own.map(|installation| installation.dir))
+        // Without --dir, the default broker counts only if it belongs to this user and has a port that the proxy dials.
+        let Ok(installation) = installation else { return Ok(None) };
+        if other_owner(&installation.dir).is_some() {
+            return Ok(None);
+        }
+        let Ok(loaded) = Config::load(&installation.config(), &[], []) else { return Ok(None) };
+        let has_port = brokers.iter().any(|broker| loaded.config.ports.get(Listener::Mqtt) == Some(broker.port()));
+        Ok(if has_port { Some(installation.dir) } else { None })
     }
 }
 
-/// Serves the ports until a signal.
+/// Serves the ports until the command is interrupted.
 pub(super) fn run(args: &Args, ready_file: Option<&Path>, is_json: bool) -> anyhow::Result<ExitCode> {
     args.check()?;
     block_on(async {
         let hangups = signal(SignalKind::hangup())?;
         let proxy = Box::pin(Proxy::start(args.settings()?, complain)).await.map_err(advised)?;
         match args.record_directory(&proxy.brokers)? {
-            // A full disk must not keep the devices out.
+            // A failure is only a warning, because a full disk must not prevent devices from connecting.
             Some(directory) => {
                 if let Err(error) = proxy.keep_record(&directory, args.options()).await {
                     complain(

@@ -1,4 +1,5 @@
-//! `glocal bench connect`: new connections per second, and the time of each from the first packet to the welcome.
+//! `glocal bench connect`: measures new connections per second, and the time from the first packet of each to the
+//! broker's welcome.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -62,7 +63,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let cpu = [cpu.per_million(connections)];
     progress.end();
     runtime.shutdown_background();
-    if let Some(error) = dialled.failure.take().filter(|_| dialled.latency.count() == 0) {
+    // The run fails only if no connection has succeeded.
+    if let Some(error) = dialled.failure.take()
+        && dialled.latency.count() == 0
+    {
         return Err(error);
     }
     print_results(args, &dialled, took, &cpu)

@@ -1,4 +1,4 @@
-//! `glocal bench idle`: cost of idle sessions.
+//! `glocal bench idle`: measures the broker's memory and CPU cost of idle sessions.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,6 +27,8 @@ give it no other load.
 Many sessions need a high 'ulimit -n' for both processes.";
 
 const HINT: &str = "the broker, the tenant or 'ulimit -n' may allow fewer sessions";
+/// Number of threads that open and hold the sessions.
+const LOAD_THREADS: usize = 2;
 
 /// Arguments of `glocal bench idle`.
 #[derive(Debug, clap::Args)]
@@ -52,9 +54,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if args.hold.is_zero() {
         return Err(usage("--hold 0 measures nothing", "choose at least one second"));
     }
-    args.pid.map_or(Ok(()), check_process)?;
+    if let Some(pid) = args.pid {
+        check_process(pid)?;
+    }
     let place = args.link.place()?;
-    let runtime = runtime("load", 2)?;
+    let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let figures = runtime
         .block_on(Idle::measure(&place, args.sessions, args.hold, args.pid, &mut progress.callback()))

@@ -41,7 +41,10 @@ impl LinkArgs {
 
     /// Returns the broker and the identity of a saved context if one is named, else those of the flags.
     pub(crate) fn saved_or_place(&self, name: Option<&str>) -> anyhow::Result<Endpoint> {
-        name.map_or_else(|| self.place(), |name| self.saved(name))
+        match name {
+            Some(name) => self.saved(name),
+            None => self.place(),
+        }
     }
 
     fn at(&self, name: String, options: ConnectOptions) -> Endpoint {

@@ -1,4 +1,4 @@
-//! `glocal bench pair`: maximum throughput from one publisher to one subscriber.
+//! `glocal bench pair`: measures the maximum throughput from one publisher to one subscriber.
 
 use std::process::ExitCode;
 
@@ -67,9 +67,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let runtime = runtime("load", usize::from(args.threads))?;
     let mut progress = Progress::start(args.report.progress);
     let (figures, nodes) = runtime.block_on(async {
-        let wants = ConnectionPurpose::once(args.class);
-        let subscriber = to.connect(wants).await.context("the subscriber")?;
-        let publisher = from.connect(wants).await.context("the publisher")?;
+        let purpose = ConnectionPurpose::once(args.class);
+        let subscriber = to.connect(purpose).await.context("the subscriber")?;
+        let publisher = from.connect(purpose).await.context("the publisher")?;
         same_tenant(&publisher, &subscriber)?;
         let largest = args.sizes.iter().copied().max().unwrap_or_default();
         fits(&publisher, largest, "--size")?;

@@ -1,4 +1,5 @@
-//! Progress on standard error: a bar on a terminal, or a line every second with `--progress`.
+//! Shows the progress of `glocal bench` on standard error: a bar on a terminal, or a line every second with
+//! `--progress`.
 
 use std::time::{Duration, Instant};
 
@@ -6,8 +7,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::shared::terminal::output::{note, stderr_is_terminal};
 
-/// Time between two lines.
+/// Interval between two lines of progress.
 const EVERY: Duration = Duration::from_secs(1);
+/// Resolution of the bar. Progress is scaled to this length, because the total differs between the phases of a run.
+const BAR_STEPS: u64 = 1000;
 
 /// Display of progress.
 pub(crate) enum Progress {
@@ -15,15 +18,15 @@ pub(crate) enum Progress {
     Silent,
     /// A bar on a terminal.
     Bar(ProgressBar),
-    /// Lines, with the time of the next one.
+    /// Prints lines. Holds the time at which the next line is due.
     Lines(Instant),
 }
 
 impl Progress {
-    /// Shows a bar on a terminal, and lines elsewhere if `asked`.
+    /// Shows a bar if standard error is a terminal. Otherwise prints lines if `asked` is true.
     pub(crate) fn start(asked: bool) -> Self {
         if stderr_is_terminal() {
-            let bar = ProgressBar::new(1000);
+            let bar = ProgressBar::new(BAR_STEPS);
             let style = ProgressStyle::with_template("{bar:30.cyan} {elapsed:>4}  {msg}");
             Self::Bar(bar.with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())))
         } else if asked {
@@ -33,17 +36,17 @@ impl Progress {
         }
     }
 
-    /// Returns the callback that the load reports to.
+    /// Returns the callback to which the load generator reports its progress.
     pub(crate) fn callback(&mut self) -> impl FnMut(&str, u64, u64) {
         |text, done, all| self.show(text, done, all)
     }
 
-    /// Shows that `done` of `all` things are done; `text` names them.
+    /// Shows that `done` of `all` items are complete. `text` describes the items.
     fn show(&mut self, text: &str, done: u64, all: u64) {
         match self {
             Self::Silent => {}
             Self::Bar(bar) => {
-                bar.set_position(done.saturating_mul(1000) / all.max(1));
+                bar.set_position(done.saturating_mul(BAR_STEPS) / all.max(1));
                 bar.set_message(text.to_owned());
             }
             Self::Lines(next) if *next <= Instant::now() => {

@@ -85,7 +85,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         subject: args.subject.clone(),
         size: args.size,
         count: args.count,
-        duration: args.duration.or_else(|| args.count.is_none().then_some(DURATION)),
+        duration: if args.count.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION)) },
         rate: args.rate,
     };
     let late = stream.publish(&runtime, &links, start, &mut progress.callback())?;

@@ -43,7 +43,7 @@ impl CpuArgs {
         Ok(())
     }
 
-    /// Reads the CPU time of these processes and of this program.
+    /// Reads the CPU time of these processes and of the current process.
     pub(crate) fn read(&self) -> Cpu {
         Cpu::read(&self.brokers)
     }
@@ -80,7 +80,7 @@ pub(crate) fn size(text: &str) -> Result<usize, String> {
         .ok_or_else(|| format!("a size such as 256 or 64KiB is needed, at most {MAX_PAYLOAD_BYTES_CEILING} bytes"))
 }
 
-/// As [`size`], for payloads that contain a number and a time.
+/// Same as [`size`], but the payload must be large enough for a sequence number and a timestamp.
 pub(crate) fn size_with_head(text: &str) -> Result<usize, String> {
     match size(text)? {
         bytes if bytes < HEAD_BYTES => {

@@ -1,5 +1,5 @@
-//! `glocal bench request`: time until replies arrive, at a rate (open loop) or with a fixed number of requests in
-//! flight.
+//! `glocal bench request`: measures the latency of replies, at a fixed rate (open loop) or with a fixed number of
+//! requests in flight (closed loop).
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -80,15 +80,16 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let from = args.link.place()?;
     let to = args.link.saved_or_place(args.to.as_deref())?;
     let requesting = runtime("ask", 1)?;
-    let answering = runtime("answer", 1)?;
+    let responding = runtime("answer", 1)?;
     let link = requesting.block_on(from.connect(ConnectionPurpose::once(args.class))).context("the requester")?;
     fits(&link, args.size, "--size")?;
     let subject = args.subject.clone().unwrap_or_else(|| format!("bench.request.{:x}", run_number()));
     if args.subject.is_none() {
-        let responder = answering.block_on(to.connect(ConnectionPurpose::once(args.class))).context("the responder")?;
+        let responder =
+            responding.block_on(to.connect(ConnectionPurpose::once(args.class))).context("the responder")?;
         same_tenant(&link, &responder)?;
-        let feed = answering.block_on(responder.subscribe(&subject)).context("the responder")?;
-        answering.spawn(respond(responder, feed));
+        let feed = responding.block_on(responder.subscribe(&subject)).context("the responder")?;
+        responding.spawn(respond(responder, feed));
     }
     let requester = requesting
         .block_on(Requester::start(link, subject, args.size, args.timeout))
@@ -98,7 +99,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let watch = Watch::start();
     let cpu = args.cpu.read();
     let start = Instant::now();
-    let duration = args.duration.or_else(|| args.requests.is_none().then_some(DURATION));
+    let duration = if args.requests.is_some() { args.duration } else { Some(args.duration.unwrap_or(DURATION)) };
     let ticks_late = if let Some(rate) = args.rate {
         let schedule = Schedule::new(start, rate);
         let within = duration.map_or(u64::MAX, |duration| schedule.within(duration));
@@ -118,7 +119,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     progress.end();
     requesting.block_on(requester.close());
     requesting.shutdown_background();
-    answering.shutdown_background();
+    responding.shutdown_background();
     print_results(args, &mut requester.results(), took, &cpu, &ticks_late, &tool_late)
 }
 
@@ -138,10 +139,12 @@ fn print_results(
         return Err(error.context("no request was answered"));
     }
     let latency = &results.latency;
+    // An open-loop result is unreliable if the tool itself was too late, for lack of CPU time.
     let starved = args.rate.is_some() && (starved(tool_late, latency) || starved(ticks_late, latency));
+    let in_flight = if args.rate.is_none() { Some(args.in_flight) } else { None };
     let json = json!({
         "mode": "request", "protocol": args.link.protocol, "class": args.class.as_str(),
-        "size_bytes": args.size, "rate_per_s": args.rate, "in_flight": args.rate.is_none().then_some(args.in_flight),
+        "size_bytes": args.size, "rate_per_s": args.rate, "in_flight": in_flight,
         "requests": requests, "answered": latency.count(), "failed": failed, "seconds": took,
         "answered_per_s": latency.count() as f64 / took.max(1e-6), "latency": latency.json(),
         "ticks_late_p99_us": micros(ticks_late.quantile_ns(0.99)),

@@ -1,4 +1,4 @@
-//! `glocal bench sub`: counts messages, gaps and ages.
+//! `glocal bench sub`: counts the messages that arrive and the gaps between them, and measures their latency.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,6 +19,9 @@ use crate::shared::messages::message::report_ready;
 use crate::shared::terminal::failure::new_path;
 use crate::shared::terminal::runtime::{interrupted, sleep_or_never};
 use crate::shared::terminal::units::seconds;
+
+/// Number of threads that receive the messages.
+const LOAD_THREADS: usize = 2;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,7 +59,7 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let place = args.link.place()?;
-    let runtime = runtime("load", 2)?;
+    let runtime = runtime("load", LOAD_THREADS)?;
     let mut progress = Progress::start(args.report.progress);
     let (received, counts) = runtime.block_on(async {
         let link = place.connect(ConnectionPurpose::once(Class::Live)).await?;
@@ -79,8 +82,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     progress.end();
     runtime.shutdown_background();
     print_results(args, &received, &counts)?;
-    let all = args.count.is_none_or(|count| received.flows.messages >= count);
-    Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_complete = args.count.is_none_or(|count| received.flows.messages >= count);
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn print_results(args: &Args, received: &Received, counts: &Counts) -> anyhow::Result<ExitCode> {

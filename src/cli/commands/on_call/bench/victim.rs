@@ -1,6 +1,8 @@
-//! `glocal bench flood-and-victim`: latency of one tenant at a steady rate, alone and during floods of other tenants.
+//! `glocal bench flood-and-victim`: measures the latency of one tenant (the *victim*) at a steady rate, first alone and
+//! then while other tenants flood the fabric.
 //!
-//! Each end of the victim has its own runtime. The floods share another one.
+//! The victim's publisher and subscriber each have a separate runtime, so that the tool's own load does not delay them.
+//! The floods share a third runtime.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -165,8 +167,8 @@ fn shape(args: &Args) -> Shape {
 }
 
 fn warn_of_own_floods(publisher: &Link, floods: &[Flood]) {
-    let own = publisher.tenant();
-    if own.is_some() && floods.iter().any(|flood| flood.tenant() == own) {
+    let victim_tenant = publisher.tenant();
+    if victim_tenant.is_some() && floods.iter().any(|flood| flood.tenant() == victim_tenant) {
         complain(
             "warning",
             "a flood has the same tenant as the victim: only different tenants are isolated from each other",
@@ -189,9 +191,9 @@ impl Ends {
     fn connect(args: &Args, from: &Endpoint, to: &Endpoint) -> anyhow::Result<Self> {
         let publishing = runtime("victim-out", 1)?;
         let listening = runtime("victim-in", 1)?;
-        let wants = ConnectionPurpose::once(args.victim_class);
-        let publisher = publishing.block_on(from.connect(wants)).context("the victim's publisher")?;
-        let subscriber = listening.block_on(to.connect(wants)).context("the victim's subscriber")?;
+        let purpose = ConnectionPurpose::once(args.victim_class);
+        let publisher = publishing.block_on(from.connect(purpose)).context("the victim's publisher")?;
+        let subscriber = listening.block_on(to.connect(purpose)).context("the victim's subscriber")?;
         same_tenant(&publisher, &subscriber)?;
         fits(&publisher, args.size, "--size")?;
         let run = run_number();
@@ -260,11 +262,15 @@ struct Measurements {
 }
 
 impl Measurements {
-    /// Returns the latency during the flood, divided by that alone. Returns `None` without latencies.
+    /// Returns the latency during the flood, divided by the latency without it. Returns `None` if a phase has no
+    /// samples.
     fn ratio(&self, of: fn(&Latency) -> u64) -> Option<f64> {
         let alone = &self.alone.phase.flows.latency;
         let beside = &self.beside.phase.flows.latency;
-        (alone.count() > 0 && beside.count() > 0).then(|| of(beside) as f64 / of(alone).max(1) as f64)
+        if alone.count() == 0 || beside.count() == 0 {
+            return None;
+        }
+        Some(of(beside) as f64 / of(alone).max(1) as f64)
     }
 
     fn ratios(&self) -> [(&'static str, Option<f64>); 4] {

@@ -1,4 +1,4 @@
-//! `glocal disconnect --stored`: ends the MQTT sessions that a tenant's stores keep for one client.
+//! `glocal disconnect --stored`: deletes the MQTT sessions that a tenant's stores keep for one client.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -40,12 +40,12 @@ struct Client {
     agent: String,
 }
 
-/// Answers of the stores.
+/// Responses of the stores.
 #[derive(Debug, Default, Serialize)]
 struct Outcome {
-    /// Those that have confirmed.
+    /// Stores that have confirmed the deletion.
     stores: Vec<Confirmed>,
-    /// Brokers of the others.
+    /// Brokers of the stores that have not confirmed it.
     silent: Vec<Silent>,
 }
 
@@ -78,22 +78,25 @@ fn broker(text: &str) -> Result<String, String> {
 
 /// Runs the command.
 pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &Common) -> anyhow::Result<ExitCode> {
-    let Some(Client { tenant, agent }) = stored.filter(|_| all || client_id.is_some()) else {
+    let has_selection = all || client_id.is_some();
+    let (Some(Client { tenant, agent }), true) = (stored, has_selection) else {
         return Err(usage("--stored does not say which sessions of the client end", "pass --client-id ID, or --all"));
     };
-    if let Some(other) = common.tenant.as_ref().filter(|other| **other != tenant) {
+    if let Some(other) = &common.tenant
+        && *other != tenant
+    {
         return Err(usage(format!("the client is of '{tenant}', but --tenant is '{other}'"), "leave --tenant out"));
     }
     let selection = Selection { agent, client_id };
     let question = Question::EndStored(selection.clone());
     let (outcome, is_local) = block_on(async {
-        let way = common.open(Prefer::Socket, false).await?;
-        let outcome = match &way {
+        let route = common.open(Prefer::Socket, false).await?;
+        let outcome = match &route {
             InquiryRoute::Socket(socket) => ask_socket(socket, &tenant, at, &question).await,
             InquiryRoute::Session(inquirer) => ask_stores(inquirer, &tenant, at, &question).await,
         };
-        let is_local = matches!(way, InquiryRoute::Socket(_));
-        way.close().await;
+        let is_local = matches!(route, InquiryRoute::Socket(_));
+        route.close().await;
         Ok((outcome?, is_local))
     })?;
 
@@ -102,7 +105,7 @@ pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &Common) 
         return Err(no_session(&name, &selection, &outcome, is_local));
     }
     let Ended { sessions, messages } = outcome.total();
-    let answer = serde_json::json!({
+    let document = serde_json::json!({
         "tenant": tenant,
         "agent": selection.agent,
         "client_id": selection.client_id,
@@ -111,7 +114,7 @@ pub(super) fn run(Flags { stored, client_id, all, at }: Flags, common: &Common) 
         "stores": outcome.stores,
         "silent": outcome.silent,
     });
-    let printed = output::print(common.json, &answer, |out| out.lines(outcome.lines(&name)))?;
+    let printed = output::print(common.json, &document, |out| out.lines(outcome.lines(&name)))?;
     if outcome.silent.is_empty() { Ok(printed) } else { Err(unconfirmed(&outcome.silent)) }
 }
 
@@ -136,14 +139,14 @@ async fn ask_stores(
     let mut desk = inquirer.desk(Some(tenant)).await?;
     let reach: Reach = desk.ask(None, Question::Brokers).await?;
     let stores = stores(&reach, tenant, at)?;
-    let asked: Vec<_> = stores.iter().flatten().filter(|node| reach.brokers.contains(node)).cloned().collect();
-    let answers = desk.ask_all(asked.iter().map(|node| (node.clone(), question.clone())).collect()).await;
-    Ok(Outcome::of(stores, asked.into_iter().zip(answers).collect(), &reach))
+    let reachable: Vec<_> = stores.iter().flatten().filter(|node| reach.brokers.contains(node)).cloned().collect();
+    let responses = desk.ask_all(reachable.iter().map(|node| (node.clone(), question.clone())).collect()).await;
+    Ok(Outcome::of(stores, reachable.into_iter().zip(responses).collect(), &reach))
 }
 
-/// Returns the brokers of each store that must answer.
+/// Returns the brokers of each store that must respond. A cell is one store with several brokers.
 fn stores(reach: &Reach, tenant: &str, at: Option<String>) -> anyhow::Result<Vec<Vec<String>>> {
-    // An older broker does not name the stores, so each broker may be one.
+    // An older broker does not list the stores, so every broker is treated as a possible store.
     let all = reach.brokers.iter().chain(reach.cuts.iter().flat_map(|cut| &cut.behind));
     let mut stores = reach.session_stores.clone().unwrap_or_else(|| all.map(|node| vec![node.clone()]).collect());
     stores.sort();
@@ -159,7 +162,7 @@ fn stores(reach: &Reach, tenant: &str, at: Option<String>) -> anyhow::Result<Vec
 }
 
 impl Outcome {
-    /// Joins the answers. Of the brokers of a cell, only the active one must confirm.
+    /// Combines the responses. Among the brokers of a cell, only the active one must confirm.
     fn of(stores: Vec<Vec<String>>, mut answers: BTreeMap<String, Result<Ended, String>>, reach: &Reach) -> Self {
         let mut outcome = Self::default();
         for brokers in stores {
@@ -195,8 +198,8 @@ impl Outcome {
 }
 
 fn out_of_reach(reach: &Reach, node: &String) -> String {
-    let cut = reach.cuts.iter().find(|cut| cut.behind.contains(node));
-    format!("it is out of reach{}", cut.map(|cut| format!(": {}", cut.text)).unwrap_or_default())
+    let outage = reach.cuts.iter().find(|outage| outage.behind.contains(node));
+    format!("it is out of reach{}", outage.map(|outage| format!(": {}", outage.text)).unwrap_or_default())
 }
 
 fn no_session(name: &str, selection: &Selection, outcome: &Outcome, is_local: bool) -> anyhow::Error {

@@ -1,4 +1,4 @@
-//! State and layout of the screen of `glocal top`. Every text from a broker is escaped.
+//! Holds the state of the screen of `glocal top`, and draws it. Every text from a broker is escaped.
 
 use glocal_engine::inquiry::usage::{Row, Sort};
 use ratatui::Frame;
@@ -15,12 +15,12 @@ use crate::shared::ranking::view::{self, List, fitting_columns};
 use crate::shared::terminal::output::escape;
 
 const KEYS: &str = "Tab list   ←→ order, and hidden columns   ↑↓ row   q quit";
-/// Maximum number of lines about brokers that do not answer.
+/// Maximum number of lines about brokers that do not respond.
 const WARNINGS_SHOWN: usize = 3;
 /// Number of lines that one text below the list may take.
 const WRAPPED_LINES: usize = 4;
 
-/// Result of a key.
+/// Action that a key press requests.
 pub(super) enum Outcome {
     Draw,
     Sort(Sort),
@@ -29,11 +29,12 @@ pub(super) enum Outcome {
 
 pub(super) struct Screen {
     survey: Survey,
-    /// Reason why the last attempt has brought no newer survey.
+    /// Reason why the last refresh has failed.
     error: Option<String>,
     list: List,
     sort: Sort,
-    /// Name of the chosen row. The choice follows it when the order changes, so that the commands below stay the same.
+    /// Name of the selected row. The selection follows that row when the sort order changes, so that the commands shown
+    /// below the table stay the same.
     chosen: Option<String>,
 }
 
@@ -72,7 +73,7 @@ impl Screen {
         self.list.rows(&self.survey.report)
     }
 
-    /// Returns the place of the chosen row, or that of the first one.
+    /// Returns the index of the selected row, or 0 if no current row is selected.
     fn place(&self) -> usize {
         self.rows().iter().position(|row| self.list.cells(row).first() == self.chosen.as_ref()).unwrap_or(0)
     }
@@ -143,7 +144,10 @@ impl Screen {
         let silent = &self.survey.silent;
         let mut texts: Vec<_> = self.error.iter().cloned().collect();
         texts.extend(
-            silent.iter().take(WARNINGS_SHOWN).map(|one| format!("no answer from {}: {}", one.node, one.reason)),
+            silent
+                .iter()
+                .take(WARNINGS_SHOWN)
+                .map(|broker| format!("no answer from {}: {}", broker.node, broker.reason)),
         );
         if silent.len() > WARNINGS_SHOWN {
             texts.push(format!("'glocal sessions' names {} more", silent.len() - WARNINGS_SHOWN));
@@ -164,7 +168,7 @@ impl Screen {
     }
 }
 
-/// Returns the lines about the chosen row.
+/// Returns the lines with details about the selected row.
 fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     let total = row.figures.total;
     let mut texts = vec![format!(
@@ -188,8 +192,8 @@ fn details(row: &Row, survey: &Survey, common: &Common) -> Vec<String> {
     texts
 }
 
-/// Escapes a text, and breaks it into a few lines. A command that was cut could name another session or client, so an
-/// ellipsis marks a cut.
+/// Escapes a text, and wraps it into at most [`WRAPPED_LINES`] lines. Truncation is marked with an ellipsis, because a
+/// truncated command could refer to another session or client.
 fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
     let width = usize::from(width.max(1));
     let mut characters: Vec<char> = escape(text.as_bytes()).chars().collect();
@@ -200,7 +204,7 @@ fn wrapped(text: &str, width: u16) -> Vec<Line<'static>> {
     characters.chunks(width).map(|line| Line::from(String::from_iter(line))).collect()
 }
 
-/// Returns the item after or before `item`, in a circle.
+/// Returns the item after or before `item`, wrapping around at the ends.
 fn neighbour<T: Copy + PartialEq>(items: &[T], item: T, is_forward: bool) -> T {
     let place = items.iter().position(|other| *other == item).unwrap_or(0);
     let step = if is_forward { 1 } else { items.len() - 1 };

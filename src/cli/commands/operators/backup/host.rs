@@ -1,4 +1,5 @@
-//! Gives a backup or a restore its terminal and the programs of the system, and converts errors in both directions.
+//! Connects the backup library to the terminal and to external commands, and converts errors between the library and
+//! the CLI.
 
 use std::process::Command;
 
@@ -50,7 +51,7 @@ impl Progress for Bar {
     }
 }
 
-/// Returns an error of the library with its hint and its exit code.
+/// Converts an error of the library into an error of the CLI, with its hint and its exit code.
 pub(super) fn for_user(error: BackupError) -> anyhow::Error {
     match error.hint() {
         Some(hint) if error.is_usage() => usage(error.to_string(), hint),
@@ -59,7 +60,7 @@ pub(super) fn for_user(error: BackupError) -> anyhow::Error {
     }
 }
 
-/// Returns an error of this program in the form in which the library passes it back.
+/// Converts an error of the CLI into an error that the library can return to its caller.
 pub(super) fn for_library(error: &anyhow::Error) -> BackupError {
     BackupError::Host { cause: format!("{error:#}"), hint: hint_of(error).map(str::to_owned) }
 }

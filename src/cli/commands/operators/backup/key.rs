@@ -1,5 +1,5 @@
-//! Reads the key that encrypts backups: from a file in the form of the store's master key, or from an environment
-//! variable.
+//! Reads the key that encrypts backups, either from a file in the format of the store's master key, or from an
+//! environment variable.
 
 use std::path::PathBuf;
 
@@ -8,8 +8,8 @@ use glocal_node::context::home::Keys;
 
 use crate::shared::terminal::failure::{WithHint as _, new_path, usage};
 
-/// Environment variable with the key. It is for containers: the image has no program that could put a key file into
-/// one.
+/// Environment variable with the key. It exists for containers, because the image has no tool that could create a key
+/// file inside one.
 const VARIABLE: &str = "GLOCAL_BACKUP_KEY";
 
 /// The flag that names the key.

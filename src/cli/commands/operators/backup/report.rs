@@ -1,4 +1,4 @@
-//! The results of `backup` and `restore`, as lines and as JSON.
+//! Formats the results of `glocal backup` and `glocal restore`, as lines of text and as JSON.
 
 use std::path::{Path, PathBuf};
 

@@ -95,12 +95,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     .print(backup.path(), args.json)
 }
 
+/// Returns the path to which the configuration is restored. It must have the same format as the saved configuration.
 fn config_file(args: &Args, installation: &Installation, contents: &Contents) -> anyhow::Result<PathBuf> {
     let has_pairs = glocal_settings::has_pairs(&contents.config_name);
-    let extension = contents.config_name.extension().filter(|_| has_pairs);
     let Some(file) = &args.config else {
-        return Ok(extension
-            .map_or_else(|| installation.config(), |extension| installation.config().with_extension(extension)));
+        return Ok(match contents.config_name.extension() {
+            Some(extension) if has_pairs => installation.config().with_extension(extension),
+            _ => installation.config(),
+        });
     };
     if glocal_settings::has_pairs(file) != has_pairs {
         let text =

@@ -1,4 +1,4 @@
-//! `glocal backup`: saves a running broker.
+//! `glocal backup`: saves the configuration, the keys and the streams of a running broker.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -65,8 +65,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if !is_piped {
         check_disk(&args.to, state).map_err(for_user)?;
     }
-    let shelf = (!is_piped).then(|| BackupDirectory::open(&args.to, &inventory.node)).transpose().map_err(for_user)?;
-    let key = key.map_or_else(|| create_key(args, shelf.as_ref()), Ok)?;
+    let directory =
+        if is_piped { None } else { Some(BackupDirectory::open(&args.to, &inventory.node).map_err(for_user)?) };
+    let key = match key {
+        Some(key) => key,
+        None => create_key(args, directory.as_ref())?,
+    };
     let job = Job {
         inventory: &inventory,
         state,
@@ -77,13 +81,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         host: &Terminal,
     };
 
-    let (list, path) = match &shelf {
-        Some(shelf) => job.add_to(shelf, args.keep.is_some()).map_err(for_user)?,
+    let (list, path) = match &directory {
+        Some(directory) => job.add_to(directory, args.keep.is_some()).map_err(for_user)?,
         None => (write_to_stdout(&job)?, args.to.clone()),
     };
     name_foreign_contexts(&inventory);
-    let deleted = match shelf.zip(args.keep) {
-        Some((shelf, keep)) => shelf.prune(&path, &list, &key, keep.into(), &Terminal).map_err(for_user)?,
+    let deleted = match directory.zip(args.keep) {
+        Some((directory, keep)) => directory.prune(&path, &list, &key, keep.into(), &Terminal).map_err(for_user)?,
         None => Vec::new(),
     };
     let lines = report::saved(&path, &list, inventory.database.as_deref(), &deleted);
@@ -118,7 +122,7 @@ fn check_usage(args: &Args, is_piped: bool) -> anyhow::Result<()> {
 fn inventory(broker: &Broker) -> anyhow::Result<Inventory> {
     let is_unknown = |Declined(refusal): &Declined| refusal.code == Some(RefusalCode::UnknownRequest);
     match ask(broker.clone(), Action::Inventory, None) {
-        Ok(answer) => Ok(answer.report),
+        Ok(response) => Ok(response.report),
         Err(error) if error.downcast_ref().is_some_and(is_unknown) => Err(with_hint(
             anyhow!("the running broker is of a release without backups"),
             "restart it with this release, or save each tenant with 'glocal stream export'",
@@ -127,7 +131,8 @@ fn inventory(broker: &Broker) -> anyhow::Result<Inventory> {
     }
 }
 
-/// Creates the missing key file, unless its name is more likely a mistake.
+/// Creates the missing key file. Fails if the directory already has backups, because the file name is then probably a
+/// mistake.
 fn create_key(args: &Args, shelf: Option<&BackupDirectory>) -> anyhow::Result<Keys> {
     let file = args.key.key_file.as_deref().context("a backup needs a key")?;
     if !shelf.map(BackupDirectory::backups).transpose()?.unwrap_or_default().is_empty() {
@@ -150,14 +155,15 @@ fn write_to_stdout(job: &Job<'_>) -> anyhow::Result<List> {
     Ok(list)
 }
 
-/// Names this user's contexts of other fabrics, as for a forward. Only their operators could replace them.
+/// Warns of this user's contexts for other fabrics, such as those of a forward. The backup does not contain them, and
+/// only the other fabrics' operators could replace them.
 fn name_foreign_contexts(inventory: &Inventory) {
     let roots = |file: &Path| read_certificates(file).unwrap_or_default();
-    let own = path_of(inventory, "fabric_root").map(roots).unwrap_or_default();
+    let fabric_roots = path_of(inventory, "fabric_root").map(roots).unwrap_or_default();
     let Some(store) = Store::open().ok().filter(|store| store.dir != Path::new(CONTEXTS)) else { return };
     let is_foreign = |name: &String| {
-        let of_context = store.load(name).map(|saved| roots(&saved.root)).unwrap_or_default();
-        !of_context.is_empty() && !of_context.iter().any(|root| own.contains(root))
+        let context_roots = store.load(name).map(|saved| roots(&saved.root)).unwrap_or_default();
+        !context_roots.is_empty() && !context_roots.iter().any(|root| fabric_roots.contains(root))
     };
     let names = some(store.names().unwrap_or_default().into_iter().filter(is_foreign));
     if !names.is_empty() {
@@ -166,14 +172,14 @@ fn name_foreign_contexts(inventory: &Inventory) {
     }
 }
 
-/// The running broker, behind its socket.
+/// The running broker, accessed through its socket.
 struct Running<'a>(&'a Broker);
 
 impl glocal_backup::Broker for Running<'_> {
     fn export(&self, tenant: &TenantId, key: &Keys, mut out: &mut dyn Write) -> Result<Exported, BackupError> {
         let socket = send(self.0.clone(), Action::Export, Some(tenant), Keys::parse(&key.text()));
         match socket.and_then(|socket| receive::<Exported>(socket, &mut out, |_| ())) {
-            Ok(answer) => Ok(answer.report),
+            Ok(response) => Ok(response.report),
             Err(error) if error.is::<Declined>() => Err(BackupError::Declined(error.to_string())),
             Err(error) => Err(for_library(&error)),
         }

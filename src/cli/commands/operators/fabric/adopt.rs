@@ -57,15 +57,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let plan = Plan::parse(&text, &args.plan.display().to_string())?;
     let node = plan.node(&config.node).with_context(|| format!("the plan has no broker {}", config.node))?.clone();
 
-    // The service overrides `state_dir`. Without the flag, only the configuration can say which directory is this
-    // broker's.
-    let state = args
-        .common
-        .change
-        .installation
-        .dir
-        .clone()
-        .filter(|dir| dir.join(glocal_config::SOCKET).exists() || dir.join("bundle.glocal").exists());
+    // The service overrides `state_dir`, so --dir is used if it holds a broker's files. Otherwise only the
+    // configuration identifies this broker's directory.
+    let has_broker = |dir: &PathBuf| dir.join(glocal_config::SOCKET).exists() || dir.join("bundle.glocal").exists();
+    let state = args.common.change.installation.dir.clone().filter(has_broker);
     let installation = DirArgs { dir: Some(state.unwrap_or_else(|| config.state_dir.clone())) }.installation()?;
     installation.create()?;
     check_place(&installation.dir, &fabric)?;

@@ -1,5 +1,5 @@
 //! Warns of side effects before a change of a running fabric, such as messages left behind in a store that is removed.
-//! The *plan*, the file that describes the fabric, does not show these.
+//! These effects are not visible in the *plan*, the file that describes the fabric.
 
 use glocal_config::Config;
 use glocal_controller::issuer::Dependant;
@@ -15,26 +15,26 @@ use crate::shared::control::controller::Control;
 use crate::shared::machine::socket;
 use crate::shared::terminal::output::{complain, counted};
 
-/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if it has
-/// warned.
+/// Warns if the controller's configuration lacks the single port that the `new` plan adds. Returns true if a warning
+/// was printed.
 pub(super) fn warn_of_single_port(control: &Control, old: &Plan, new: &Plan) -> bool {
-    // From then on the controller warns itself. It also knows the flags and variables of its start.
+    // Once the plan has the port, the running controller warns instead, and also considers its flags and environment.
     if old.controller().is_some_and(|node| node.ports.get(Listener::Single).is_some()) {
         return false;
     }
-    // A configuration that cannot be read has its own reports.
+    // An unreadable configuration is reported elsewhere.
     let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return false };
     let Some(warning) = single_port_warning(new, &loaded.config) else { return false };
     complain("warning", &format!("with this plan, {warning}"));
     true
 }
 
-/// Names the brokers and clients that could no longer renew, because the `new` plan drops their address of the
-/// controller.
+/// Warns of the brokers and clients that could no longer renew, because the `new` plan drops the controller address
+/// that they use.
 pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> anyhow::Result<()> {
     let kept = new.controller_addresses();
     let dropped = Vec::from_iter(old.controller_addresses().into_iter().filter(|address| !kept.contains(address)));
-    // The search reads every client's file.
+    // Return early, because the search reads every client's file.
     if dropped.is_empty() {
         return Ok(());
     }
@@ -49,8 +49,8 @@ pub(super) fn warn_of_dependants(control: &Control, old: &Plan, new: &Plan) -> a
     Ok(())
 }
 
-/// Warns of the messages that the home lacks of each site that the `new` plan renames. The copies stop until its
-/// streams are moved.
+/// Warns of the unreplicated messages of each site that the `new` plan renames. Replication from such a site stops
+/// until its streams are moved.
 pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     for tenant in &old.tenants {
         let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
@@ -71,19 +71,20 @@ pub(super) fn warn_of_backlogs(control: &Control, old: &Plan, new: &Plan) {
     }
 }
 
-/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, and reports its
-/// copies.
+/// Returns the status of a tenant's main store (*home*). Returns `None` unless this broker is the home, serves its
+/// streams, and reports the state of their replication.
 pub(super) fn status_of_home(control: &Control, tenant: &TenantPlan) -> Option<Status> {
     let status: Status =
         socket::ask(&control.installation.socket(), &Request::Status(Some(tenant.id.to_string()))).ok()?;
     let is_home = tenant.streams.as_ref()?.home.brokers().iter().any(|broker| broker.to_string() == status.node);
     let is_serving = status.refused_streams.is_empty() && status.cell.as_ref().is_none_or(|cell| cell.answers);
-    (is_home && is_serving && status.waiting_copies.is_some()).then_some(status)
+    if is_home && is_serving && status.waiting_copies.is_some() { Some(status) } else { None }
 }
 
 fn warn_of_backlog(site: &str, WaitingCopy { stream, origin, state, lag, .. }: &WaitingCopy) {
     let backlog = match lag {
-        // A source that copies from all sites also lists those that lack the origin stream. They have nothing to lose.
+        // A source that replicates from all sites also lists sites without the origin stream. These have no messages to
+        // lose.
         0 if state == "missing" => return,
         0 => "may have messages".to_owned(),
         lag => format!("has at least {}", counted(*lag, "message")),

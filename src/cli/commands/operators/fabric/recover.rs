@@ -1,5 +1,5 @@
-//! `glocal fabric recover`: brings the plan of a restored controller up to date, from the signed rules that other
-//! brokers have brought.
+//! `glocal fabric recover`: updates the plan of a restored controller from the newer bundles that other brokers have
+//! sent to it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

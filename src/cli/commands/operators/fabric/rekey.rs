@@ -74,7 +74,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let control = args.common.change.control_of_rekey()?.with(args.consent.consent());
-    // This waits for other changes, and completes the files of an interrupted one.
+    // Taking the lock waits for other changes, and completes the files of an interrupted change.
     let last = control
         .installation
         .as_owner(|| control.directory.turn().and_then(|_turn| control.directory.rekey()).map_err(Into::into))?;
@@ -106,7 +106,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
         return Err(usage("the root has expired", "add --root"));
     }
     confirm(args)?;
-    let new_root = args.root.then(|| new_root(control, &root, args.new_root_key.as_deref())).transpose()?;
+    let new_root = if args.root { Some(new_root(control, &root, args.new_root_key.as_deref())?) } else { None };
     control.installation.as_owner(|| {
         let turn = control.turn()?;
         anyhow::ensure!(
@@ -124,7 +124,7 @@ fn begin(control: &Control, args: &Args) -> anyhow::Result<ExitCode> {
     overlap(control, args.common.json)
 }
 
-/// Says what cannot be undone, and asks on a terminal.
+/// Warns that a rekey cannot be undone, and asks for confirmation on a terminal.
 fn confirm(args: &Args) -> anyhow::Result<()> {
     let devices = if args.root { " Each client also needs the new root.pem." } else { "" };
     let text = format!(
@@ -137,13 +137,14 @@ fn confirm(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Begins the *overlap*, in which old and new certificates work: signs a bundle that lists both the old and the new
-/// CAs, and then replaces the keys on this machine. Does only what is missing.
+/// CAs, and then replaces the keys on this machine. Steps that are already complete are skipped.
 fn overlap(control: &Control, json: bool) -> anyhow::Result<ExitCode> {
     let changed = control.installation.as_owner(|| replace_own_keys(control))?;
     conclude(control, &changed, json)
 }
 
-/// A rekey also signs from a restored directory, whose plan may lack what has closed a tenant since.
+/// Refuses a rekey whose bundle would be hazardous. A rekey can sign from a restored directory, whose plan may lack
+/// restrictions that were added to a tenant since the backup.
 fn check_hazards(control: &Control, turn: &DirectoryLock<'_>) -> anyhow::Result<()> {
     match turn.preview(Change { is_rekey: true, ..control.change() }) {
         Err(ChangeError::Apply(ApplyError::Hazards(hazards))) => Err(consent::refused(&hazards)),
@@ -183,7 +184,8 @@ fn finish(control: &Control, last: &Rekey, args: &Args) -> anyhow::Result<ExitCo
     let changed = control.installation.as_owner(|| {
         let turn = control.turn()?;
         turn.finish_rekey().map_err(advised)?;
-        if args.stolen { turn.sign_after_theft() } else { turn.sign_rekey() }.map_err(advised)
+        let signed = if args.stolen { turn.sign_after_theft() } else { turn.sign_rekey() };
+        signed.map_err(advised)
     })?;
     conclude(control, &changed, args.common.json)
 }
@@ -208,8 +210,8 @@ fn has_expired_root(control: &Control) -> anyhow::Result<bool> {
     Ok(inspect(roots.first().context("root/root.pem has no certificate")?)?.not_after < now())
 }
 
-/// Returns the key of the new root. With a `file`, the key is stored there before anything depends on it. A repeated
-/// command finds it again.
+/// Returns the key of the new root. With a `file`, the key is stored there before anything depends on it, so that a
+/// retry of the command uses the same key.
 fn new_root(control: &Control, old: &Ca, file: Option<&Path>) -> anyhow::Result<NewRoot> {
     let Some(file) = file else { return Ok(NewRoot { key: pki::new_key()?, is_kept_elsewhere: false }) };
     let failed = || format!("--new-root-key: '{}'", file.display());
@@ -248,12 +250,12 @@ fn check_same_root(control: &Control, key_file: Option<&Path>) -> anyhow::Result
     ))
 }
 
-/// Refuses a controller that reads copies of its files. It could not take its new keys.
+/// Refuses a controller that is configured with copies of its key files, because it would not load the new keys.
 fn check_configuration(control: &Control) -> anyhow::Result<()> {
     let Ok(loaded) = Config::load(&control.installation.config(), &[], []) else { return Ok(()) };
     let config = loaded.config;
     let plan = control.installation.as_owner(|| Ok(control.directory.applied()?))?;
-    let own =
+    let node_directory =
         control.directory.path("nodes").join(plan.controller().context("the plan has no controller")?.directory());
     let signing_key = config.bundle_signing.as_ref().and_then(|signing| signing.key.path());
     let configured = [
@@ -261,11 +263,14 @@ fn check_configuration(control: &Control) -> anyhow::Result<()> {
         ("node_key_file", config.node_key.path(), "node.key"),
         ("bundle_signing_key_file", signing_key, "bundle-signing.key"),
     ];
-    let is_own = |path: Option<&Path>, name: &str| {
-        path.is_some_and(|path| !path.exists() || path.canonicalize().ok() == own.join(name).canonicalize().ok())
+    let is_original = |path: Option<&Path>, name: &str| {
+        path.is_some_and(|path| {
+            !path.exists() || path.canonicalize().ok() == node_directory.join(name).canonicalize().ok()
+        })
     };
-    let wrong = configured.into_iter().filter(|(_, path, name)| !is_own(*path, name));
-    let lines: Vec<_> = wrong.map(|(key, _, name)| format!("{key} = \"{}\"", own.join(name).display())).collect();
+    let wrong = configured.into_iter().filter(|(_, path, name)| !is_original(*path, name));
+    let lines: Vec<_> =
+        wrong.map(|(key, _, name)| format!("{key} = \"{}\"", node_directory.join(name).display())).collect();
     if lines.is_empty() {
         return Ok(());
     }

@@ -1,5 +1,5 @@
 //! The commands of `glocal fabric` that change a running fabric, such as `add` and `remove`. They run on the machine of
-//! the *controller*, the broker that manages it.
+//! the *controller*, the broker that manages the fabric.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -155,10 +155,10 @@ fn add_tenant(args: &TenantArgs) -> anyhow::Result<ExitCode> {
         })?;
         let tenant = changed.plan.tenant(&args.name).context("the plan lacks the new tenant")?;
         let document = tenant_document(&changed.plan, tenant);
-        let home = tenant
-            .streams
-            .as_ref()
-            .map_or_else(|| "no streams".to_owned(), |terms| format!("streams on {}", terms.home));
+        let home = match &tenant.streams {
+            Some(terms) => format!("streams on {}", terms.home),
+            None => "no streams".to_owned(),
+        };
         let edges = edges_of(&changed.plan, tenant);
         let edges = if edges.is_empty() { "no edges".to_owned() } else { format!("edges {}", edges.join(", ")) };
         let mut done = vec![format!("tenant {}: in {}; {home}; {edges}", tenant.id, join(tenant.regions.iter()))];
@@ -192,7 +192,7 @@ fn new_tenant(plan: &Plan, args: &TenantArgs) -> anyhow::Result<NewTenant> {
     if regions.is_empty() && plan.tenant(&args.name).is_none() {
         regions.extend(plan.controller().map(|controller| controller.id.region().clone()));
     }
-    let name = args.opaque.then(|| args.name.clone());
+    let name = if args.opaque { Some(args.name.clone()) } else { None };
     Ok(NewTenant {
         id,
         name,
@@ -235,7 +235,7 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     control.installation.as_owner(|| remove_by(&control, edit, args))
 }
 
-/// Checks the removal that `edit` makes, asks for it, and makes it.
+/// Checks the removal that `edit` describes, asks for confirmation, and applies it.
 fn remove_by(
     control: &Control,
     edit: impl Fn(&mut Draft) -> anyhow::Result<()>,
@@ -245,7 +245,7 @@ fn remove_by(
     let mut draft = turn.draft().map_err(advised)?;
     edit(&mut draft)?;
     turn.preview(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
-    // The question is asked without the lock, which would stop the controller's renewals.
+    // The lock is released before the prompt, because holding it would block the controller's renewals.
     drop(turn);
     let (old, new) = (draft.before(), control.directory.parse(&draft.text()).map_err(advised)?);
     let mut lost = removals(old, &new);
@@ -293,11 +293,12 @@ fn edge_of(plan: &Plan, name: &str, peer: Option<&NodeId>) -> anyhow::Result<Lab
     Ok(edge.name.clone())
 }
 
-/// Prints a note about what outlasts a removal: a running broker, or a tenant's stored messages.
+/// Prints a note about what remains after a removal: a running broker, or a tenant's stored messages.
 fn tell_remains(plan: &Plan, kind: &str, name: &str) {
     if kind == "broker" {
         complain("note", &format!("stop {name}: until its bundle expires, it serves its own clients by the old rules"));
-    } else if let Some(tenant) = plan.tenant(name).filter(|_| kind == "tenant")
+    } else if kind == "tenant"
+        && let Some(tenant) = plan.tenant(name)
         && let Some(terms) = &tenant.streams
     {
         let id = &tenant.id;
@@ -335,12 +336,16 @@ pub(super) fn tenants(common: &Common) -> anyhow::Result<ExitCode> {
         let home = tenant.streams.as_ref().map_or_else(|| "-".to_owned(), |terms| terms.home.to_string());
         let administrators = join(tenant.administrators.iter());
         let mut row = vec![name, tenant.id.to_string(), join(tenant.regions.iter()), home, administrators];
-        row.extend(has_sites.then(|| join(tenant.sites.iter().map(|site| &site.name))));
+        if has_sites {
+            row.push(join(tenant.sites.iter().map(|site| &site.name)));
+        }
         rows.push(row);
     }
     if !common.json {
         let mut titles = vec!["NAME", "ID", "REGIONS", "HOME", "ADMINISTRATORS"];
-        titles.extend(has_sites.then_some("SITES"));
+        if has_sites {
+            titles.push("SITES");
+        }
         out.table(&titles, &rows)?;
     }
     out.finish()
@@ -386,7 +391,7 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
 
         let renewed = authorities::list(&changed.plan, &directory)?;
         let root_ends = glocal_fabric::inspect::inspect(root.der())?.not_after;
-        if renewed.iter().any(|one| one.ends > root_ends) {
+        if renewed.iter().any(|ca| ca.ends > root_ends) {
             complain(
                 "warning",
                 &format!(
@@ -396,8 +401,8 @@ pub(super) fn renew_authorities(common: &Common) -> anyhow::Result<ExitCode> {
             );
         }
         let done: Vec<_> =
-            renewed.iter().map(|one| format!("renewed {} until {}", one.path.display(), date(one.ends))).collect();
-        let files: Vec<_> = renewed.iter().map(|one| json!({"path": one.path, "expires": date(one.ends)})).collect();
+            renewed.iter().map(|ca| format!("renewed {} until {}", ca.path.display(), date(ca.ends))).collect();
+        let files: Vec<_> = renewed.iter().map(|ca| json!({"path": ca.path, "expires": date(ca.ends)})).collect();
         control.conclude(&changed, &done, json!({"renewed": files}), common.json)
     })
 }

@@ -1,5 +1,5 @@
-//! Gives new keys to the saved client identities (*contexts*) on the controller's machine during `glocal fabric rekey`.
-//! Their keys were stored beside the fabric's, so they are replaced, too.
+//! Replaces the keys of the saved client identities (*contexts*) on the controller's machine during `glocal fabric
+//! rekey`. These keys were stored on the same machine as the fabric's keys, so they count as equally exposed.
 
 use glocal_fabric::key_files::read_certificates;
 use glocal_fabric::pki::{self, PublicKey};
@@ -11,23 +11,23 @@ use crate::shared::control::controller::Control;
 /// Names of the contexts with a certificate of a retired CA.
 #[derive(Default)]
 pub(super) struct Contexts {
-    /// Those that have a new key now.
+    /// Contexts that now have a new key.
     pub(super) replaced: Vec<String>,
-    /// Those with files of their own, which no command of Glocal has made.
+    /// Contexts whose files Glocal does not manage. Their keys are marked as exposed, and they need new tokens.
     pub(super) ended: Vec<String>,
 }
 
 /// Gives a new key to each context of this user that has a certificate of a retired CA.
 pub(super) fn replace(control: &Control) -> anyhow::Result<Contexts> {
     let mut contexts = Contexts::default();
-    // A user without a home has no contexts.
+    // A user without a home directory has no contexts.
     let Ok(store) = Store::open() else { return Ok(contexts) };
     let names = store.names()?;
     if names.is_empty() {
         return Ok(contexts);
     }
     let keys = Keys::open()?;
-    let _turn = keys.turn()?;
+    let _lock = keys.turn()?;
     let roots = control.installation.as_owner(|| Ok(read_certificates(&control.directory.path("root/root.pem"))?))?;
     for name in names {
         keys.complete_replacement(&name)?;

@@ -19,7 +19,7 @@ use crate::shared::control::controller::Control;
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{self, counted};
 
-/// Longest wait for the brokers that are about to renew.
+/// Timeout for the brokers that are about to renew.
 const BROKERS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,12 +49,13 @@ impl Report {
         })
     }
 
-    /// Works as [`Self::of`], and gives connected brokers the time to follow.
+    /// Same as [`Self::of`], but first waits briefly for connected brokers to switch to the new keys.
     pub(super) fn after_change(control: &Control, rekey: Rekey, contexts: Contexts) -> anyhow::Result<Self> {
         let deadline = Instant::now() + BROKERS_TIMEOUT;
         loop {
             let report = Self::of(control, rekey.clone())?;
-            let awaits_broker = report.stragglers.iter().any(|one| !one.is_agent && one.lack <= MissingStep::Root);
+            let awaits_broker =
+                report.stragglers.iter().any(|straggler| !straggler.is_agent && straggler.lack <= MissingStep::Root);
             if !awaits_broker || !rekey.is_open() || !control.installation.is_running() || Instant::now() > deadline {
                 return Ok(Self { contexts, ..report });
             }
@@ -62,7 +63,7 @@ impl Report {
         }
     }
 
-    /// Fails if the end of the overlap would lock anybody out.
+    /// Fails if ending the overlap would lock out any broker or client.
     pub(super) fn require_nobody(&self) -> anyhow::Result<()> {
         if self.stragglers.is_empty() {
             return Ok(());
@@ -71,7 +72,7 @@ impl Report {
         Err(with_hint(error, "'glocal fabric rekey --status' says what each needs; --force finishes anyway"))
     }
 
-    /// Prints the state, with a row for each broker or client that has not followed the rekey.
+    /// Prints the state, with a row for each broker or client that has not switched to the new keys.
     pub(super) fn print(&self, json: bool) -> anyhow::Result<ExitCode> {
         output::print(json, &self.document(), |out| {
             out.line(&self.headline())?;
@@ -79,9 +80,9 @@ impl Report {
             if self.stragglers.is_empty() {
                 return out.line(&self.next_step());
             }
-            let row = |one: &Straggler| {
-                let seen = one.last_seen.map_or_else(|| "never".to_owned(), date);
-                vec![one.name.clone(), kind(one).to_owned(), seen, remedy(one).to_owned()]
+            let row = |straggler: &Straggler| {
+                let seen = straggler.last_seen.map_or_else(|| "never".to_owned(), date);
+                vec![straggler.name.clone(), kind(straggler).to_owned(), seen, remedy(straggler).to_owned()]
             };
             out.table(&["NAME", "KIND", "LAST SEEN", "NEEDS"], &self.stragglers.iter().map(row).collect::<Vec<_>>())
         })
@@ -116,21 +117,22 @@ impl Report {
     }
 
     pub(super) fn document(&self) -> Value {
-        let one = |one: &Straggler| {
-            let needs = match one.lack {
+        let entry = |straggler: &Straggler| {
+            let needs = match straggler.lack {
                 MissingStep::Renewal => "renewal",
                 MissingStep::Root => "root",
                 MissingStep::Files => "files",
                 MissingStep::Token => "token",
             };
-            json!({"name": one.name, "kind": kind(one), "needs": needs, "last_seen": one.last_seen.map(date)})
+            let last_seen = straggler.last_seen.map(date);
+            json!({"name": straggler.name, "kind": kind(straggler), "needs": needs, "last_seen": last_seen})
         };
         json!({
             "state": if self.rekey.is_open() { "overlap" } else { "finished" },
             "epoch": self.rekey.epoch,
             "root": self.rekey.replaces_root,
             "began": date(UnixTime(self.rekey.began)),
-            "behind": self.stragglers.iter().map(one).collect::<Vec<_>>(),
+            "behind": self.stragglers.iter().map(entry).collect::<Vec<_>>(),
             "tenants_with_own_ca": self.with_own_ca.iter().map(TenantId::as_str).collect::<Vec<_>>(),
             "replaced_keys": self.replaced().collect::<Vec<_>>(),
             "replaced_contexts": self.contexts.replaced,
@@ -146,12 +148,14 @@ impl Report {
         }
     }
 
+    /// Returns a line about the tenants with their own CA, whose clients need the new root but cannot be listed.
     fn unlisted(&self) -> Option<String> {
-        (self.rekey.replaces_root && !self.with_own_ca.is_empty()).then(|| {
-            let root = self.directory.join("root/root.pem");
-            let tenants = some(self.with_own_ca.iter());
-            format!("the clients of {tenants} have their own CA and are not listed; give them {}", root.display())
-        })
+        if !self.rekey.replaces_root || self.with_own_ca.is_empty() {
+            return None;
+        }
+        let root = self.directory.join("root/root.pem");
+        let tenants = some(self.with_own_ca.iter());
+        Some(format!("the clients of {tenants} have their own CA and are not listed; give them {}", root.display()))
     }
 
     fn replaced(&self) -> impl Iterator<Item = PathBuf> {
@@ -186,7 +190,7 @@ impl Report {
     }
 
     fn names(&self) -> String {
-        some(self.stragglers.iter().map(|one| &one.name))
+        some(self.stragglers.iter().map(|straggler| &straggler.name))
     }
 }
 

@@ -17,7 +17,7 @@ use crate::shared::terminal::failure::{usage, with_hint};
 use crate::shared::terminal::input::{self, is_interactive};
 use crate::shared::terminal::output::{self, complain, note};
 
-/// The flags that decide whether an apply goes on.
+/// The flags that decide whether an apply proceeds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mode {
     pub(crate) is_confirmed: bool,
@@ -44,12 +44,14 @@ pub(crate) fn run(
     let (given, own_cas) = file.map(read).transpose()?.unzip();
     control.installation.as_owner(|| {
         let directory = &control.directory;
-        // These files are named by their contents, and count only if a plan names them.
+        // Storing the CA files is harmless: they are named by their contents, and take effect only if a plan refers to
+        // them.
         directory.add_own_cas(&own_cas.unwrap_or_default())?;
         let text = given.map_or_else(|| directory.edited_text(), Ok)?;
         let new = directory.parse(&text).map_err(advised)?;
         control.check_release(&text)?;
-        // A controller that has just started may be about to learn of changes that the directory has missed.
+        // Take the lock once, to wait for a controller that has just started and may still receive changes that the
+        // directory has missed.
         drop(control.turn()?);
         let change = Change { above: Some(above), rotate, ..control.change() };
         let apply = PlanApply::begin(directory, text, new.clone(), change).map_err(explained)?;
@@ -74,7 +76,7 @@ pub(crate) fn run(
     })
 }
 
-/// Warns of side effects, and asks unless the user has confirmed them.
+/// Warns of side effects, and asks for confirmation unless the user has already confirmed.
 fn caution(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyhow::Result<()> {
     let PlanApply { plan: new, removals, missed, .. } = apply;
     for difference in missed.iter().flat_map(|missed| &missed.differences) {
@@ -83,7 +85,7 @@ fn caution(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyh
     let old = control.directory.applied()?;
     warn_of_backlogs(control, &old, new);
     warn_of_dependants(control, &old, new)?;
-    // A script may change the configuration after the plan, so only a terminal asks about the port.
+    // A script may change the configuration after the plan, so the port needs confirmation only on a terminal.
     let asks_about_port = warn_of_single_port(control, &old, new) && is_interactive();
     if is_confirmed || (removals.is_empty() && missed.is_none() && !asks_about_port) {
         return Ok(());
@@ -99,7 +101,7 @@ fn caution(control: &Control, apply: &PlanApply<'_>, is_confirmed: bool) -> anyh
     confirm(&losses)
 }
 
-/// Adds the next step to an error of the apply.
+/// Adds a hint for the user to an error of the apply.
 fn explained(error: PlanApplyError) -> anyhow::Error {
     match error {
         PlanApplyError::Refused(error) => advised(error),

@@ -1,8 +1,8 @@
-//! Lets the homes take the last messages of sites that are about to be removed.
+//! Drains the sites that are about to be removed, so that their homes receive their last messages.
 //!
-//! A site that still has clients is never empty for certain. So the sites are first *paused*: their brokers admit no
-//! client of the tenant, and serve their other tenants as before. The removal ends the pause. If the command fails or
-//! is killed, the pause ends, too.
+//! A site that still has clients is never certain to be empty. So the sites are first *paused*: their brokers admit no
+//! client of the tenant, and serve their other tenants as before. The removal ends the pause. The pause also ends if
+//! the command fails, and expires if the command is killed.
 
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,12 @@ use crate::shared::control::controller::{Control, TIMEOUT, advised};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::{complain, counted, note};
 
-/// Time for which the sites must have nothing left. It exceeds the time for which a site on a metered edge holds
-/// messages back.
+/// Time for which the sites must have no backlog. It exceeds the time for which a site on a metered edge delays
+/// messages.
 const QUIET: Duration = Duration::from_secs(5);
-/// Longest wait for a backlog, before the pause unless `--wait` is given, and again within it.
+/// Timeout for a backlog to drain. It applies once before the pause, unless `--wait` is given, and once during it.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
-/// Length of a pause, in seconds. It outlasts all waits within it.
+/// Length of a pause, in seconds. It exceeds the sum of all timeouts during the pause.
 const PAUSE_SECONDS: i64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -45,41 +45,42 @@ struct LeavingSite<'p> {
 /// Reasons why a home may lack messages of a site.
 #[derive(Default)]
 struct Obstacles {
-    /// Those that waiting does not remove.
+    /// Problems that waiting does not solve.
     lasting: Vec<String>,
-    /// Messages that are on their way.
+    /// Backlogs that are still being replicated.
     passing: Vec<String>,
 }
 
 impl<'d> Drain<'d> {
-    /// Finds the sites that the `new` plan lacks. One that is only moved or renamed takes its streams along, and one
-    /// whose broker has never joined has none.
+    /// Finds the sites that the `new` plan removes. A site that is only moved or renamed keeps its streams, and a site
+    /// whose broker has never joined has none, so both are skipped.
     pub(super) fn between(control: &'d Control, old: &'d Plan, new: &Plan, is_forced: bool) -> anyhow::Result<Self> {
         let mut sites = Vec::new();
         for tenant in &old.tenants {
             let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
             for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
-                let broker = site.broker().filter(|broker| next.site_at(broker).is_none());
-                sites.extend(broker.and_then(|broker| old.node(broker)).map(|broker| LeavingSite {
-                    tenant,
-                    site,
-                    broker,
-                }));
+                if let Some(broker_id) = site.broker()
+                    && next.site_at(broker_id).is_none()
+                    && let Some(broker) = old.node(broker_id)
+                {
+                    sites.push(LeavingSite { tenant, site, broker });
+                }
             }
         }
         if !sites.is_empty() {
             let bundle = control.directory.bundle()?;
-            sites
-                .retain(|one| reports::standing(&control.directory, old, &bundle, one.broker) != Membership::NotJoined);
+            sites.retain(|site| {
+                reports::standing(&control.directory, old, &bundle, site.broker) != Membership::NotJoined
+            });
         }
         Ok(Self { control, sites, is_forced })
     }
 
-    /// Fails if messages cannot reach a home, or if a broker cannot pause. It changes nothing.
+    /// Fails if messages cannot reach a home, or if a broker does not support pausing. Changes nothing.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         let mut found = self.obstacles().lasting;
-        for one in self.sites.iter().filter(|one| !self.can_pause(one)) {
-            let broker = &one.broker.id;
+        for site in self.sites.iter().filter(|site| !self.can_pause(site)) {
+            let broker = &site.broker.id;
             found.push(format!(
                 "{broker} has not reported release 0.9.0, so it would store new messages until its removal"
             ));
@@ -87,17 +88,18 @@ impl<'d> Drain<'d> {
         self.require_none(&found, "nothing was changed")
     }
 
-    /// Works as [`Self::check`] for sites whose clients will be revoked, so that they need no pause.
+    /// Same as [`Self::check`], for sites whose clients will be revoked and that therefore need no pause.
     pub(super) fn check_links(&self) -> anyhow::Result<()> {
         self.require_none(&self.obstacles().lasting, "nothing was changed")
     }
 
-    /// Pauses the sites, and waits until the homes have their messages. `state` says what holds if that fails.
+    /// Pauses the sites, and waits until the homes have their messages. `state` describes the state of the fabric in
+    /// the hint of an error.
     pub(super) fn run(&self, state: &str) -> anyhow::Result<()> {
         if self.sites.is_empty() {
             return Ok(());
         }
-        // The clients need not wait for a backlog that is already there.
+        // An existing backlog drains before the pause, so that clients are not locked out meanwhile.
         poll(self.control.wait().unwrap_or(BACKLOG_TIMEOUT), || self.backlogs().passing.is_empty());
         note("waiting for the last messages of the sites; their brokers admit no client of the tenant meanwhile");
         let version = match self.sign(Some(self.pause())) {
@@ -115,8 +117,8 @@ impl<'d> Drain<'d> {
         result
     }
 
-    /// Fails unless the brokers have learned of the removal. Otherwise they store again after the pause, and nobody
-    /// collects that.
+    /// Fails unless the brokers have received the removal. A broker that has not would store messages again after the
+    /// pause, and nothing would collect them.
     pub(super) fn confirm(&self, changed: &Changed) -> anyhow::Result<()> {
         for LeavingSite { tenant, site, broker } in &self.sites {
             let (name, id, broker) = (&site.name, &tenant.id, &broker.id);
@@ -129,7 +131,7 @@ impl<'d> Drain<'d> {
             return Ok(());
         }
         // A broker that is removed with its site does not report any more, and the user is told to stop it.
-        let staying = self.sites.iter().filter(|one| changed.plan.node(&one.broker.id).is_some());
+        let staying = self.sites.iter().filter(|site| changed.plan.node(&site.broker.id).is_some());
         let lacking = || self.lacking(staying.clone(), changed.applied.bundle_version, "the removal");
         if poll(TIMEOUT, || lacking().is_empty()) {
             return Ok(());
@@ -139,7 +141,7 @@ impl<'d> Drain<'d> {
         Err(with_hint(anyhow!(lacking().join("\n")), hint))
     }
 
-    /// Prints the obstacles, and fails unless the user gives these messages up.
+    /// Prints the obstacles, and fails if there are any, unless the user abandons the messages with `--force`.
     pub(super) fn require_none(&self, obstacles: &[String], state: &str) -> anyhow::Result<()> {
         obstacles.iter().for_each(|obstacle| complain("warning", obstacle));
         if obstacles.is_empty() || self.is_forced {
@@ -156,11 +158,11 @@ impl<'d> Drain<'d> {
     }
 
     fn pause(&self) -> Pause {
-        let sites = self.sites.iter().map(|one| (one.tenant.id.clone(), one.site.name.clone())).collect();
+        let sites = self.sites.iter().map(|leaving| (leaving.tenant.id.clone(), leaving.site.name.clone())).collect();
         Pause { sites, end: UnixTime(now().0 + PAUSE_SECONDS) }
     }
 
-    /// Signs the present plan again, with a pause or without it.
+    /// Signs the current plan again, with or without a pause.
     fn sign(&self, pause: Option<Pause>) -> anyhow::Result<Changed> {
         let changed = self.control.turn()?.apply(Change { pause, ..self.control.change() }).map_err(advised)?;
         self.control.await_controller_with(&changed)?;
@@ -175,15 +177,15 @@ impl<'d> Drain<'d> {
     }
 
     fn lacking<'l>(&self, sites: impl Iterator<Item = &'l LeavingSite<'l>>, version: u64, what: &str) -> Vec<String> {
-        let has_it = |broker: &NodePlan| {
+        let has_version = |broker: &NodePlan| {
             let report = reports::read(&self.control.directory, &broker.id);
             broker.is_controller() || report.is_some_and(|report| report.version >= version)
         };
-        let lacking = sites.filter(|one| !has_it(one.broker));
-        lacking.map(|one| format!("{} has not confirmed {what}", one.broker.id)).collect()
+        let lacking = sites.filter(|site| !has_version(site.broker));
+        lacking.map(|site| format!("{} has not confirmed {what}", site.broker.id)).collect()
     }
 
-    /// Waits until nothing has been on its way for some time. Returns the obstacles that remain.
+    /// Waits until there has been no backlog for [`QUIET`]. Returns the obstacles that remain.
     fn await_quiet(&self) -> Vec<String> {
         let began = Instant::now();
         let mut quiet_since = began;
@@ -201,22 +203,25 @@ impl<'d> Drain<'d> {
         }
     }
 
-    /// Returns an obstacle if the pause has not lasted.
+    /// Returns an obstacle if the pause has ended early.
     fn end_of_pause(&self) -> Option<String> {
         let bundle = self.control.directory.bundle().ok();
-        let is_paused = |one: &LeavingSite<'_>| {
-            let section = bundle.as_ref().and_then(|bundle| bundle.section(one.tenant.id.as_str()));
-            section.and_then(|section| section.pause_of(&one.site.name)).is_some_and(|end| now() < end)
+        let is_paused = |leaving: &LeavingSite<'_>| {
+            let section = bundle.as_ref().and_then(|bundle| bundle.section(leaving.tenant.id.as_str()));
+            section.and_then(|section| section.pause_of(&leaving.site.name)).is_some_and(|end| now() < end)
         };
-        (!self.sites.iter().all(is_paused)).then(|| "another change, or the clock, has ended the pause".to_owned())
+        if self.sites.iter().all(is_paused) {
+            return None;
+        }
+        Some("another change, or the clock, has ended the pause".to_owned())
     }
 
-    /// Returns the obstacles in the copies of streams, and in the queues of MQTT.
+    /// Returns the obstacles in the replication of streams, and in the MQTT queues.
     fn obstacles(&self) -> Obstacles {
         self.survey(true)
     }
 
-    /// Returns only the obstacles in the copies of streams. A queue of MQTT is not empty while devices publish.
+    /// Returns only the obstacles in the replication of streams. An MQTT queue is never empty while devices publish.
     fn backlogs(&self) -> Obstacles {
         self.survey(false)
     }
@@ -233,7 +238,7 @@ impl<'d> Drain<'d> {
                 continue;
             };
             let copies = status.waiting_copies.iter().flatten().filter(|copy| copy.site == name.as_str());
-            // A source for all sites also lists those that lack the stream. They have nothing to lose.
+            // A source for all sites also lists sites without the stream. These have no messages to lose.
             for copy in copies.filter(|copy| copy.state != "missing" || copy.lag > 0) {
                 let lag = if copy.lag == 0 { "messages".to_owned() } else { counted(copy.lag, "message") };
                 let list = if copy.cause.is_none() { &mut found.passing } else { &mut found.lasting };
@@ -248,7 +253,7 @@ impl<'d> Drain<'d> {
     }
 }
 
-/// Waits until a condition holds. Returns false if it has not within this time.
+/// Polls until a condition holds. Returns false if it does not hold within `patience`.
 fn poll(patience: Duration, condition: impl Fn() -> bool) -> bool {
     let began = Instant::now();
     while !condition() {

@@ -1,4 +1,5 @@
-//! `glocal fabric add edge`: adds an edge to the running fabric, or changes the tenants and the traffic of one.
+//! `glocal fabric add edge`: adds an edge to the running fabric, or changes the tenants and the rates of an existing
+//! edge.
 
 use std::process::ExitCode;
 
@@ -59,7 +60,7 @@ pub(crate) struct Args {
     common: Common,
 }
 
-/// Value of a rate's flag: bits per second, or no limit.
+/// Value of a rate flag: bits per second, or `None` for no limit.
 #[derive(Clone, Copy, Debug)]
 struct Limit(Option<u64>);
 
@@ -95,7 +96,10 @@ impl Args {
     }
 
     fn traffic(&self, before: TrafficPlan) -> TrafficPlan {
-        let given_or = |flag: Option<Limit>, kept| flag.map_or(kept, |Limit(rate)| rate);
+        let given_or = |flag: Option<Limit>, kept: Option<u64>| match flag {
+            Some(Limit(rate)) => rate,
+            None => kept,
+        };
         TrafficPlan {
             dial_rate_bits_per_s: given_or(self.dial_rate.or(self.rate), before.dial_rate_bits_per_s),
             accept_rate_bits_per_s: given_or(self.accept_rate.or(self.rate), before.accept_rate_bits_per_s),
