@@ -57,9 +57,9 @@ pub const FABRIC: &str = "fabric";
 const PLAN: &str = "plan.toml";
 /// The bundle of the last apply.
 const BUNDLE: &str = "bundle/bundle.glocal";
-/// The last bundle since then that was signed without the plan, see `revoke`.
+/// The latest bundle that was signed without the plan after the last apply. See the module `revoke`.
 const AMENDED: &str = "bundle/amended.glocal";
-/// Exists from the first write of a change until its last one.
+/// Marker file that exists from the first write of a change until its last write.
 const UNFINISHED: &str = "unfinished";
 
 /// Reason why a fabric was not changed.
@@ -124,17 +124,17 @@ pub struct Directory {
     author: record::Author,
 }
 
-/// The right to change a directory. Other changes wait until it is dropped.
+/// Exclusive lock for changing a directory. Other changes wait until the lock is dropped.
 #[derive(Debug)]
 pub struct DirectoryLock<'d> {
     directory: &'d Directory,
     _lock: File,
 }
 
-/// A change of a fabric. The default only renews what is old.
+/// A change of a fabric. The default value only performs the renewals that are due.
 #[derive(Clone, Default)]
 pub struct Change {
-    /// Text of the new plan. Without one, the plan of the last apply stays, whatever `plan.toml` says now.
+    /// Text of the new plan. `None` keeps the plan of the last apply, even if `plan.toml` has been edited.
     pub plan: Option<String>,
     /// New revocations.
     pub revocations: Revocations,
@@ -144,12 +144,13 @@ pub struct Change {
     pub root_key: Option<Vec<u8>>,
     /// A bundle that is newer than the controller's.
     pub above: Option<Above>,
-    /// True if all brokers know the extensions of the new sections, whatever they have reported.
+    /// True if the operator asserts that all brokers support the extensions of the new sections, regardless of their
+    /// reports.
     pub is_upgraded: bool,
     /// True if the operator has seen the changes that the directory has [missed](Directory::missed).
     pub is_repair: bool,
-    /// True for a step of a rekey. It also signs from a restored directory, because a thief may have signed other
-    /// brokers' bundles.
+    /// True for a step of a rekey. A rekey may sign from a restored directory, because an attacker may have signed the
+    /// newer bundles of other brokers.
     pub is_rekey: bool,
     /// Hazards that the operator accepts.
     pub consent: Consent,
@@ -164,7 +165,7 @@ struct CheckedChange {
     text: String,
     removed: Removed,
     revokes: bool,
-    /// Its effects, for the record.
+    /// Descriptions of the change's effects, for the audit log.
     items: Vec<String>,
     options: Options,
     ends_rekey: bool,
@@ -179,8 +180,8 @@ pub struct Changed {
     pub applied: Applied,
     /// Result for each file.
     pub events: Vec<Event>,
-    /// True if it revokes or removes anything. That also covers certificates and tokens from the rest of the same
-    /// second.
+    /// True if the change revokes or removes anything. The revocation also covers certificates and tokens that are
+    /// issued later in the same second.
     pub revokes: bool,
 }
 
@@ -253,8 +254,13 @@ impl Directory {
     /// [`FileError`].
     pub fn bundle(&self) -> Result<Bundle, FileError> {
         let signed = read_bundle(&self.path(BUNDLE))?;
-        let in_force = self.in_force().map(|path| read_bundle(&path)).transpose()?;
-        Ok(in_force.filter(|in_force| in_force.head().version > signed.head().version).unwrap_or(signed))
+        if let Some(path) = self.in_force() {
+            let in_force = read_bundle(&path)?;
+            if in_force.head().version > signed.head().version {
+                return Ok(in_force);
+            }
+        }
+        Ok(signed)
     }
 
     /// Opens the CA of a region.
@@ -298,13 +304,13 @@ impl Directory {
         Removed::read(&self.fabric)
     }
 
-    /// Returns the file of the bundle in force, or of an amendment that the controller has yet to take.
+    /// Returns the file of the bundle in force, or of an amendment that the controller has not loaded yet.
     fn in_force(&self) -> Option<PathBuf> {
         let files = self.later_files();
         if files.len() < 2 {
             return files.into_iter().next();
         }
-        // At the same version, the last file counts.
+        // If the versions are equal, `max_by_key` returns the last file.
         files.into_iter().max_by_key(|file| read_head(file).map(|head| head.version))
     }
 
@@ -335,7 +341,7 @@ impl DirectoryLock<'_> {
     /// Begins an edit of the plan.
     ///
     /// # Errors
-    /// [`ChangeError::NotApplied`] if the edit would also apply changes by hand.
+    /// [`ChangeError::NotApplied`] if `plan.toml` has manual changes, which the edit would also apply.
     pub fn draft(&self) -> Result<Draft, ChangeError> {
         let directory = self.directory;
         if !directory.is_applied() {
@@ -345,11 +351,11 @@ impl DirectoryLock<'_> {
         Ok(Draft::new(&text, directory.parse(&text)?)?)
     }
 
-    /// Checks a change, and then writes plan, certificates and bundle. The controller takes them at its next reload.
+    /// Checks a change, and then writes the plan, certificates and bundle. The controller loads them at its next
+    /// reload.
     ///
     /// # Errors
-    /// [`ChangeError`]. Only an error of the file system can leave the change unfinished, and the next one completes
-    /// it.
+    /// [`ChangeError`]. Only a file system error can leave the change unfinished. The next change then completes it.
     pub fn apply(&self, change: Change) -> Result<Changed, ChangeError> {
         let directory = self.directory;
         let (is_repair, is_new_text) = (change.is_repair, change.plan.is_some());
@@ -360,7 +366,7 @@ impl DirectoryLock<'_> {
         glocal_fabric::preview(&plan, Some(&directory.fabric), options.clone())?;
 
         let record = directory.begin_record(items)?;
-        // The plan comes first, so that no later change can undo a bundle that was signed before a crash.
+        // The plan is written first, so that no later change can undo a bundle that was signed before a crash.
         directory.write(UNFINISHED, "")?;
         if let Some(text) = removed.render() {
             directory.write(removed::FILE, &text)?;
@@ -413,17 +419,19 @@ impl DirectoryLock<'_> {
         consent.is_complete |= new_text.is_none() && directory.is_unfinished();
         consent.is_urgent |= new_text.is_none() || is_repair;
         let above = above.unwrap_or(Above::Version(0));
-        let old = directory.exists().then(|| directory.applied()).transpose()?;
-        let plan = new_text.as_ref().map_or_else(|| directory.applied(), |text| directory.parse(text))?;
-        let text = new_text.map_or_else(|| directory.text(APPLIED_PLAN), Ok)?;
+        let old = if directory.exists() { Some(directory.applied()?) } else { None };
+        let (plan, text) = match new_text {
+            Some(text) => (directory.parse(&text)?, text),
+            None => (directory.applied()?, directory.text(APPLIED_PLAN)?),
+        };
         if let Some(controller) = old.as_ref().and_then(Plan::controller)
             && plan.controller().is_none_or(|new| new.id != controller.id)
         {
             return Err(ChangeError::OtherController(controller.id.clone()));
         }
         let mut removed = directory.removed()?;
-        let missed = self.check_age(old.as_ref().filter(|_| !is_rekey), &above, is_repair)?;
-        // A repair never admits the CAs again that a rekey has ended.
+        let missed = self.check_age(if is_rekey { None } else { old.as_ref() }, &above, is_repair)?;
+        // A repair must not restore trust in the CAs that a finished rekey has retired.
         let ends_rekey = missed.as_ref().is_some_and(|missed| missed.has_finished_rekey);
         let mut gone = missed.map(|missed| missed.removed).unwrap_or_default();
         if let Some(old) = &old {
@@ -436,7 +444,7 @@ impl DirectoryLock<'_> {
         let revokes = !gone.is_empty() || !revocations.of_brokers.is_empty() || !revocations.of_agents.is_empty();
         consent.is_urgent |= revokes;
         let items = directory.describe(&text, &revocations, &rotate);
-        // A certificate of this second must be covered, too.
+        // The extra second also covers certificates that are issued in the current second.
         removed.add(gone, UnixTime(now().0 + 1));
         revocations.add(&removed.revocations(&plan));
         if let Some(old) = &old {
@@ -464,7 +472,7 @@ impl DirectoryLock<'_> {
         }
     }
 
-    /// Gives the controller the addresses that other brokers fetch.
+    /// Stores the controller's own edge addresses. Other brokers fetch theirs from the controller.
     fn write_own_addresses(&self, plan: &Plan) -> Result<(), FileError> {
         let Some(controller) = plan.controller() else { return Ok(()) };
         let (addresses, tunnels) = (addresses_of(plan, &controller.id), tunnels_of(plan, &controller.id, None));
@@ -514,7 +522,7 @@ pub(crate) fn tunnels_of(plan: &Plan, node: &NodeId, known: Option<&HostPort>) -
     dialled.filter_map(|edge| Some((edge.name.to_string(), plan.tunnel_address(edge, known)?.to_string()))).collect()
 }
 
-/// Stores the addresses over UDP and those of tunnels in a broker's `state_dir`. Returns true if they have changed.
+/// Stores the UDP and tunnel addresses in a broker's `state_dir`. Returns true if any address has changed.
 ///
 /// # Errors
 /// [`FileError`].

@@ -2,8 +2,8 @@
 //! Edits keep the file's comments and order, and repeating an edit changes nothing.
 //!
 //! A new tenant always gets an explicit `home`, the broker that stores its streams. A plan that gets a controller gets
-//! an explicit `resigner`, the broker that signs the rules, and names its existing homes. The defaults of both keys
-//! depend on the plan's brokers.
+//! an explicit `resigner`, the broker that signs the rules, and names its existing homes. Both settings are made
+//! explicit because their defaults depend on the plan's brokers.
 
 use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::listener::{Listener, PORT_DEFAULT};
@@ -38,7 +38,7 @@ pub const NATS_PORT_DEFAULT: u16 = 4222;
 #[error("{0}")]
 pub struct EditError(String);
 
-/// The text of a plan during a change. Its mistakes show when it is applied.
+/// The text of a plan that is being edited. The text is validated only when it is applied.
 #[derive(Debug)]
 pub struct Draft {
     document: DocumentMut,
@@ -51,7 +51,7 @@ pub struct Draft {
 pub struct NewBroker {
     /// Region and name.
     pub id: NodeId,
-    /// Names and addresses that others dial; none for loopback.
+    /// Host names and addresses that other machines dial. Empty for loopback.
     pub hosts: Vec<String>,
     /// Port of clients over TCP and of bridges over UDP. Clients over QUIC get the next one.
     pub port: Option<u16>,
@@ -70,7 +70,7 @@ pub struct NewBroker {
 }
 
 impl NewBroker {
-    /// Returns the port that the command has given to a listener. The plan refuses a number that is too large.
+    /// Returns the port that the command has set for a listener. The plan's validation rejects a port above 65535.
     fn port_of(&self, listener: Listener) -> Option<i64> {
         match listener {
             Listener::Native | Listener::Bridge => self.port.map(i64::from),
@@ -95,7 +95,7 @@ pub struct NewTenant {
     pub name: Option<String>,
     /// Regions of its agents.
     pub regions: Vec<Label>,
-    /// Brokers of these regions that serve it; none for all brokers of the regions that are new to it.
+    /// Brokers of these regions that serve the tenant. If empty, all brokers of its newly added regions serve it.
     pub brokers: Vec<NodeId>,
     /// Agents that may change its rules and make tokens.
     pub administrators: Vec<NodeId>,
@@ -112,7 +112,7 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     document.insert("fabric", value(fabric.as_str()));
     document.insert("operator", value("operator"));
     document.insert("resigner", value(broker.id.to_string()));
-    // Zigbee2MQTT retains its list of 150 devices in a message of more than the default.
+    // Zigbee2MQTT retains a list of its devices, which exceeds the default limit at 150 devices.
     document.insert("max_payload", value("2 MiB"));
     document.insert("mqtt", value(InlineTable::from_iter([("stored", true)])));
     append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
@@ -136,7 +136,7 @@ impl Draft {
     /// [`EditError`] if the text is not TOML.
     pub fn new(text: &str, before: Plan) -> Result<Self, EditError> {
         let mut document: DocumentMut = text.parse().map_err(|error| EditError(format!("the plan: {error}")))?;
-        // A list in one line cannot take further tables.
+        // Tables cannot be appended to an inline array, so convert each one to an array of tables.
         for key in ["region", "node", "tenant", "edge", "agent", "grant", "rule", "revocation"] {
             if document.get(key).is_some_and(Item::is_array)
                 && let Some(Ok(tables)) = document.remove(key).map(Item::into_array_of_tables)
@@ -157,7 +157,7 @@ impl Draft {
         self.document.to_string()
     }
 
-    /// Sets or removes the longest cut that bundle and certificates outlast.
+    /// Sets or removes the longest outage during which the bundle and certificates stay valid.
     pub fn set_away(&mut self, away: Option<Away>) {
         match away {
             Some(away) => set_value(&mut self.document, "away_days", i64::from(away.days())),
@@ -174,7 +174,8 @@ impl Draft {
         }
     }
 
-    /// Makes a broker the controller. The homes of the last `bundle` are named, because they may have been defaults.
+    /// Makes a broker the controller. Also writes the homes of the last `bundle` into the plan, because they may have
+    /// been defaults.
     pub fn make_controller(&mut self, node: &NodeId, enroll_port: u16, bundle: &Bundle) {
         for table in tables(&mut self.document, "tenant").filter(|table| !table.contains_key("home")) {
             let section = table.get("id").and_then(Item::as_str).and_then(|id| bundle.section(id));
@@ -188,8 +189,8 @@ impl Draft {
         }
     }
 
-    /// Adds a broker that will join, with its region, and with an edge to `via` for these tenants. It serves no others.
-    /// If the broker exists, sets the given values, and adds the given tenants with an edge.
+    /// Adds a broker that will join, with its region and an edge to `via`. The broker serves only `tenants`. If the
+    /// broker already exists, sets the given values, and adds the given tenants with an edge.
     ///
     /// # Errors
     /// [`EditError`] for the controller itself, and for unknown names.
@@ -246,7 +247,7 @@ impl Draft {
     /// Makes the edges that a broker dials metered.
     ///
     /// # Errors
-    /// [`EditError`] if it dials none.
+    /// [`EditError`] if the broker dials no edge.
     pub fn meter_edges(&mut self, broker: &NodeId) -> Result<(), EditError> {
         let name = broker.to_string();
         if self.meter(|table| has(table, "dial", &name)) == 0 {
@@ -265,7 +266,8 @@ impl Draft {
         count
     }
 
-    /// Adds a tenant, or further regions, brokers and administrators of one. The edges between its brokers carry it.
+    /// Adds a tenant, or adds regions, brokers and administrators to an existing tenant. Also adds the tenant to the
+    /// edges between its brokers.
     ///
     /// # Errors
     /// [`EditError`] for unknown names.
@@ -288,7 +290,7 @@ impl Draft {
             if let Some(home) = &named_home {
                 table.insert("home", home_value(home));
             }
-            // A first CA of its own must not lock out the agents that the tenant already has.
+            // Adding the tenant's first own CA must not lock out the agents that the regions' CAs have certified.
             if tenant.ca.is_some() && !table.contains_key("ca") {
                 extend(table, "ca", ["regions"]);
             }
@@ -345,7 +347,9 @@ impl Draft {
         }
         let mut sites = self.before.tenant(tenant.as_str()).into_iter().flat_map(|planned| &planned.sites);
         let is_left_out = |site: &&Site| !members.iter().any(|member| site.terms.home.contains(member));
-        if let Some(Site { name, terms }) = sites.find(is_left_out).filter(|_| !members.is_empty()) {
+        if !members.is_empty()
+            && let Some(Site { name, terms }) = sites.find(is_left_out)
+        {
             return Err(EditError(format!(
                 "{} is the site '{name}' of '{tenant}', so it must be a member; add it to --at, or first remove the site",
                 terms.home
@@ -381,7 +385,7 @@ impl Draft {
         if let Some(superusers) = self.document.get_mut("superusers").and_then(Item::as_array_mut) {
             superusers.retain(|entry| entry.as_str() != Some(id));
         }
-        // A pattern without any tenant is a mistake in a plan.
+        // A pattern that matches no tenant would make the plan invalid.
         let others: Vec<_> =
             self.before.tenants.iter().map(|other| other.id.clone()).filter(|other| other != tenant).collect();
         let is_used = |pattern: &str| others.iter().any(|other| matches(pattern, other));
@@ -455,7 +459,7 @@ impl Draft {
         extend(table, "tenants", tenants.iter().map(TenantId::as_str));
     }
 
-    /// Adds tenants to an edge, unless one of its patterns has them.
+    /// Adds tenants to an edge, except those that one of its patterns already matches.
     fn carry(&mut self, edge: &Label, tenants: &[TenantId]) {
         let planned = self.before.edges.iter().find(|known| known.name == *edge);
         let patterns = planned.map(|edge| edge.patterns.clone()).unwrap_or_default();
@@ -503,7 +507,7 @@ fn set_given(table: &mut Table, broker: &NewBroker) {
             hosts.clear();
         }
         extend(table, "hosts", broker.hosts.iter().map(String::as_str));
-        // Programs on the broker's own machine then work without DNS.
+        // Applications on the broker's own machine can then connect without DNS.
         if broker.hosts.iter().all(|host| loopback(host).is_none()) {
             extend(table, "hosts", ["localhost"]);
         }
@@ -535,7 +539,7 @@ fn extend_tenant(table: &mut Table, tenant: &NewTenant) {
     }
 }
 
-/// Returns true if an entry in the `tenants` of an edge stands for a tenant.
+/// Returns true if a pattern in the `tenants` of an edge matches a tenant.
 fn matches(pattern: &str, tenant: &TenantId) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => !tenant.is_shared() && tenant.as_str().starts_with(prefix),
@@ -563,7 +567,7 @@ fn append<'d>(document: &'d mut DocumentMut, kind: &str) -> &'d mut Table {
     tables.iter_mut().last().expect("a table")
 }
 
-/// Adds the texts that a list lacks. Makes the list if it is missing.
+/// Appends the strings that a list lacks. Creates the list if it is missing.
 fn extend<'t>(table: &mut Table, key: &str, texts: impl IntoIterator<Item = &'t str>) {
     let Some(list) = table.entry(key).or_insert(value(Array::new())).as_array_mut() else { return };
     for text in texts {

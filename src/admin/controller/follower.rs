@@ -1,8 +1,8 @@
-//! Runs in an ordinary broker, and calls the controller that its certificate names. It fetches the broker's bundle, the
-//! addresses that it dials, and its next certificate.
+//! The controller's client in an ordinary broker. It calls the controller that the broker's certificate names, and
+//! fetches the broker's bundle, the addresses that the broker dials, and its next certificate.
 //!
-//! A failed call stops nothing. A broker never fetches configuration, so its local operator can always narrow the
-//! rules.
+//! A failed call never stops the broker. A broker never fetches configuration, so its local operator can always narrow
+//! the rules.
 
 mod before_start;
 mod credentials;
@@ -47,7 +47,7 @@ pub(crate) use self::before_start::{ask_for_earlier_run, catch_up};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::FETCH_PAUSE_SECONDS_MAX);
 
-/// Returns the bundle file in an answer.
+/// Returns the bundle file in a response.
 ///
 /// # Errors
 /// [`EnrollError::BadAnswer`].
@@ -55,8 +55,8 @@ pub fn bundle_of(files: &NodeFiles) -> Result<Vec<u8>, EnrollError> {
     BASE64_STANDARD.decode(&files.bundle).map_err(|error| EnrollError::BadAnswer(error.to_string()))
 }
 
-/// Asks again whether this broker has run before, if its first start got no answer. This must precede the broker's
-/// first report, because the controller takes any report as proof of an earlier run.
+/// Queries again whether this broker has run before, if the query at its first start failed. This must precede the
+/// broker's first report, because the controller treats any report as proof of an earlier run.
 async fn ask_again(context: &Context, controller: &Controller) -> Result<(), EnrollError> {
     let state_dir = context.config().state_dir.clone();
     if !missing_streams::is_unasked(&state_dir) {
@@ -68,7 +68,7 @@ async fn ask_again(context: &Context, controller: &Controller) -> Result<(), Enr
         .map_err(|cause| EnrollError::File { path: state_dir, cause })
 }
 
-/// Starts the calls of a running broker. They wait until its certificate names a controller.
+/// Starts the tasks that call the controller. The tasks wait until the broker's certificate names a controller.
 pub(crate) fn start(context: &Context) {
     let own = context.clone();
     context.tasks.spawn(async move {
@@ -95,12 +95,13 @@ fn own_chain(context: &Context) -> Option<Chain> {
     Chain::new(context.trust().identity().chain().to_vec())
 }
 
-/// The last answer that is in force.
+/// State from the last response that was put into force.
 #[derive(Default)]
 struct Fetched {
     tag: String,
     version: u64,
-    /// True if the controller has confirmed it in the last call, and knows that this broker rests.
+    /// True if the controller confirmed the bundle in the last call, and expects this broker to pause polling. See
+    /// `rest`.
     may_rest: bool,
     /// True if the last attempt to follow the fabric's new keys has failed.
     lacks_rekey: bool,
@@ -116,14 +117,14 @@ async fn keep_fetching(context: &Context, pending: &Move) {
         let mut failure = fetch(context, &mut fetched, &mut kept, pending).await.err();
         returns::keep_witness(context);
         if may_lack_rekey(context, failure.as_ref(), fetched.tag != followed) {
-            // Neighbours get the time to take the bundle that admits the next certificate.
+            // Give the neighbours time to load the bundle that admits the next certificate.
             tokio::time::sleep(POLL_INTERVAL).await;
-            let obstacle = follow_rekey(context).await.err();
-            followed = if obstacle.is_none() { fetched.tag.clone() } else { String::new() };
-            // The controller must learn of the result, or the attempt must be repeated.
+            let error = follow_rekey(context).await.err();
+            followed = if error.is_none() { fetched.tag.clone() } else { String::new() };
+            // Keep polling, either to report the result to the controller or to repeat the attempt.
             fetched.may_rest = false;
-            fetched.lacks_rekey = obstacle.is_some();
-            let lasting = obstacle.filter(|error| matches!(error, EnrollError::Refused(_) | EnrollError::File { .. }));
+            fetched.lacks_rekey = error.is_some();
+            let lasting = error.filter(|error| matches!(error, EnrollError::Refused(_) | EnrollError::File { .. }));
             let warning = lasting.map(|error| format!("this broker cannot follow the fabric's new keys: {error}"));
             context.controller.enrolment.set_warning("rekey", warning);
         }
@@ -133,7 +134,7 @@ async fn keep_fetching(context: &Context, pending: &Move) {
             context.bridges.duplicates.note(&context.shared.node, &duplicate.to_string(), context.clock.now());
         }
         if failure.is_some() {
-            // Without a tag, the controller answers at once. The warning would otherwise last until the end of a long
+            // Without a tag, the controller responds at once. The warning would otherwise last until the end of a long
             // poll.
             fetched.tag.clear();
         }
@@ -148,7 +149,7 @@ async fn keep_fetching(context: &Context, pending: &Move) {
             }
             continue;
         }
-        // A new head, a new certificate or a new way to the controller is a reason to try again sooner.
+        // Retry early after a new head, a new certificate or a new path to the controller.
         tokio::time::sleep(POLL_INTERVAL).await;
         tokio::select! {
             _ = tokio::time::timeout(pause - POLL_INTERVAL, changes.changed()) => {}
@@ -158,8 +159,9 @@ async fn keep_fetching(context: &Context, pending: &Move) {
     }
 }
 
-/// Waits for a sign that the path to the controller has changed: bridges lead to another run of it than the one that
-/// has answered last, lead to it again after a loss, or were dialled anew.
+/// Waits for a sign that the path to the controller has changed. The signs are: the mesh reaches another incarnation of
+/// the controller than the one that responded last, the mesh reaches it again after an outage, or a bridge was dialled
+/// again.
 async fn controller_returns(context: &Context) {
     let reached = async || {
         let controller = context.trust().bundle().head().resigner.clone()?;
@@ -195,14 +197,14 @@ fn may_lack_rekey(context: &Context, failure: Option<&EnrollError>, is_new_answe
     }
 }
 
-/// Reports the last answer, waits for the next one, and puts it into force.
+/// Reports the bundle in force to the controller, waits for the next response, and puts that response into force.
 async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pending: &Move) -> Result<(), EnrollError> {
     let options = credentials::running(context)?;
     let controller = credentials::controller(&context.config(), &options)?;
     ask_again(context, &controller).await?;
     let has_rested = std::mem::take(&mut fetched.may_rest);
     let is_current = rest::is_possible(context, fetched).await;
-    // A bundle from a bridge ends the rest, and one call can confirm it.
+    // A bundle that arrives over a bridge ends the pause in polling, and a single call can confirm that bundle.
     let rests = is_current || (has_rested && rest::has_way(context, fetched).await);
     let held = held_file(context);
     let Fetched { tag, version, .. } = &*fetched;
@@ -247,7 +249,10 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     };
 
     let config = context.config();
-    let bytes = files.patch.as_ref().map_or_else(|| bundle_of(&files), |patch| restored(&held, patch))?;
+    let bytes = match &files.patch {
+        Some(patch) => restored(&held, patch)?,
+        None => bundle_of(&files)?,
+    };
     let refused = |error: &dyn fmt::Display| EnrollError::BadAnswer(format!("its bundle is refused: {error}"));
     let file = read_bundle(&bytes, context.trust().configured_roots(), config.bundle_min_version, unix_now());
     let file = file.map_err(|error| refused(&error))?;
@@ -258,7 +263,8 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     let is_complete = file.node == Some(config.node.to_string());
     let offered = context.reloader.offer(context, file.signed, file.pieces, is_complete, "the controller").await;
     offered.map_err(|error| refused(&error))?;
-    // A controller from a backup has old addresses and hosts, too.
+    // Ignore the settings of an outdated response: a controller restored from a backup also has old addresses and
+    // hosts.
     let in_force = context.trust();
     if (epoch, version) == (in_force.bundle().head().epoch, in_force.bundle().head().version) {
         follow_settings(context, &mut files, &bytes, pending).await?;
@@ -267,8 +273,8 @@ async fn fetch(context: &Context, fetched: &mut Fetched, kept: &mut Kept, pendin
     Ok(())
 }
 
-/// Acts on all that a response has beside its bundle: addresses, and the names and lifetime that the certificate should
-/// have.
+/// Applies the parts of a response other than the bundle: the addresses, and the host names and lifetime that the
+/// certificate should have.
 async fn follow_settings(
     context: &Context,
     files: &mut NodeFiles,
@@ -314,8 +320,8 @@ fn lacks_host(context: &Context, hosts: &[String]) -> bool {
         .any(|host| !glocal_pki::names_host(leaf, &host))
 }
 
-/// Stores the addresses, and the configured bundle if it is the broker's own file. Returns true if the addresses have
-/// changed.
+/// Stores the addresses. Also replaces the configured bundle file if it is in `state_dir`. Returns true if the
+/// addresses have changed.
 fn store_files(config: &Config, files: &NodeFiles, bundle: &[u8]) -> Result<bool, EnrollError> {
     // A file elsewhere belongs to the operator. The node stores the bundle in force anyway.
     let is_own =
@@ -330,8 +336,8 @@ async fn keep_renewing(context: &Context) {
     let mut pause = POLL_INTERVAL;
     let mut not_before = Time::IMMEDIATELY;
     loop {
-        // A rekey or a new host can leave a waiting certificate, too, so this does not depend on the age of the present
-        // one.
+        // A rekey or a new host can also leave a pending certificate, so this check does not depend on the age of the
+        // current certificate.
         if let Some(chain) = own_chain(context) {
             let failure = follow_waiting(context, &chain).await.err();
             let warning = failure.map(|error| format!("the certificate was not renewed: {error}"));

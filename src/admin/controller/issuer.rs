@@ -1,7 +1,8 @@
-//! Issues and renews the certificates of brokers and clients. It decides who gets one, and with which names and dates.
+//! Issues and renews the certificates of brokers and clients. Decides which requests are granted, and sets the names
+//! and dates of each certificate.
 //!
 //! Only the public key comes from a request. Names come from a token or from the old certificate, and hosts from the
-//! plan. No certificate leaves that the bundle would refuse.
+//! plan. The issuer never returns a certificate that the bundle would refuse.
 
 mod addresses;
 mod clients;
@@ -36,7 +37,7 @@ use crate::Directory;
 use crate::limits::RENEWAL_GRACE_SECONDS;
 use crate::names::Holder;
 
-/// The controller's knowledge at one moment.
+/// Snapshot of the controller's state, from which certificates are issued.
 #[derive(Clone, Copy, Debug)]
 pub struct Issuer<'a> {
     /// Files of the controller.
@@ -50,8 +51,8 @@ pub struct Issuer<'a> {
 }
 
 impl Issuer<'_> {
-    /// Returns the roots, the CA of a region and the links between all roots, in this order. Joiners of 0.6.0 take the
-    /// first one as their root.
+    /// Returns the roots, the CA of a region and the link certificates between all roots, in this order. A machine that
+    /// joins with release 0.6.0 uses the first certificate as its root.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -72,7 +73,7 @@ impl Issuer<'_> {
         Ok(all)
     }
 
-    /// Issues a first certificate for a key. `days` is the life that its token gives.
+    /// Issues a first certificate for a key. `days` is the lifetime that the token sets.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -83,8 +84,8 @@ impl Issuer<'_> {
         self.sign(&ca, &request, key, start, self.plan.controller_address())
     }
 
-    /// Renews the certificate of a peer that has proved to have its key. `dialled` is the address at which it has
-    /// reached the controller.
+    /// Renews the certificate of a peer that has proved possession of its key. `dialled` is the address at which the
+    /// peer reached the controller.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -114,8 +115,8 @@ impl Issuer<'_> {
             .ok_or_else(|| forbidden("the certificate is of another region"))?;
         let holder =
             if name.node.is_some() { Holder::Broker(place) } else { Holder::Agent(name.tenant.clone(), place) };
-        // The start of a certificate from a clock that was ahead does not tell when it was issued. So every revocation
-        // of its name covers it.
+        // If the clock was ahead when the certificate was issued, its real issue time is unknown. Time 0 makes every
+        // revocation of its identity cover it.
         let issued = if name.not_before > self.now { UnixTime(0) } else { name.not_before };
         // A renewal skips only the check of the old certificate's dates.
         self.admit(&LeafName { not_before: issued, not_after: self.now, ..name.clone() }, key_id(&ca)?)?;
@@ -164,7 +165,7 @@ impl Issuer<'_> {
             unusable_name: None,
             not_before: start_of_validity(Some(self.bundle), &request, self.now),
             not_after: self.now,
-            node: is_broker.then(|| holder.place().clone()),
+            node: if is_broker { Some(holder.place().clone()) } else { None },
             serial: Vec::new(),
             agent: Some(request.agent),
             region: Some(request.region.clone()),
@@ -211,7 +212,8 @@ impl Issuer<'_> {
     /// Checks a leaf as a broker would.
     fn admit(&self, leaf: &LeafName, issuer: KeyId) -> Result<(), Refusal> {
         let tenant = &leaf.tenant;
-        // A controller from a backup knows from the head that a section has changed, but not which agents it revokes.
+        // A restored controller sees in the head that a section has changed, but not which agents the new section
+        // revokes.
         if let Some(digest) = self.bundle.section_digest(tenant.as_str())
             && self.bundle.head().section(&digest).is_none()
         {

@@ -11,7 +11,7 @@ use glocal_node::context::controller::enrolment;
 use crate::Directory;
 use crate::limits::AUTHORITY_WARNING_SECONDS;
 
-/// Returns the warning of each kind, by the name of the kind.
+/// Returns the name of each kind of warning, with its text if the warning applies.
 pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&'static str, Option<String>); 3] {
     [
         ("root", of_root(directory, now)),
@@ -23,22 +23,24 @@ pub(crate) fn warnings(directory: &Directory, plan: &Plan, now: UnixTime) -> [(&
 fn of_root(directory: &Directory, now: UnixTime) -> Option<String> {
     let newest = read_certificates(&directory.path("root/root.pem")).ok()?.pop()?;
     let ends = certificate_facts(&newest).ok()?.not_after;
-    (ends.0 - now.0 < AUTHORITY_WARNING_SECONDS).then(|| {
-        format!(
-            "the root expires at {ends}, and the fabric with it; run 'glocal fabric rekey --root' with the root key"
-        )
-    })
+    if ends.0 - now.0 >= AUTHORITY_WARNING_SECONDS {
+        return None;
+    }
+    Some(format!(
+        "the root expires at {ends}, and the fabric with it; run 'glocal fabric rekey --root' with the root key"
+    ))
 }
 
 fn of_root_key(directory: &Directory, plan: &Plan) -> Option<String> {
     let key = directory.path(ROOT_KEY);
     let is_reachable = plan.controller().is_some_and(|node| !node.listen.is_loopback());
-    (is_reachable && key.exists()).then(|| {
-        format!(
-            "{} lies on a machine that others can reach, and no rekey repairs its theft; move it to a safe place",
-            key.display()
-        )
-    })
+    if !is_reachable || !key.exists() {
+        return None;
+    }
+    Some(format!(
+        "{} lies on a machine that others can reach, and no rekey repairs its theft; move it to a safe place",
+        key.display()
+    ))
 }
 
 fn of_rekey(directory: &Directory) -> Option<String> {

@@ -66,9 +66,9 @@ pub enum StartError {
     Expired(#[from] glocal_enroll::EnrollError),
 }
 
-/// Replaces a certificate or a bundle that has expired while the broker was off, or a certificate from a clock that was
-/// ahead. Waits for the controller as long as needed. Returns true if a file has changed, or if it has waited.
-/// Meanwhile, `wait` has the reason.
+/// Replaces a certificate or a bundle that expired while the broker was off, or a certificate that was issued while a
+/// clock was ahead. Waits for the controller as long as needed, and stores the reason for waiting in `wait`. Returns
+/// true if a file has changed, or if the broker had to wait.
 ///
 /// # Errors
 /// [`StartError`].
@@ -83,7 +83,8 @@ pub async fn catch_up(config: &Config, wait: &RefCell<follower::Wait>) -> Result
     }
 }
 
-/// Starts the controller, or the calls to it, beside a running node. They end with the node.
+/// Starts the controller's server, or in any other broker the client that calls the controller. The tasks stop with the
+/// node.
 ///
 /// # Errors
 /// [`StartError`].

@@ -30,24 +30,25 @@ use crate::limits::AUTHORITY_WARNING_SECONDS;
 use crate::server::Controller;
 use crate::{Directory, StartError, keys};
 
-/// Time after a restore from which the controller warns of the brokers that it has not heard, in seconds. Most return
-/// within minutes.
+/// Time after a restore at which the controller warns about brokers that have not called yet, in seconds. Most brokers
+/// call within minutes.
 const UNHEARD_WARNING_SECONDS: i64 = 86_400;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a renewal, in milliseconds. One that fails, or does not help, must not sign a bundle every second.
+/// Pause after a renewal, in milliseconds. A failed or ineffective renewal must not sign a bundle every second.
 const RENEWAL_PAUSE_MS: u64 = 10_000;
 /// Interval between two reads of the plan and the CAs for warnings, in milliseconds.
 const WARNINGS_MS: u64 = 5_000;
 /// Interval between two searches for old tokens, in milliseconds.
 const SWEEP_MS: u64 = 3_600_000;
 
-/// Renews a certificate or a bundle with which the controller could not start. Returns true if it had to.
+/// Renews the controller's certificate and bundle if they would prevent its start. Returns true if any file has
+/// changed.
 pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, StartError> {
     let now = unix_now();
     let was_interrupted = glocal_fabric::rekey::is_interrupted(&directory.path(""));
     if was_interrupted {
-        // Keys and certificates do not fit together before this.
+        // Taking the lock completes the interrupted rekey. Until then, keys and certificates do not match.
         drop(directory.turn().map_err(ChangeError::from)?);
     }
     // The start itself reports files that cannot be read.
@@ -61,29 +62,30 @@ pub(crate) fn catch_up(directory: &Directory, config: &Config) -> Result<bool, S
     Ok(is_invalid || was_interrupted)
 }
 
-/// A certificate begins in the future if the clock was ahead at its renewal.
+/// Returns true if a certificate is valid now. Its validity starts in the future if the clock was ahead at its renewal.
 fn is_valid(chain: &Chain, now: UnixTime) -> bool {
     (chain.name().not_before..=chain.ends()).contains(&now)
 }
 
-/// An apply renews all that is old: the certificates in the directory, and the bundle.
+/// Runs an apply without changes, which renews the directory's certificates and the bundle if they are due.
 fn renew(directory: &Directory) -> Result<(), ChangeError> {
     directory.turn()?.apply(Change::default()).map(drop)
 }
 
-/// Returns a warning if tenants have rules that are newer than the controller's, and that no neighbour can bring.
+/// Returns a warning if tenants have rules that are newer than the controller's, and that no neighbour can deliver.
 fn lost_rules(context: &Context) -> Option<String> {
     let lost = awaited(context).into_iter().filter(|section| section.from.is_empty());
     let tenants = some(lost.map(|section| section.tenant));
-    (!tenants.is_empty()).then(|| {
-        format!(
-            "no neighbour has the newest rules of {tenants}, as after a restore, so the clients get no certificates. Run \
+    if tenants.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "no neighbour has the newest rules of {tenants}, as after a restore, so the clients get no certificates. Run \
              'glocal fabric apply', follow its hint, and repeat the latest revocations and changes of rules"
-        )
-    })
+    ))
 }
 
-/// Adds the revocations again that a newer bundle of another broker has ended, as it can after a restore.
+/// Restores the revocations that are missing from a newer bundle of another broker, which can happen after a restore.
 async fn keep_revocations(controller: &Arc<Controller>) {
     let context = &controller.context;
     let kept = controller.decide(|issuer| Ok(issuer.directory.turn()?.keep_revocations(None))).await;
@@ -95,19 +97,21 @@ async fn keep_revocations(controller: &Arc<Controller>) {
     context.controller.enrolment.set_warning("revocations", warning);
 }
 
-/// Returns a warning if brokers have stayed silent for long after a restore. Certificates then renew ever more often.
+/// Returns a warning if brokers have not called for a long time after a restore. Until they call, certificates are
+/// renewed at ever shorter intervals.
 fn unheard_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {
     let is_overdue = |node: &&NodePlan| {
         let mark = directory.unheard_path(&node.id).metadata();
         mark.is_ok_and(|mark| now.0.saturating_sub(mark.mtime()) > UNHEARD_WARNING_SECONDS)
     };
     let silent = some(plan.nodes.iter().filter(is_overdue).map(|node| &node.id));
-    (!silent.is_empty()).then(|| {
-        format!("no call of {silent} since the restore, so revocations may be missing; start, revoke or remove each")
-    })
+    if silent.is_empty() {
+        return None;
+    }
+    Some(format!("no call of {silent} since the restore, so revocations may be missing; start, revoke or remove each"))
 }
 
-/// Runs until the node ends.
+/// Runs the periodic work until the node stops.
 pub(crate) async fn run(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut next_renewal = Time::IMMEDIATELY;
@@ -142,7 +146,7 @@ pub(crate) async fn run(controller: Arc<Controller>) {
             let missed = controller.decide(|issuer| Ok(issuer.directory.missed(None)?)).await.unwrap_or_default();
             let warning = missed.map(|missed| ChangeError::from(missed).to_string()).or_else(|| lost_rules(context));
             context.controller.enrolment.set_warning("restore", warning);
-            // An apply ends the warning of a plan that is not applied.
+            // A new bundle may come from an apply, which clears the warning about an unapplied plan.
             next_warnings = now;
         }
         controller.explain_silent_edges();
@@ -183,20 +187,21 @@ pub(crate) async fn run(controller: Arc<Controller>) {
     }
 }
 
-/// The node renews a valid bundle itself. An expired one means that the machine has slept.
+/// Returns true if the controller must renew its certificate or bundle. The node itself renews a bundle that is still
+/// valid, so an expired bundle means that the machine was suspended.
 fn needs_renewal(controller: &Controller) -> bool {
     let now = unix_now();
     let trust = controller.context.trust();
     let Some(chain) = Chain::new(trust.identity().chain().to_vec()) else { return false };
-    // With expired files there are no bridges, so no neighbour can bring a newer bundle first.
+    // With expired files there are no bridges, so waiting for a neighbour's newer bundle is pointless.
     let is_invalid = !is_valid(&chain, now) || trust.bundle().state(now) > BundleState::Ageing;
     // The node signs nothing before the date of its bundle.
     let is_bundle_ahead = trust.bundle().head().issued.0.saturating_sub(now.0) > CERTIFICATE_AHEAD_SECONDS_MAX;
     is_invalid || ((now >= chain.due() || is_bundle_ahead) && !controller.context.controller.enrolment.is_settling())
 }
 
-/// Returns true if a member of a sealed tenant has shown a leaf key for which the bundle in force has no copy of the
-/// tenant key.
+/// Returns true if a member of a sealed tenant has presented a leaf key for which the bundle in force has no copy of
+/// the tenant key.
 async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
     if controller.context.controller.enrolment.is_settling() || !controller.has_new_leaf.swap(false, Ordering::AcqRel) {
         return false;
@@ -209,31 +214,34 @@ async fn needs_tenant_keys(controller: &Arc<Controller>) -> bool {
 }
 
 fn plan_warning(directory: &Directory) -> Option<String> {
-    // While a command changes the fabric, the directory looks unfinished and its plan unapplied. That needs no warning.
+    // While a command changes the fabric, the directory looks unfinished and its plan unapplied. The lock avoids a
+    // false warning.
     let _turn = directory.turn().ok()?;
     if directory.is_unfinished() {
         return Some("the last change of the fabric was interrupted; run 'glocal fabric apply'".to_owned());
     }
-    let plan = directory.plan_path();
-    (!directory.is_applied())
-        .then(|| format!("{} has changes that are not applied; run 'glocal fabric apply'", plan.display()))
+    if directory.is_applied() {
+        return None;
+    }
+    Some(format!("{} has changes that are not applied; run 'glocal fabric apply'", directory.plan_path().display()))
 }
 
-/// Returns a warning if only the plan has the controller's single port. No apply changes the controller's
-/// configuration, so tokens would name a port that is closed.
+/// Returns a warning if the controller's `single_port` is in the plan but not in its configuration. No apply changes
+/// the controller's configuration, so tokens would name a closed port.
 #[must_use]
 pub fn single_port_warning(plan: &Plan, config: &Config) -> Option<String> {
     let planned = plan.controller()?.ports.get(Listener::Single)?;
-    config.ports.get(Listener::Single).is_none().then(|| {
-        format!(
-            "tokens and edges name the plan's single_port, but it is closed; add single_port = {planned} to this broker's \
+    if config.ports.get(Listener::Single).is_some() {
+        return None;
+    }
+    Some(format!(
+        "tokens and edges name the plan's single_port, but it is closed; add single_port = {planned} to this broker's \
              configuration, and restart it"
-        )
-    })
+    ))
 }
 
 fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Option<String> {
-    // The certificates of a new region are written after its plan.
+    // The lock is needed because the certificates of a new region are written after the plan.
     let _turn = directory.turn().ok()?;
     let first = match authorities::list(plan, &directory.path("")) {
         Ok(all) => all.into_iter().min_by_key(|authority| authority.ends)?,
@@ -241,11 +249,12 @@ fn authority_warning(directory: &Directory, plan: &Plan, now: UnixTime) -> Optio
     };
     // A holder gets the CA's next certificate only with its own renewal.
     let notice = AUTHORITY_WARNING_SECONDS.max(i64::from(plan.leaf_days) * DAY_SECONDS);
-    (first.ends.0 - now.0 < notice).then(|| {
-        let path = first.path.display();
-        format!(
-            "{path} expires at {}, and the fabric with it; run 'glocal fabric renew-ca' with the root key",
-            first.ends
-        )
-    })
+    if first.ends.0 - now.0 >= notice {
+        return None;
+    }
+    let path = first.path.display();
+    Some(format!(
+        "{path} expires at {}, and the fabric with it; run 'glocal fabric renew-ca' with the root key",
+        first.ends
+    ))
 }

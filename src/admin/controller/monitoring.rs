@@ -1,5 +1,5 @@
-//! Keeps the controller's list of brokers and its warning about a move up to date, and logs the changes that local
-//! commands have made.
+//! Background tasks of the controller. They update its list of brokers, warn about holders that still use an earlier
+//! controller address, and log the changes that local commands have made.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const RECORDS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of the pause to the time that a search of all certificates takes. So a large fabric is searched less often.
 const SEARCH_PAUSE_FACTOR: u32 = 20;
 
-/// Logs the changes of local commands until the node ends.
+/// Logs the changes of local commands until the node stops.
 pub(crate) async fn log_changes(controller: Arc<Controller>) {
     let context = &controller.context;
     while !context.stop.is_cancelled() {
@@ -29,7 +29,7 @@ pub(crate) async fn log_changes(controller: Arc<Controller>) {
     }
 }
 
-/// Warns of the brokers and clients that still depend on an earlier address of the controller, until the node ends.
+/// Warns about the brokers and clients that still depend on an earlier address of the controller, until the node stops.
 pub(crate) async fn watch_move(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut checked = None;
@@ -37,13 +37,13 @@ pub(crate) async fn watch_move(controller: Arc<Controller>) {
         let mut pause = BROKERS_POLL_INTERVAL;
         let plan = controller.plan();
         let addresses = (plan.controller_address(), plan.controller_addresses());
-        // The search reads every client's file. Once nobody is left, only a plan with other addresses can change its
-        // result.
+        // The search reads every client's file. Once it finds no holder, it is repeated only if the plan's addresses
+        // change.
         if checked.as_ref() != Some(&addresses) {
             let began = Instant::now();
             let behind = controller.decide(|issuer| issuer.left_behind()).await;
             pause = pause.max(began.elapsed() * SEARCH_PAUSE_FACTOR);
-            checked = behind.as_ref().is_ok_and(Vec::is_empty).then_some(addresses);
+            checked = if behind.as_ref().is_ok_and(Vec::is_empty) { Some(addresses) } else { None };
             if let Ok(behind) = behind {
                 note_former_addresses(&controller, &behind);
                 context.controller.enrolment.set_warning("move", move_warning(&behind));
@@ -63,16 +63,17 @@ fn note_former_addresses(controller: &Controller, behind: &[Dependant]) {
 }
 
 fn move_warning(behind: &[Dependant]) -> Option<String> {
-    (!behind.is_empty()).then(|| {
-        format!(
-            "the controller has moved, but {}. Keep the earlier address working until they have renewed at the new one. \
+    if behind.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the controller has moved, but {}. Keep the earlier address working until they have renewed at the new one. \
              Brokers do that by themselves, and clients with 'glocal renew'. If it is gone, see docs/operate/remote-sites.md",
-            Dependant::describe(behind)
-        )
-    })
+        Dependant::describe(behind)
+    ))
 }
 
-/// Keeps the list of brokers up to date until the node ends. Logs each broker that becomes silent, or calls again.
+/// Keeps the list of brokers up to date until the node stops. Logs each broker that becomes silent, or calls again.
 pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     let context = &controller.context;
     let mut silent = BTreeSet::new();
@@ -99,10 +100,10 @@ pub(crate) async fn watch_brokers(controller: Arc<Controller>) {
     }
 }
 
-/// Returns the other brokers with their states by the directory.
+/// Returns all brokers except the controller, with the states that the directory records for them.
 fn planned(Issuer { directory, plan, bundle, .. }: Issuer<'_>) -> Vec<(NodeId, BrokerState)> {
     let state = |node: &NodePlan| match reports::standing(directory, plan, bundle, node) {
-        // A revocation in the plan leaves the broker's report where it is.
+        // A revocation in the plan does not delete the broker's report.
         Membership::Reported(_) if reports::has_revoked_certificate(directory, bundle, &node.id) => {
             BrokerState::Revoked
         }

@@ -9,7 +9,7 @@ use glocal_enroll::api::Purpose;
 use glocal_fabric::pki::{self, PkiError};
 use glocal_fabric::plan::{label_name, node_name, tenant_name};
 
-/// Number of random letters that replace a `*`. Among 10,000 names, two are equal once in twenty million times.
+/// Number of random letters that replace a `*`. The chance of a collision among 10,000 names is one in twenty million.
 const SUFFIX_LETTERS: usize = 10;
 /// Number of random letters in an opaque id: 130 bits.
 const OPAQUE_LETTERS: usize = 26;
@@ -29,10 +29,10 @@ pub enum HolderError {
     /// The name of an agent does not have three parts.
     #[error("'{}' is not <tenant>/<region>/<name>", .0.escape_debug())]
     Form(String),
-    /// One of its parts is malformed.
+    /// One part of the name is malformed.
     #[error("{0}")]
     Part(String),
-    /// The system gives no random numbers.
+    /// The system's random number generator has failed.
     #[error(transparent)]
     Random(#[from] PkiError),
 }
@@ -102,7 +102,7 @@ fn letters<const N: usize>() -> Result<String, PkiError> {
     Ok(pki::random::<N>()?.into_iter().map(letter).collect())
 }
 
-/// Returns the name of an edge that no other has.
+/// Returns a unique name for a new edge.
 pub(crate) fn edge_name(dial: &NodeId, accept: &NodeId, is_taken: impl Fn(&str) -> bool) -> String {
     let part = |node: &NodeId| [node.region(), node.agent()].map(Label::as_str).join("-");
     let mut stem = format!("{}--{}", part(dial), part(accept));

@@ -1,11 +1,12 @@
 //! The controller's HTTP server on `enroll_port`, for enrolment, renewals and the requests of brokers and
 //! administrators.
 //!
-//! It runs on a thread of its own, so a flood here takes at most one core, and no time slice of any session.
+//! The server runs on its own thread, so a flood of requests uses at most one core, and takes no time slice from any
+//! session.
 //!
-//! A connection carries one request, except that each broker may keep one for its polls and one for its usage. Until
-//! its sender is known as a broker or an administrator, it holds a place in a pool of handshakes, and has the time of a
-//! handshake. All work on the disk goes through the [`queues`].
+//! A connection carries one request, except that each broker may keep one connection open for its polls and one for its
+//! usage records. Until the peer is authenticated as a broker or an administrator, the connection holds a slot in the
+//! pool of handshakes, and is subject to the handshake timeout. All disk access goes through the [`queues`].
 
 mod administrators;
 mod agents;
@@ -58,19 +59,20 @@ use crate::directory::reports;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::ENROLL_CONNECTIONS_MAX;
 
-/// Longest time after its start in which a controller waits for a neighbour's bundle, in seconds. Its own may be from a
-/// backup.
+/// Maximum time after its start for which a controller waits for a neighbour's bundle, in seconds. The controller's own
+/// bundle may have been restored from a backup.
 const CONTROLLER_SETTLE_SECONDS: u64 = 60;
-/// Largest head of a request on `enroll_port`, in bytes. It is the least that the HTTP library allows.
+/// Maximum size of a request head on `enroll_port`, in bytes. This is the minimum that the HTTP library allows.
 const ENROLL_HEAD_BYTES_MAX: usize = 8 * 1024;
 
-/// Number of threads that wait for the disk. One can list tokens while another enrols.
+/// Number of threads for blocking disk access. One thread can list tokens while another enrols.
 const DISK_THREADS: usize = 4;
-/// Number of these threads that may read all tokens at a time. The others stay free for enrolments and renewals.
+/// Number of disk threads that may list all tokens concurrently. The other threads stay free for enrolments and
+/// renewals.
 const LISTING_THREADS: usize = 2;
-/// Time limit for the request of a known peer. It includes the download of a large bundle.
+/// Timeout for the request of an authenticated peer. It includes the download of a large bundle.
 const KNOWN_PEER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
-/// Time after which a bridge has surely brought its peer's head, in microseconds.
+/// Time after which a new bridge is assumed to have delivered its peer's bundle head, in microseconds.
 const HEAD_ARRIVAL_MICROS: u64 = 1_000_000;
 
 /// State of a running controller.
@@ -86,9 +88,9 @@ pub(crate) struct Controller {
     /// hosts, but not an earlier forwarded port, which the sites' enrolment proxies must still accept.
     pub(crate) former_addresses: Mutex<Vec<HostPort>>,
     fetches: fetches::Fetches,
-    /// Brokers whose last records of usage have named a tenant of others.
+    /// Brokers whose last usage records named a tenant that they do not serve.
     foreign_usage: Mutex<std::collections::BTreeSet<NodeId>>,
-    /// Connection of each broker's latest call about usage.
+    /// Connection of each broker's latest usage request.
     usage_callers: Mutex<std::collections::BTreeMap<NodeId, Weak<Caller>>>,
     authorities: est::Authorities,
     queues: Queues,
@@ -97,7 +99,7 @@ pub(crate) struct Controller {
 
 #[derive(Debug)]
 struct KnownPlan {
-    /// Inode and time of the file. Every apply replaces it.
+    /// Inode and modification time of the plan's file. Every apply replaces the file.
     stamp: Option<(u64, std::time::SystemTime)>,
     plan: Arc<Plan>,
 }
@@ -142,8 +144,8 @@ impl Controller {
         Arc::clone(&known.plan)
     }
 
-    /// Returns true once a neighbour has had the time to bring a newer bundle. The controller may be from a backup, and
-    /// would renew certificates that have been revoked since.
+    /// Returns true once a neighbour has had time to deliver a newer bundle. Before that, a controller restored from a
+    /// backup could renew certificates that have been revoked since.
     pub(crate) fn is_settled(&self) -> bool {
         let now = self.context.clock.now();
         let has_heard = || {
@@ -165,8 +167,8 @@ impl Controller {
         Err(Refusal::NotReady("it has just started, and waits up to a minute for a neighbour's bundle".to_owned()))
     }
 
-    /// Runs the decision of a request when it is the first of its queue. The next request waits until the decision has
-    /// ended, even if the caller is dropped.
+    /// Runs a request's decision once it reaches the front of its queue. The next request waits until the decision has
+    /// finished, even if the caller's future is dropped.
     async fn decide_in<T: Send + 'static>(
         self: &Arc<Self>,
         queue: Queue,
@@ -182,8 +184,8 @@ impl Controller {
         work.await
     }
 
-    /// Runs a decision on a thread that may wait for the disk. It is completed even if the caller is dropped. Requests
-    /// use [`Self::decide_in`] instead, because the backlog of the threads has no limit.
+    /// Runs a decision on a blocking thread. The decision completes even if the caller's future is dropped. Requests
+    /// use [`Self::decide_in`] instead, because the backlog of the blocking threads is unbounded.
     pub(crate) async fn decide<T: Send + 'static>(
         self: &Arc<Self>,
         decision: impl FnOnce(Issuer<'_>) -> Result<T, Refusal> + Send + 'static,
@@ -198,7 +200,7 @@ impl Controller {
     }
 }
 
-/// Opens the port, and serves it until the node ends.
+/// Opens the port, and serves it until the node stops.
 pub(crate) fn start(controller: Arc<Controller>, address: SocketAddr) -> io::Result<()> {
     let tls = TlsAcceptor::from(tls::enrolment_server_config(&controller.context.trust).map_err(io::Error::other)?);
     let runtime =
@@ -225,7 +227,7 @@ pub(crate) fn start(controller: Arc<Controller>, address: SocketAddr) -> io::Res
 async fn serve(controller: Arc<Controller>, listener: TcpListener, tls: TlsAcceptor) {
     let context = &controller.context;
     let handshakes = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), TCP_HANDSHAKE_BYTES);
-    // The port also takes tunnels and sessions for the node, and the node's `single_port` also takes enrolments.
+    // This port also accepts tunnels and sessions for the node, and the node's `single_port` also accepts enrolments.
     tokio::spawn(single_port::serve(context.clone(), listener));
     while let Some((stream, remote)) = context.ports.arrivals.enrolments.next(&context.stop).await {
         match handshakes.enter(remote, ENROLL_CONNECTIONS_MAX).await {
@@ -279,8 +281,8 @@ async fn connection(controller: Arc<Controller>, stream: TcpStream, tls: TlsAcce
         Ok(Some(Ok(()))) => {}
         Ok(None) => {
             drop(place);
-            // A peer that has disconnected or is too slow needs no answer. A replaced request is polled once more, and
-            // says why it ends.
+            // A peer that has disconnected or is too slow needs no response. A replaced request is polled once more, so
+            // that it can send the reason for closing.
             let idle = async { while tokio::time::timeout(KNOWN_PEER_TIMEOUT, peer.kept.notified()).await.is_ok() {} };
             tokio::select! {
                 _ = peer.replaced.run_until_cancelled(http) => {}

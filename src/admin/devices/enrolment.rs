@@ -1,7 +1,7 @@
 //! Enrols and renews the devices of many folders, several at a time.
 //!
-//! The failure of one device is reported, and the work goes on. It stops at a failure that all further devices would
-//! have, too.
+//! A failure of one device is reported, and the work continues. The work stops at a failure that would also affect all
+//! remaining devices.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +16,17 @@ use crate::error::DeviceError;
 use crate::folder::Folder;
 use crate::requests;
 
-/// Number of calls at a time, which hides the round trips of a long link.
+/// Number of concurrent calls to the controller. Concurrency hides the round-trip time of a slow link.
 const CALLS: usize = 8;
 
 /// Success for one device, with its certificate.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It has got its first certificate.
+    /// The device has received its first certificate.
     Enrolled(Chain),
-    /// It has got a further one.
+    /// The device's certificate was renewed.
     Renewed(Chain),
-    /// It keeps the one that it had.
+    /// The device keeps its current certificate.
     NotDue(Chain),
 }
 
@@ -35,13 +35,13 @@ pub trait Report {
     /// Reason why the work has stopped.
     type Error;
 
-    /// Takes the result for one device.
+    /// Records the result for one device.
     ///
     /// # Errors
     /// The result cannot be shown.
     fn add(&mut self, folder: &Folder, result: Result<Outcome, DeviceError>) -> Result<(), Self::Error>;
 
-    /// Shows why a call to the controller is repeated.
+    /// Shows why a call to the controller is retried.
     fn waits(reason: &str);
 
     /// Converts the failure that stops the work.
@@ -52,7 +52,7 @@ pub trait Report {
 /// controller knows.
 ///
 /// # Errors
-/// That of the report.
+/// The error of [`Report::add`].
 pub fn usable<'f, R: Report>(
     folders: &'f [Folder],
     clients: &[ClientInfo],
@@ -63,16 +63,19 @@ pub fn usable<'f, R: Report>(
     let mut usable = Vec::new();
     for folder in folders {
         let is_revoked = folder.chain().is_some() && revoked.contains(folder.agent());
-        match folder.fault().or(is_revoked.then_some("its certificate is revoked")) {
+        match folder.fault() {
             Some(fault) => report.add(folder, Err(DeviceError::Unusable(fault.to_owned())))?,
+            None if is_revoked => {
+                report.add(folder, Err(DeviceError::Unusable("its certificate is revoked".to_owned())))?
+            }
             None => usable.push(folder),
         }
     }
     Ok(usable)
 }
 
-/// Renews the devices whose keys are in their folders. Returns those of the others that need a renewal, for
-/// [`enrol_all`].
+/// Renews the devices whose keys are in their folders. Returns the devices that keep their own keys and need a renewal,
+/// which the caller passes to [`enrol_all`].
 ///
 /// # Errors
 /// The failure that has stopped the work.
@@ -83,14 +86,14 @@ pub async fn renew_all<'f, R: Report>(
     report: &mut R,
 ) -> Result<Vec<&'f Folder>, R::Error> {
     let (with_key, keyless): (Vec<&Folder>, Vec<_>) = folders.iter().partition(|folder| folder.request().is_none());
-    let (due, young) = requests::by_need(&keyless, force, proxy).await;
+    let (due, not_due) = requests::by_need(&keyless, force, proxy).await;
     each(&with_key, async |folder| renew_one(folder, force, proxy, R::waits).await, report).await?;
     let keep = async |folder: &Folder| folder.chain().cloned().map(Outcome::NotDue).ok_or(DeviceError::NoCertificate);
-    each(&young, keep, report).await?;
+    each(&not_due, keep, report).await?;
     Ok(due)
 }
 
-/// Enrols new devices, and renews those with a request. The token must let each use choose its name.
+/// Enrols new devices, and renews the devices that have a certificate request. The token must allow chosen names.
 ///
 /// # Errors
 /// The failure that has stopped the work.
@@ -117,7 +120,7 @@ async fn renew_one(
         match renew_if_needed(&options).await? {
             Renewal::NotDue(chain) if !force => Ok(Outcome::NotDue(chain)),
             Renewal::Renewed(chain) => Ok(Outcome::Renewed(chain)),
-            // The clock of this machine says nothing about those of the device and its broker.
+            // Renew anyway, because the clocks of the device and its broker may differ from this machine's clock.
             Renewal::NotDue(_) | Renewal::Waiting(_) | Renewal::NotRenewable => {
                 renew(&options).await.map(Outcome::Renewed)
             }
@@ -160,17 +163,17 @@ async fn each<R: Report>(
 ) -> Result<(), R::Error> {
     for group in folders.chunks(CALLS) {
         let results = join_all(group.iter().map(|folder| work(folder))).await;
-        let mut obstacle = None;
+        let mut fatal_error = None;
         for (folder, result) in group.iter().zip(results) {
             match result {
-                Err(error) if !error.is_of_one_device() => obstacle = Some(error),
+                Err(error) if !error.is_of_one_device() => fatal_error = Some(error),
                 Ok(outcome @ (Outcome::Renewed(_) | Outcome::NotDue(_))) => {
                     report.add(folder, folder.write_forms().map(|()| outcome))?;
                 }
                 result => report.add(folder, result)?,
             }
         }
-        if let Some(error) = obstacle {
+        if let Some(error) = fatal_error {
             return Err(R::stops(error));
         }
     }

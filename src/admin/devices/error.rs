@@ -1,4 +1,4 @@
-//! The error of all work on devices.
+//! The error type for enrolling and renewing devices, and for writing their files.
 
 use std::error::Error;
 use std::io;
@@ -11,7 +11,7 @@ pub(crate) type Result<T> = std::result::Result<T, DeviceError>;
 /// Error of another crate.
 type Cause = Box<dyn Error + Send + Sync>;
 
-/// Reason why a device has not got its files.
+/// Reason why a device's files could not be created or updated.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the text of each variant describes it")]
 pub enum DeviceError {
@@ -90,7 +90,7 @@ impl DeviceError {
         }
     }
 
-    /// Returns the text with those of all causes.
+    /// Returns the error's text, followed by the texts of all its causes.
     pub(crate) fn with_causes(&self) -> String {
         let chain = std::iter::successors(Some(self as &dyn Error), |error| (*error).source());
         chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")

@@ -1,5 +1,5 @@
-//! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is made under
-//! a hidden name, so it is either missing or complete.
+//! Reads and writes the folder in which `glocal enrol` keeps one device's key and certificate. The folder is created
+//! under a hidden name and then renamed, so it is either missing or complete.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use glocal_files::{PUBLIC, SECRET, SECRET_DIRECTORY, make_directory};
 use crate::error::{DeviceError, Result};
 use crate::forms::Forms;
 
-/// File with the request of a device that makes its own key.
+/// File with the certificate request of a device that generates its own key.
 const REQUEST: &str = "agent.csr";
 
 /// The folder of one device of a list. It need not exist yet.
@@ -27,17 +27,17 @@ pub struct Folder {
     name: Label,
     /// `<tenant>/<region>/<name>`.
     agent: String,
-    /// The certificate that it had at the start.
+    /// The certificate that was in the folder when it was opened.
     chain: Option<Chain>,
     /// Reason why a device cannot connect with these files.
     fault: Option<String>,
     request: Option<Request>,
-    /// Kind of the key that it had at the start.
+    /// Kind of the key that was in the folder when it was opened.
     key_kind: Option<KeyKind>,
     forms: Forms,
 }
 
-/// Brings the files in DER and PKCS #12 that a folder has up to date.
+/// Updates a folder's existing DER and PKCS #12 files from its PEM files.
 ///
 /// # Errors
 /// The PEM files cannot be read, or a form cannot be written.
@@ -101,7 +101,7 @@ impl Folder {
         let path = out.join(name.as_str());
         let agent = format!("{tenant}/{region}/{name}");
         let is_free = !path.exists() || path.read_dir().is_ok_and(|mut entries| entries.next().is_none());
-        let read = (!is_free).then(|| chain_in(&path)).transpose();
+        let read = if is_free { Ok(None) } else { chain_in(&path).map(Some) };
         let fault = read.as_ref().err().map(DeviceError::with_causes);
         let chain = read.unwrap_or_default();
         if let Some(other) = chain.as_ref().map(agent_name).filter(|other| *other != agent) {
@@ -123,14 +123,14 @@ impl Folder {
             return self.options().tls().map(drop).map_err(DeviceError::other);
         }
         let request = self.request.insert(read_request(&file)?);
-        let is_own = self.chain.as_ref().and_then(Chain::key) == Some(request.key());
-        if !is_own {
+        let is_same_key = self.chain.as_ref().and_then(Chain::key) == Some(request.key());
+        if !is_same_key {
             return Err(DeviceError::ForeignRequest(file));
         }
         Ok(())
     }
 
-    /// Takes this for the folder of a new device from now on. It changes no file.
+    /// Treats the folder as that of a new device from now on. Changes no file.
     pub fn treat_as_new(&mut self) {
         self.chain = None;
         self.fault = None;
@@ -151,7 +151,7 @@ impl Folder {
         self.fault.as_deref()
     }
 
-    /// Returns its path.
+    /// Returns the folder's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -166,7 +166,7 @@ impl Folder {
         &self.agent
     }
 
-    /// Returns the certificate that it had at the start.
+    /// Returns the certificate that was in the folder when it was opened.
     pub const fn chain(&self) -> Option<&Chain> {
         self.chain.as_ref()
     }
@@ -180,7 +180,7 @@ impl Folder {
         self.request = Some(request);
     }
 
-    /// Returns the kind of the key that it had at the start.
+    /// Returns the kind of the key that was in the folder when it was opened.
     pub const fn key_kind(&self) -> Option<KeyKind> {
         self.key_kind
     }
@@ -199,7 +199,8 @@ impl Folder {
             let create = |name, text: &str, mode| glocal_files::create(&draft.path().join(name), text.as_bytes(), mode);
             if let Some(key) = key {
                 create(KEY, key, SECRET)?;
-                // The controller gives no administrator's name to a list.
+                // The mark says that the key is not an administrator's. The controller never issues such a name to a
+                // listed device.
                 create(MARK, &mark_of(chain), PUBLIC)?;
             } else if let Some(request) = &self.request {
                 create(REQUEST, &request.to_pem(), PUBLIC)?;
@@ -221,7 +222,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Brings the files in DER and PKCS #12 up to date.
+    /// Updates the DER and PKCS #12 files.
     pub(crate) fn write_forms(&self) -> Result<()> {
         self.forms.write_in(&self.path)
     }

@@ -1,5 +1,5 @@
-//! Further forms of a device's PEM files: DER and PKCS #12. They are derived from the PEM files, so a later run repairs
-//! outdated ones. A folder keeps the forms whose files it has.
+//! Writes a device's key and certificates in additional *forms*: DER and PKCS #12. The forms are derived from the PEM
+//! files, so a later run repairs outdated ones. A form whose files exist in a folder is kept up to date.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use crate::error::{DeviceError, Result};
 use crate::password::new_password;
 
 const PASSWORD: &str = "pkcs12.password";
-/// Iterations of the key derivation, as OpenSSL has them. Small controllers need seconds for more.
+/// Number of key derivation iterations, which equals OpenSSL's default. More iterations take seconds on small devices.
 const ITERATIONS: u32 = 2_048;
 
-/// Form of files beside PEM.
+/// A file format that is written in addition to PEM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Form {
     /// agent.der, agent.key.der, ca.der and root.der.
@@ -51,7 +51,7 @@ pub struct Forms {
 }
 
 impl Forms {
-    /// Takes the forms of the flags.
+    /// Creates the set of forms that the command's flags request.
     ///
     /// # Errors
     /// The password cannot be read, is not portable, or has no use.
@@ -68,7 +68,7 @@ impl Forms {
         Ok(forms)
     }
 
-    /// Adds those that a folder has.
+    /// Returns these forms, plus the forms whose files exist in a folder.
     pub(crate) fn and_those_in(&self, folder: &Path) -> Self {
         let is_there = |form: &Form| folder.join("agent").with_extension(form.extension()).exists();
         let found = [Form::Der, Form::Pkcs12, Form::Pkcs12Legacy].into_iter().filter(is_there);
@@ -76,8 +76,8 @@ impl Forms {
         Self { all: self.all.iter().copied().chain(found).collect(), password }
     }
 
-    /// Adds the forms of a folder that can be updated. A key store without `pkcs12.password` is left alone: its user
-    /// has made it, and a new password would lock the application out.
+    /// Returns these forms, plus the forms in a folder that can be updated. A key store without `pkcs12.password` is
+    /// left alone: the user created it, and a new password would lock the application out.
     #[must_use]
     pub fn and_maintained_in(&self, folder: &Path) -> Self {
         let mut forms = self.and_those_in(folder);
@@ -109,12 +109,14 @@ impl Forms {
                 files.push(folder.join(format!("{stem}.{}", form.extension())));
             }
         }
-        files.extend(self.need_key().then(|| folder.join(PASSWORD)));
+        if self.need_key() {
+            files.push(folder.join(PASSWORD));
+        }
         files.retain(|file| file.exists());
         files
     }
 
-    /// Returns true if one of them contains the private key.
+    /// Returns true if any of the forms is a key store, which contains the private key.
     pub fn need_key(&self) -> bool {
         self.all.iter().any(|form| *form != Form::Der)
     }
@@ -141,7 +143,10 @@ impl Forms {
         }
 
         let key = key.ok_or(DeviceError::KeyInDevice)?;
-        let password = self.password.clone().map_or_else(new_password, Ok)?;
+        let password = match &self.password {
+            Some(password) => password.clone(),
+            None => new_password()?,
+        };
         update(&folder.join(PASSWORD), format!("{password}\n").as_bytes(), SECRET)?;
         let stores = [("agent", key_store(&chain, &key)?), ("root", trust_store(&roots)?)];
         for form in self.all.iter().filter(|form| **form != Form::Der) {
@@ -153,7 +158,8 @@ impl Forms {
     }
 }
 
-/// A file of DER has one certificate. While a rekey has two roots, brokers still serve under the older one.
+/// Writes the DER files, each with one certificate. During a rekey with two roots, brokers still serve under the older
+/// root, so that root is `root.der`.
 fn write_der(
     folder: &Path,
     chain: &[CertificateDer<'_>],
@@ -209,7 +215,8 @@ fn certificate(der: &CertificateDer<'_>) -> Result<Certificate> {
     Certificate::from_der(der).map_err(DeviceError::other)
 }
 
-/// Each encoding has new salts, so the old file is compared by its certificates.
+/// Writes a key store unless it is up to date. Each encoding has new salts, so the old file is compared by its
+/// certificates.
 fn write_store(file: &Path, store: &KeyStore, form: Form, password: &str) -> Result<()> {
     let old = std::fs::read(file).ok();
     let old = old.and_then(|bytes| KeyStore::from_pkcs12(&bytes, password, Pkcs12ImportPolicy::Strict).ok());

@@ -1,7 +1,6 @@
-//! Reads the names of devices from a text or CSV file, as people and spreadsheets save it.
+//! Reads the names of devices from a text or CSV file, in the formats that people and spreadsheets produce.
 //!
-//! A wrong guess would give a certificate to a heading or a row number. So a list that can be read in two ways is an
-//! error.
+//! A wrong guess would issue a certificate to a heading or a row number, so an ambiguous list is an error.
 
 mod rows;
 
@@ -12,7 +11,7 @@ use glocal_fabric::plan::label_name;
 
 use self::rows::Row;
 
-/// Headings of a column with names, without spaces and signs. An earlier one wins.
+/// Known headings of the column with the names, without spaces and punctuation, in order of precedence.
 const HEADINGS: [&str; 17] = [
     "name",
     "names",
@@ -32,12 +31,12 @@ const HEADINGS: [&str; 17] = [
     "commonname",
     "id",
 ];
-/// Beginnings of the headings that spreadsheets make up, and of those of identifiers.
+/// Prefixes of the headings that spreadsheets generate, and of the headings of hardware identifiers.
 const GENERIC_HEADINGS: [&str; 12] =
     ["column", "col", "spalte", "colonne", "columna", "colonna", "kolom", "field", "feld", "eui", "mac", "ipv"];
 /// Words with which spreadsheets mark a sum or a missing value.
 const NO_NAMES: [&str; 8] = ["total", "sum", "na", "nan", "null", "none", "tbd", "unknown"];
-/// Number of rows among which the header is expected. Reports have a title above it.
+/// Number of leading rows that are searched for the header. Exported reports often have a title above the header.
 const HEADER_ROWS: usize = 10;
 const CORRECT: &str = "correct the line";
 const NAME_COLUMN: &str =
@@ -50,19 +49,19 @@ pub struct Mistake {
     pub line: usize,
     /// Description of the mistake.
     pub text: String,
-    /// The next step.
+    /// Advice on how to correct the mistake.
     pub advice: &'static str,
 }
 
-/// Returns the names in their order. `column` is a heading or a number. A name may begin with `prefix`, its tenant and
-/// region, or with any if there is none.
+/// Returns the names in the order of the list. `column` is a heading or a column number. A name may begin with
+/// `prefix`, which is its tenant and region. If `prefix` is `None`, any tenant and region are stripped.
 ///
 /// # Errors
 /// The first mistake.
 pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<Vec<Label>, Mistake> {
     let rows = rows::parse(text)?;
     let number = column.and_then(|column| column.trim().parse::<usize>().ok()?.checked_sub(1));
-    let heading = column.filter(|_| number.is_none());
+    let heading = if number.is_some() { None } else { column };
     let header = find_header(&rows, heading, number.is_some())?;
     let body =
         rows.iter().filter(|row| header.is_none_or(|(header, _)| row.line > header.line && row.cells != header.cells));
@@ -85,13 +84,15 @@ pub fn names(text: &str, column: Option<&str>, prefix: Option<&str>) -> Result<V
             let text = format!("'{cell}' looks like a sum or a missing value; as a name, write it as {prefix}{cell}");
             return Err(row.mistake(text, CORRECT));
         }
-        let is_unsure = header.is_none() && column.is_none() && names.is_empty();
-        let name = label_name(
-            prefix.map_or_else(|| cell.splitn(3, '/').nth(2), |prefix| cell.strip_prefix(prefix)).unwrap_or(cell),
-        );
+        let is_column_guessed = header.is_none() && column.is_none() && names.is_empty();
+        let advice = if is_column_guessed { NAME_COLUMN } else { CORRECT };
+        let without_prefix = match prefix {
+            Some(prefix) => cell.strip_prefix(prefix),
+            None => cell.splitn(3, '/').nth(2),
+        };
         let name =
-            name.map_err(|error| row.mistake(error.to_string(), if is_unsure { NAME_COLUMN } else { CORRECT }))?;
-        // Folders on a USB stick ignore the case of their names.
+            label_name(without_prefix.unwrap_or(cell)).map_err(|error| row.mistake(error.to_string(), advice))?;
+        // Names are compared without case, because the file system of a USB stick is case-insensitive.
         if let Some(earlier) = lines.insert(name.as_str().to_ascii_lowercase(), row.line) {
             return Err(row.mistake(format!("'{name}' is also in line {earlier}, perhaps in other capitals"), CORRECT));
         }
@@ -115,8 +116,9 @@ fn find_header<'r>(
         let is_surely_name = is_name && has_digit(row.first());
         let headings = headings_in(row, wanted);
         let may_be_header = wanted.is_some() || !(is_surely_name || has_names && row.is_comment());
-        let Some(&(best, index)) = headings.first().filter(|_| may_be_header) else {
-            // A title is narrower than the table, or is no name.
+        let best_heading = if may_be_header { headings.first() } else { None };
+        let Some(&(best, index)) = best_heading else {
+            // This row is a title or a name. A title is narrower than the table, or is not a valid name.
             has_names |= is_name && row.filled() >= width || is_surely_name && found.is_some();
             continue;
         };
@@ -146,10 +148,11 @@ fn find_header<'r>(
     }
 }
 
-/// Returns the rank and the column of each cell that is the `wanted` heading or a usual one, the best first.
+/// Returns the rank and the column of each cell that matches the `wanted` heading or a known heading, best rank first.
 fn headings_in(row: &Row, wanted: Option<&str>) -> Vec<(usize, usize)> {
     let rank = |cell: &str| match wanted {
-        Some(wanted) => (simplified(cell) == simplified(wanted)).then_some(0),
+        Some(wanted) if simplified(cell) == simplified(wanted) => Some(0),
+        Some(_) => None,
         None => HEADINGS.iter().position(|heading| *heading == simplified(cell)),
     };
     let mut found: Vec<_> =
@@ -182,7 +185,7 @@ fn is_unlike(first: &str, rest: &[&Row], index: usize) -> bool {
     GENERIC_HEADINGS.contains(&stem(first).as_str()) || common.is_some() || rest.len() > 1 && others().all(is_hex)
 }
 
-/// Returns the first column that is in use, unless it looks like something else than names.
+/// Returns the first non-empty column. Fails if the column may contain a heading or row numbers instead of names.
 fn guess_column(first: &Row, body: &[&Row]) -> Result<usize, Mistake> {
     let index = body.iter().filter_map(|row| row.cells.iter().position(|cell| !cell.is_empty())).min().unwrap_or(0);
     let has_digit = |row: &&Row| has_digit(row.cell(index));

@@ -1,5 +1,5 @@
-//! The HTTP proxy in a device's folder. `glocal renew` uses it on a device that reaches its controller only through its
-//! site.
+//! Stores the URL of an HTTP proxy in a device's folder. `glocal renew` uses the proxy on a device that can reach its
+//! controller only through its site.
 
 use std::io;
 use std::path::Path;
@@ -29,8 +29,8 @@ pub fn save_proxy(folder: &Path, proxy: Option<&Proxy>) -> Result<(), DeviceErro
     saved.map_err(|error| DeviceError::Write(file, error))
 }
 
-/// Returns the options with which the device in a folder renews, with its saved proxy. People may have edited that
-/// file.
+/// Returns the connection options for renewing the device in a folder, including its saved proxy. The proxy file may
+/// have been edited by hand.
 ///
 /// # Errors
 /// The file cannot be read, or has no URL.
@@ -46,8 +46,11 @@ fn read(file: &Path) -> io::Result<Option<Proxy>> {
         other => other?,
     };
     let text = glocal_core::text::decode(&bytes).map_err(io::Error::other)?.text;
-    let url = Some(text.trim()).filter(|url| !url.is_empty());
-    url.map(Proxy::parse).transpose().map_err(io::Error::other)
+    let url = text.trim();
+    if url.is_empty() {
+        return Ok(None);
+    }
+    Proxy::parse(url).map(Some).map_err(io::Error::other)
 }
 
 #[cfg(test)]

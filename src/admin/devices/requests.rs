@@ -1,5 +1,5 @@
-//! Reads the certificate requests (CSR) of devices that make their own keys, and finds those whose certificates must be
-//! renewed.
+//! Reads the certificate requests (CSR) of devices that generate their own keys, and finds the devices whose
+//! certificates must be renewed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,11 +13,11 @@ use glocal_fabric::apply::now;
 use crate::error::{DeviceError, Result};
 use crate::folder::{Folder, read_request};
 
-/// Gives each device that needs a first certificate its request. `source` is a directory, or the file of the only
-/// device.
+/// Assigns a certificate request to each device that needs a first certificate. `source` is a directory of requests, or
+/// the request file of the only device.
 ///
 /// # Errors
-/// A request is missing or malformed, or has a key that its device must not get.
+/// A request is missing or malformed, or its key is shared, revoked or unexpectedly changed.
 pub fn assign_requests(source: Option<&Path>, folders: &mut [Folder], replaced: &[Label]) -> Result<()> {
     if let Some(source) = source {
         if !source.exists() {
@@ -62,14 +62,14 @@ fn file_of(source: &Path, name: &Label) -> PathBuf {
     if source.is_dir() { source.join(format!("{name}.csr")) } else { source.to_owned() }
 }
 
-/// Returns the folders whose certificates are due or outdated by a rekey, and then the others.
+/// Splits the folders into two lists: those whose certificates are due or outdated by a rekey, and all others.
 pub(crate) async fn by_need<'f>(
     folders: &[&'f Folder],
     force: bool,
     proxy: Option<&Proxy>,
 ) -> (Vec<&'f Folder>, Vec<&'f Folder>) {
-    // One call answers for all folders with the same CA and roots.
-    let mut answers = BTreeMap::new();
+    // All folders with the same CA and roots share the result of one call to the controller.
+    let mut outdated_by_trust = BTreeMap::new();
     let (mut due, mut others) = (Vec::new(), Vec::new());
     for folder in folders {
         let Some(chain) = folder.chain() else { continue };
@@ -78,10 +78,10 @@ pub(crate) async fn by_need<'f>(
         let roots =
             options.root_certificates().unwrap_or_default().iter().map(|root| root.to_vec()).collect::<Vec<_>>();
         let trust = (chain.issuer(), roots);
-        if !answers.contains_key(&trust) {
-            answers.insert(trust.clone(), is_outdated(chain, &options).await);
+        if !outdated_by_trust.contains_key(&trust) {
+            outdated_by_trust.insert(trust.clone(), is_outdated(chain, &options).await);
         }
-        let is_due = force || chain.is_due(now()) || answers.get(&trust) == Some(&true);
+        let is_due = force || chain.is_due(now()) || outdated_by_trust.get(&trust) == Some(&true);
         if is_due { due.push(*folder) } else { others.push(*folder) }
     }
     (due, others)

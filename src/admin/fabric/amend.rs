@@ -1,8 +1,8 @@
 //! Adds revocations to the newest bundle, without the plan. Such an *amendment* works when an apply cannot: the plan is
 //! older than the fabric, as after a restore, or one of its files is missing.
 //!
-//! An amendment has the version after its base. So it undoes no change that a broker in a cut still holds: that
-//! broker's bundle wins later, and is then amended in its turn.
+//! An amendment gets the version directly after that of its base. It therefore undoes no change that a partitioned
+//! broker still holds: that broker's bundle wins later, and is then amended as well.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -21,20 +21,20 @@ use crate::files::FileError;
 use crate::key_files::{read_certificates, read_private_key};
 use crate::pki::PkiError;
 
-/// A bundle with further revocations, before its signature.
+/// A bundle with additional revocations that is not signed yet.
 #[derive(Debug)]
 pub struct Amendment {
     head: Head,
     sections: Vec<Vec<u8>>,
     is_changed: bool,
-    /// Tenants whose newest rules are in no known bundle. Their revocation has brought older rules back.
+    /// Tenants whose newest rules are in no known bundle. Adding their revocation has reverted them to older rules.
     pub set_back: Vec<TenantId>,
 }
 
 impl Amendment {
-    /// Gives `base` the revocations of all `others`, and the `added` ones. It also takes the later changes of
-    /// administrators from those others that have at least the version `trusted_from`. Older ones may have rules that
-    /// the operator has ended.
+    /// Adds the revocations of all `others`, and the `added` revocations, to `base`. Also merges later changes by
+    /// administrators from the bundles whose version is at least `trusted_from`. Older bundles may have rules that the
+    /// operator has removed.
     ///
     /// # Errors
     /// [`BundleFileError`] if a section cannot be encoded.
@@ -68,13 +68,15 @@ impl Amendment {
             if section != *listed || !is_newest {
                 head.replace(&entry.digest, glocal_pki::sha256(&bytes), section.id());
             }
-            set_back.extend((!is_newest).then(|| section.tenant.clone()));
+            if !is_newest {
+                set_back.push(section.tenant.clone());
+            }
             sections.push(bytes);
         }
         Ok(Self { is_changed: head != *base.head(), head, sections, set_back })
     }
 
-    /// Returns true if it differs from its base.
+    /// Returns true if the amendment differs from its base.
     #[must_use]
     pub const fn is_changed(&self) -> bool {
         self.is_changed
@@ -90,7 +92,7 @@ impl Amendment {
         Ok(Bundle::assemble(self.head.clone(), sections)?)
     }
 
-    /// Signs it with the bundle key of a fabric's directory. `roots` are all roots that the fabric has had.
+    /// Signs the amendment with the bundle key in a fabric's directory. `roots` are all roots that the fabric has had.
     ///
     /// # Errors
     /// [`ApplyError`], also if a rekey has retired that key.
@@ -99,9 +101,12 @@ impl Amendment {
         let key = read_private_key(&key_file)?.ok_or("no such file").map_err(FileError::at(&key_file))?;
         let file = directory.join("bundle/bundle-key.pem");
         let certificates = read_certificates(&file)?;
-        // A clock from before the key's making is surely wrong.
+        // A time before the key was created means that the clock is wrong, so use the latest known time instead.
         let begins = certificates.iter().filter_map(|der| certificate_facts(der).ok()).map(|facts| facts.not_before);
-        let now = begins.max().filter(|begins| now < *begins).map_or(now, |begins| begins.max(self.head.issued));
+        let now = match begins.max() {
+            Some(begins) if now < begins => begins.max(self.head.issued),
+            _ => now,
+        };
 
         // While a root is replaced, the key has a certificate by each root.
         let retired = || FileError::at(&file)("is not valid for the rules in force; restore a later backup");
@@ -139,7 +144,8 @@ impl<'b> Lineages<'b> {
         Self(all)
     }
 
-    /// Returns the section that a head lists, with true. Otherwise returns its newest known predecessor, with false.
+    /// Returns the section that a head lists, and true. If that version is unknown, returns its newest known
+    /// predecessor, and false.
     fn section_for(&self, entry: &SectionEntry) -> Option<(&'b Section, bool)> {
         let versions = self.0.get(&entry.id?.lineage())?;
         let listed = versions.iter().find(|(digest, _)| *digest == Some(entry.digest));

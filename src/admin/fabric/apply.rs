@@ -2,8 +2,8 @@
 //! describes it. Missing files are made, matching files are kept, and conflicts are refused.
 //!
 //! All files are prepared in memory first. Nothing is written if any file conflicts. A second apply of the same plan
-//! makes nothing. Only bundles, the state files in `bundle/`, unedited configurations and renewed certificates are ever
-//! replaced.
+//! creates nothing. Only bundles, the state files in `bundle/`, unedited configurations and renewed certificates are
+//! ever replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,7 +30,7 @@ mod prepare;
 /// File in the directory of a controller with the plan of its last apply.
 pub const APPLIED_PLAN: &str = "applied.toml";
 
-/// Returns the file in the directory of a controller with the newest certificate that a joined broker has shown.
+/// Returns the path, in a controller's directory, of the newest certificate that a joined broker has presented.
 #[must_use]
 pub fn shown_certificate(node: &NodeId) -> PathBuf {
     format!("brokers/{node}.pem").into()
@@ -75,23 +75,23 @@ impl fmt::Display for Event {
     }
 }
 
-/// Bundle in force that the new one must replace, if it does not stem from the last one in the directory.
+/// The bundle in force that the new bundle must supersede, if it is not derived from the directory's last bundle.
 #[derive(Clone, Debug)]
 pub enum Above {
-    /// Its version.
+    /// Version of the bundle in force.
     Version(u64),
-    /// Its file, at the re-signer. It also has the changes of tenants' administrators.
+    /// File of the bundle in force, from the re-signer. The file also has the changes of tenants' administrators.
     Bundle(PathBuf),
 }
 
 /// Certificates that an apply renews if two thirds of their lifetime have passed. Revoked ones are never renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renew {
-    /// None; the apply only warns.
+    /// No certificate is renewed, and the apply only warns.
     Nothing,
-    /// Those of the brokers and agents in the plan.
+    /// The certificates of the brokers and agents in the plan.
     Planned,
-    /// Also those that `glocal pki issue` wrote below `agents/` and `nodes/`.
+    /// The planned certificates, plus those that `glocal pki issue` wrote below `agents/` and `nodes/`.
     All,
 }
 
@@ -110,12 +110,12 @@ pub struct Options {
     pub consent: Consent,
 }
 
-/// Sites whose brokers admit no client of their tenant for a short time. The next apply ends it.
+/// Sites whose brokers admit no client of their tenant for a short time. The next apply lifts the pause.
 #[derive(Clone, Debug)]
 pub struct Pause {
     /// The sites, each with its tenant.
     pub sites: Vec<(TenantId, SiteName)>,
-    /// Time at which it ends by itself.
+    /// Time at which the pause expires.
     pub end: UnixTime,
 }
 
@@ -129,10 +129,10 @@ pub struct Running {
     pub revocations: Revocations,
     /// PEM text of the root's key, if it is not in the directory.
     pub root_key: Option<Vec<u8>>,
-    /// True if brokers may have revocations that the controller lacks. A renewal then keeps the start of validity, so
-    /// they cover it.
+    /// True if brokers may have revocations that the controller lacks. A renewed certificate then keeps its start of
+    /// validity, so that those revocations still cover it.
     pub is_in_doubt: bool,
-    /// Certificates that administrators have got.
+    /// Certificates that have been issued to administrators.
     pub administrators: Vec<LeafName>,
     /// Sites to pause.
     pub pause: Option<Pause>,
@@ -163,11 +163,11 @@ pub struct NewRevocation {
     pub index: usize,
     /// Description of the revocation.
     pub what: String,
-    /// Certificates in the directory that it revokes.
+    /// Certificates in the directory that the revocation covers.
     pub hits: Vec<Hit>,
 }
 
-/// A certificate that a revocation hits.
+/// A certificate that a revocation covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hit {
     /// Path below the output directory.
@@ -269,14 +269,13 @@ pub fn now() -> UnixTime {
 /// disk.
 ///
 /// # Errors
-/// [`ApplyError::Conflicts`] or [`ApplyError::NeedsRootKey`] if nothing was written,
-/// otherwise the error that stopped the apply. Another apply
-/// continues from there.
+/// [`ApplyError::Conflicts`] or [`ApplyError::NeedsRootKey`] if nothing was written, otherwise the error that stopped
+/// the apply. The next apply completes the remaining files.
 pub fn apply(plan: &Plan, out: &Path, progress: &mut dyn FnMut(Event)) -> Result<Applied, ApplyError> {
     apply_at(plan, out, 0, now(), progress)
 }
 
-/// Works as [`apply`] with options, at a given time.
+/// Works like [`apply`], with options and at a given time.
 ///
 /// # Errors
 /// As [`apply`].
@@ -329,8 +328,8 @@ pub(crate) fn lock(out: &Path) -> Result<File, ApplyError> {
     }
 }
 
-/// Returns the result that [`apply_at`] would have now, without writing anything. Without a directory, it is that of an
-/// empty one.
+/// Returns the result that [`apply_at`] would have now, without writing anything. If `out` is `None`, an empty
+/// directory is assumed.
 ///
 /// # Errors
 /// As [`apply`].
@@ -343,8 +342,8 @@ pub fn preview(
     Ok((prepared.applied, prepared.items.iter().map(Item::event).collect()))
 }
 
-/// Works as [`preview`] for a directory, and returns the new bundle. Returns `None` for it if the directory's own one
-/// stays.
+/// Works like [`preview`] for a directory, and returns the new bundle. The bundle is `None` if the directory's current
+/// bundle is kept.
 ///
 /// # Errors
 /// As [`apply`].

@@ -1,6 +1,6 @@
 //! Renews the certificates that the root has signed: those of the regions' CAs, and of the keys that sign the bundle.
 //!
-//! Keys and the start of validity stay. So all leaves and bundles stay valid under the new certificates.
+//! The keys and the start of validity are unchanged, so all leaves and bundles stay valid under the new certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,7 @@ pub fn list(plan: &Plan, directory: &Path) -> Result<Vec<Authority>, FileError> 
 }
 
 /// Certifies the keys of all region CAs and bundle keys for five more years. The next apply signs with the new
-/// certificate. That includes those that have left the plan, because a region may come back after years.
+/// certificate. Keys that are no longer in the plan are included, because a region may be added again years later.
 ///
 /// # Errors
 /// [`FileError`]. The files that were renewed before it are valid, and another call renews all.
@@ -52,7 +52,7 @@ pub fn renew(plan: &Plan, directory: &Path, root: &Ca, now: UnixTime) -> Result<
     for (path, region) in paths(plan).into_iter().chain(unused) {
         let file = directory.join(path);
         let old = first(&file)?;
-        // Whoever could write a file here must not get the root's signature for a key of their own.
+        // An attacker who can write this file must not get the root's signature for their own key.
         if !pki::is_signed_by(&old, root.der()) {
             return Err(FileError::at(&file)("is not signed by root/root.pem"));
         }

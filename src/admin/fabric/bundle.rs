@@ -1,8 +1,8 @@
 //! Makes, signs and verifies the *bundle*: the rules that brokers enforce, with a *head* for all brokers and one
 //! *section* for each tenant. It also narrows a bundle to the sections that one broker needs.
 //!
-//! Signatures cover the stored bytes of the head, and its digests those of the sections. Nothing is encoded again for a
-//! comparison.
+//! The signature covers the stored bytes of the head, and the digests in the head cover the stored bytes of the
+//! sections. Verification never re-encodes anything.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
@@ -54,7 +54,7 @@ pub enum BundleFileError {
 pub(crate) struct Issuers {
     pub(crate) epoch: u64,
     pub(crate) roots: Vec<KeyId>,
-    /// Key and certificate of each region's CA. During a rekey, the old one comes before it.
+    /// Key and certificate of each region's CA. During a rekey, the old CA precedes the new one.
     pub(crate) regions: BTreeMap<Label, Vec<(KeyId, CertificateDer<'static>)>>,
     pub(crate) own: OwnCas,
 }
@@ -72,8 +72,9 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Makes the contents of a plan. Their order does not depend on the order in the plan. The nonce of a section
-    /// depends only on the salt, the tenant and its critical types, so that the same plan gives the same bytes.
+    /// Builds the bundle contents for a plan. The result does not depend on the order of the plan's tables. The nonce
+    /// of a section depends only on the salt, the tenant and its critical types, so the same plan always gives the same
+    /// bytes.
     pub(crate) fn of(
         plan: &Plan,
         keys: &Issuers,
@@ -128,7 +129,7 @@ impl Contents {
                 section.set_grace_periods(periods);
             }
             bind_id_to_critical_types(&mut section);
-            // This comes last, because the re-signer can add it to a finished section, too.
+            // The fleet mark comes last, because the re-signer can also add it to a finished section.
             section.mark_fleets();
             section
         };
@@ -143,7 +144,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Lists the tenants that have the name of a removed one, each with the time of that removal.
+    /// Records in each section the tenants that reuse the name of a removed tenant, each with the time of that removal.
     pub(crate) fn list_successors(&mut self, successors: &BTreeMap<TenantId, UnixTime>) -> Result<(), BundleFileError> {
         if successors.is_empty() {
             return Ok(());
@@ -155,8 +156,8 @@ impl Contents {
         self.list(sections)
     }
 
-    /// Keeps the parts of sections that the tenants' administrators have changed, except their grants to tenants that
-    /// were replaced, or for which `is_gone` returns true.
+    /// Preserves the parts of sections that the tenants' administrators have changed. Drops their grants to tenants
+    /// that were replaced, or for which `is_gone` returns true.
     pub(crate) fn keep_parts(
         &mut self,
         changed: &Changed,
@@ -191,7 +192,7 @@ impl Contents {
         Ok(result)
     }
 
-    /// Adds revocations. Those of tenants without a section have no effect.
+    /// Adds revocations. Revocations for tenants without a section are ignored.
     pub(crate) fn revoke(&mut self, added: &Revocations) -> Result<(), BundleFileError> {
         merge(&mut self.head.revocations, &added.of_brokers);
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
@@ -207,14 +208,14 @@ impl Contents {
     pub(crate) fn pause(&mut self, sites: &[(TenantId, SiteName)], end: UnixTime) -> Result<(), BundleFileError> {
         let mut sections = self.sections.iter().map(|bytes| decode_section(bytes)).collect::<Result<Vec<_>, _>>()?;
         for section in &mut sections {
-            let own = sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
-            let own: Vec<_> = own.map(|(_, site)| site).collect();
-            section.set_pause(&own, end);
+            let of_tenant = sites.iter().filter(|(tenant, _)| *tenant == section.tenant);
+            let paused: Vec<_> = of_tenant.map(|(_, site)| site).collect();
+            section.set_pause(&paused, end);
         }
         self.list(sections)
     }
 
-    /// Returns all revocations that can cover a broker. Those in the operator's own section do, too.
+    /// Returns all revocations that can cover a broker: those in the head, and those in the operator's section.
     pub(crate) fn revocations_of_brokers(&self, operator: &TenantId) -> Result<Vec<Revocation>, BundleFileError> {
         let mut revocations = self.head.revocations.clone();
         for bytes in &self.sections {
@@ -239,11 +240,11 @@ impl Contents {
 
     /// Returns true if the heads are equal except for dates and version.
     pub(crate) fn equals(&self, other: &Head) -> bool {
-        let mut mine = self.head.clone();
-        mine.version = other.version;
-        mine.issued = other.issued;
-        mine.expires = other.expires;
-        mine == *other
+        let mut head = self.head.clone();
+        head.version = other.version;
+        head.issued = other.issued;
+        head.expires = other.expires;
+        head == *other
     }
 
     /// Signs the contents as a new version.
@@ -266,7 +267,7 @@ impl Contents {
     }
 }
 
-/// Revocations that come from elsewhere than the plan.
+/// Revocations from sources other than the plan.
 #[derive(Clone, Debug, Default)]
 pub struct Revocations {
     /// Revoked brokers.
@@ -284,7 +285,7 @@ impl Revocations {
         }
     }
 
-    /// Adds other revocations after the own ones.
+    /// Appends the revocations of `other`.
     pub fn add(&mut self, other: &Self) {
         self.of_brokers.extend_from_slice(&other.of_brokers);
         for (tenant, revocations) in &other.of_agents {
@@ -312,7 +313,7 @@ pub(crate) fn merge(list: &mut Vec<Revocation>, added: &[Revocation]) {
 pub(crate) struct Changed {
     /// Sections with such changes, by tenant.
     sections: BTreeMap<TenantId, Vec<Arc<Section>>>,
-    /// Those of these tenants that were removed since. A new tenant of the same name does not inherit the changes.
+    /// Tenants in `sections` that have since been removed. A new tenant of the same name does not inherit the changes.
     removed: BTreeSet<TenantId>,
 }
 
@@ -323,7 +324,7 @@ pub(crate) struct KeptParts {
     pub(crate) overruled: Vec<TenantId>,
     /// Grants of administrators that stay, each with the tenant that gives it.
     pub(crate) grants: Vec<(TenantId, Grant)>,
-    /// Those that have ended with their receiver.
+    /// Grants of administrators that were dropped because the receiving tenant was removed.
     pub(crate) ended: Vec<(TenantId, Grant)>,
 }
 
@@ -334,8 +335,8 @@ impl Changed {
         }
     }
 
-    /// Returns the first section with the highest revision: of the planned tenant itself, or of a removed one with its
-    /// name.
+    /// Returns the first section with the highest revision. If `of_predecessor` is true, searches the sections of a
+    /// removed tenant with the same name, and otherwise those of the planned tenant.
     fn newest(&self, planned: &Section, of_predecessor: bool) -> Option<&Arc<Section>> {
         let tenant = &planned.tenant;
         let is_former = |known: &Section| self.removed.contains(tenant) || planned.has_replaced(tenant, known);
@@ -343,14 +344,14 @@ impl Changed {
         known.rev().max_by_key(|known| known.administrators.revision)
     }
 
-    /// Notes the tenants that the newest bundle lacks. It must have all of its sections.
+    /// Records the tenants that the `newest` bundle lacks as removed. That bundle must have all of its sections.
     pub(crate) fn note_removals(&mut self, newest: &Bundle) {
         let is_removed = |tenant: &&TenantId| newest.section(tenant.as_str()).is_none();
         self.removed = self.sections.keys().filter(is_removed).cloned().collect();
     }
 }
 
-/// Returns the tenants with administrators. Their sections may have changed since.
+/// Returns the tenants with administrators, who may have changed their sections since this bundle was signed.
 pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
     bundle.sections().filter(|section| !section.administrators.agents.is_empty()).map(|section| &section.tenant)
 }
@@ -359,20 +360,22 @@ pub(crate) fn administered(bundle: &Bundle) -> impl Iterator<Item = &TenantId> {
 /// administrators.
 pub(crate) fn may_lack_changes<'t>(tenants: impl Iterator<Item = &'t TenantId>) -> Option<String> {
     let tenants = crate::words::some(tenants);
-    (!tenants.is_empty()).then(|| {
-        format!(
-            "this bundle lacks the rules, grants and revocations that administrators of {tenants} may have changed \
+    if tenants.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "this bundle lacks the rules, grants and revocations that administrators of {tenants} may have changed \
              since. Give it to the re-signer first, which adds them again; one of release 0.1.0 drops them. To include \
              them now, run 'glocal fabric apply --above FILE', where FILE is 'state/bundle.glocal' of the re-signer"
-        )
-    })
+    ))
 }
 
 /// Returns the warning for the successor of a bundle in the first layout, in which sections have no ids.
 pub(crate) fn needs_upgrade(last: &Bundle) -> Option<String> {
     let text = "the last bundle is from the first release (ccba7be), whose brokers cannot read the new files; upgrade the \
                 brokers before you copy them";
-    last.head().sections.iter().any(|entry| entry.id.is_none()).then(|| text.to_owned())
+    let has_first_layout = last.head().sections.iter().any(|entry| entry.id.is_none());
+    if has_first_layout { Some(text.to_owned()) } else { None }
 }
 
 /// Returns the version of the operator's next bundle. The error is for the file of the `last` bundle.
@@ -414,12 +417,12 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     }
     keys.own.add_to(&mut section, tenant);
     if tenant.is_sealed() {
-        // `Contents::seal` adds the key, when the revocations are complete.
+        // `Contents::seal` adds the key later, once all revocations are known.
         let members = tenant.sealed_at.iter().map(|node| Member { node: node.clone(), copy: None }).collect();
         section.set_sealing(&Sealing { key_id: TenantKeyId::default(), members });
     }
     section.set_streams(tenant.streams.clone());
-    section.set_mqtt(tenant.mqtt.filter(|_| tenant.streams.is_some()));
+    section.set_mqtt(if tenant.streams.is_some() { tenant.mqtt } else { None });
     if tenant.streams.is_some() {
         section.set_retained(tenant.retained);
     }
@@ -427,7 +430,7 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     if tenant.confines_sites {
         section.confine_sites();
     }
-    // The section changes with this list, and so ends at a broker that may no longer hold it.
+    // This list is part of the section, so a newly excluded broker sees that its copy is outdated, and drops it.
     section.set_excluded_brokers(&plan.excluded_brokers(tenant));
     section.edges = edges.into_iter().flatten().map(|name| (*name).clone()).collect();
     section.edges.sort_unstable();
@@ -445,8 +448,8 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section
 }
 
-/// Changes the id of a section with critical extensions, so that a broker that cannot read it ends the tenant's old
-/// section.
+/// Changes the id of a section with critical extensions, so that a broker that cannot read the new section drops the
+/// tenant's old one.
 fn bind_id_to_critical_types(section: &mut Section) {
     let types: Vec<u8> = section.critical_types().into_iter().flat_map(u16::to_be_bytes).collect();
     if types.is_empty() {
@@ -465,11 +468,12 @@ fn of_tenant<T: Clone>(id: &TenantId, items: &[(TenantId, T)]) -> Vec<T> {
 }
 
 fn revocations(plan: &Plan, tenant: &TenantId, keys: &Issuers) -> Vec<Revocation> {
-    plan.revocations.iter().filter(|r| r.tenant == *tenant).flat_map(|r| revocations_for(r, keys)).collect()
+    let of_tenant = plan.revocations.iter().filter(|planned| planned.tenant == *tenant);
+    of_tenant.flat_map(|planned| revocations_for(planned, keys)).collect()
 }
 
-/// Returns a revocation of the plan as the bundle has it. A serial number counts for the region's CA, and for each own
-/// CA of the tenant.
+/// Converts a revocation of the plan to its entries in the bundle. A serial number is revoked for the region's CA, and
+/// for each own CA of the tenant.
 pub(crate) fn revocations_for(planned: &RevocationPlan, keys: &Issuers) -> Vec<Revocation> {
     let region = &planned.region;
     match &planned.what {

@@ -1,15 +1,16 @@
-//! Says in words what a tenant's confined sites may do, and what leaves more to the thief of one than its owner may
-//! expect.
+//! Describes the permissions of a tenant's confined sites. Also warns about rules that give an attacker who steals a
+//! site more access than the tenant may expect.
 
 use glocal_core::access::bundle::{AgentRule, Allowance, Region, Section};
 use glocal_core::name::{Label, NodeId};
 
 use crate::words::some;
 
-/// Stands for any region without rules of its own.
+/// Placeholder name for any region without rules of its own.
 const ANY_SITE: &str = "SITE";
 
-/// Returns the rights of the confined `regions`: one line for all without rules of their own, and one for each other.
+/// Describes the permissions of the confined `regions`: one line for all regions without rules of their own, and one
+/// line for each other region.
 #[must_use]
 pub fn permissions(section: &Section, regions: &[Label]) -> Vec<String> {
     let line = |who: &str, name: &Label| {
@@ -23,6 +24,7 @@ pub fn permissions(section: &Section, regions: &[Label]) -> Vec<String> {
         .collect()
 }
 
+/// Describes the subjects that a region may write or read.
 fn names(region: Region<'_>, write: bool) -> String {
     let listed = some(region.allowed(write));
     match (region.is_open(write), listed.is_empty()) {
@@ -55,7 +57,7 @@ pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId])
             "a stolen site can choose the names of its clients, and so write the subjects of other sites: {overlapping}; put {{region}} into these rules, or give each region its own prefix of names"
         ));
     }
-    let exposed = some(administrators.iter().filter(|one| regions.contains(one.region())));
+    let exposed = some(administrators.iter().filter(|administrator| regions.contains(administrator.region())));
     if !exposed.is_empty() {
         warnings.push(format!(
             "the thief of a site can act as the administrator {exposed}; choose one in the region of the home"
@@ -64,23 +66,27 @@ pub fn warnings(section: &Section, regions: &[Label], administrators: &[NodeId])
     warnings
 }
 
-/// Describes a rule for the fleet of one confined region, if its `{agent}` can reach the subjects of another site.
+/// Describes a fleet rule of one confined region, if its `{agent}` placeholder can match the subjects of another site.
 fn overlap(section: &Section, regions: &[Label], rule: &AgentRule) -> Option<String> {
     let is_for_fleet = rule.write && rule.agent_prefix().is_some() && !rule.is_for_replies() && !only_reads(rule);
-    let region = rule.region.as_ref().filter(|region| is_for_fleet && regions.contains(region))?;
-    let own = Allowance::of(rule, region)?;
+    let region = rule.region.as_ref()?;
+    if !is_for_fleet || !regions.contains(region) {
+        return None;
+    }
+    let allowance = Allowance::of(rule, region)?;
     let any = Label::parse(ANY_SITE).ok()?;
     let is_reached = |other: &AgentRule| {
         let place = other.region.as_ref().unwrap_or(&any);
         let is_of_other_site = place != region && (*place == any || regions.contains(place));
-        is_of_other_site && Allowance::of(other, place).is_some_and(|theirs| theirs.intersects(own))
+        is_of_other_site && Allowance::of(other, place).is_some_and(|theirs| theirs.intersects(allowance))
     };
-    let subjects = own.to_string();
+    let subjects = allowance.to_string();
     let is_unbounded = subjects == "*.>";
     let mut allowing = section.rules.iter().filter(|other| !other.deny && !other.is_for_replies());
-    (is_unbounded || allowing.any(is_reached)).then(|| format!("'{subjects}' in {region}"))
+    if is_unbounded || allowing.any(is_reached) { Some(format!("'{subjects}' in {region}")) } else { None }
 }
 
+/// Returns true if a rule lets all sites write the same subjects.
 fn is_shared_right(rule: &AgentRule) -> bool {
     let is_by_region = rule.region.is_some() || rule.filter.tokens().any(|token| token == "{region}");
     rule.write && !rule.deny && !rule.is_closing() && !is_by_region && !rule.is_for_replies() && !only_reads(rule)

@@ -1,7 +1,7 @@
-//! Certificate revocation lists (RFC 5280 section 5) of a tenant's own CAs.
+//! Reads and verifies the certificate revocation lists (CRLs, RFC 5280 section 5) of a tenant's own CAs.
 //!
-//! Brokers read no CRLs. The operator adds the serial numbers of one to the tenant's section, where they stay. So the
-//! dates of a CRL do not matter: an overdue one still names revoked certificates.
+//! Brokers do not read CRLs. The operator adds a CRL's serial numbers to the tenant's section, where they stay
+//! permanently. The dates of a CRL are therefore ignored: an expired CRL still names revoked certificates.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use x509_parser::x509::ReasonCode;
 /// Extension of an entry that names another CA as the issuer of its certificate (RFC 5280 section 5.3.3).
 const CERTIFICATE_ISSUER: Oid<'static> = oid!(2.5.29.29);
 
-/// Reason to refuse a CRL. Its text continues the name of the file.
+/// Reason to refuse a CRL. The error text is meant to follow the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CrlError {
     /// The section has no CA that could have signed the list.
@@ -39,7 +39,7 @@ pub enum CrlError {
     TooLong(usize),
 }
 
-/// Verifies a CRL against the own CAs of a section, and returns its entries, sorted and without repetitions.
+/// Verifies a CRL against the own CAs of a section, and returns its entries, sorted and without duplicates.
 ///
 /// `crl` is one list in DER, or one or more in PEM. A certificate on hold counts as revoked.
 ///
@@ -66,8 +66,8 @@ pub fn revocations(section: &Section, crl: &[u8]) -> Result<Vec<Revocation>, Crl
     Ok(revoked.into_iter().map(|(issuer, serial)| Revocation::Serial { issuer, serial }).collect())
 }
 
-/// Returns the number of entries that put a certificate on hold, and of those that lift a hold. [`revocations`] must
-/// have verified the file.
+/// Counts the entries that put a certificate on hold, and the entries that lift a hold. [`revocations`] must have
+/// verified the file.
 #[must_use]
 pub fn holds(crl: &[u8]) -> Holds {
     let mut holds = Holds::default();
@@ -81,13 +81,13 @@ pub fn holds(crl: &[u8]) -> Holds {
     holds
 }
 
-/// Numbers of the entries of a CRL that are about holds. A fabric cannot take a revocation back, so a hold is permanent
-/// in it.
+/// Counts of a CRL's entries about certificate holds. A fabric cannot undo a revocation, so it treats a hold as
+/// permanent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holds {
     /// Certificates on hold.
     pub imposed: usize,
-    /// Certificates whose hold has ended.
+    /// Certificates whose hold was lifted.
     pub lifted: usize,
 }
 
@@ -99,7 +99,8 @@ fn lists(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'_>>, CrlError>
     let text = glocal_core::text::decode(file).map_err(|_| CrlError::Malformed)?.text;
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text.as_bytes()).collect();
     let lists = lists.map_err(|_| CrlError::Malformed)?;
-    // The parser skips a block that is indented, or joined to the one before it. Its certificates would stay valid.
+    // The PEM parser skips a block that is indented, or joined to the previous one. Count the blocks, because the
+    // certificates in a skipped block would stay valid.
     let blocks = text.matches("BEGIN X509 CRL").count();
     if lists.is_empty() || lists.len() != blocks {
         return Err(CrlError::Malformed);
@@ -114,14 +115,14 @@ fn parse(der: &[u8]) -> Result<CertificateRevocationList<'_>, CrlError> {
     }
 }
 
-/// Returns the serial number without leading zeros. Returns `None` if the entry ends a hold, or if brokers refuse every
-/// certificate with this number.
+/// Returns the serial number without leading zeros. Returns `None` if the entry lifts a hold, or if brokers already
+/// refuse every certificate with this serial number.
 fn revoked_serial(entry: &RevokedCertificate<'_>) -> Option<Vec<u8>> {
     if entry.reason_code().is_some_and(|(_, reason)| reason == ReasonCode::RemoveFromCRL) {
         return None;
     }
     let serial: Vec<u8> = entry.raw_serial().iter().copied().skip_while(|byte| *byte == 0).collect();
-    (1..=SERIAL_BYTES_MAX).contains(&serial.len()).then_some(serial)
+    if (1..=SERIAL_BYTES_MAX).contains(&serial.len()) { Some(serial) } else { None }
 }
 
 #[cfg(test)]

@@ -32,10 +32,10 @@ pub fn diff(before: &Bundle, after: &Bundle) -> Vec<String> {
     lines
 }
 
-/// Works as [`diff`], but leaves out revocations and the changes of administrators, which every apply keeps by itself.
+/// Works like [`diff`], but omits revocations and the changes of administrators, which every apply preserves.
 ///
-/// `after` may lack sections of its tenants. A section of `before` that it lacks is a difference only if `is_removed`
-/// returns true for it.
+/// `after` may be incomplete. A section of `before` that is missing from `after` counts as a difference only if
+/// `is_removed` returns true for that section.
 #[must_use]
 pub fn diff_of_plans(before: &Bundle, after: &Bundle, is_removed: impl Fn(&Section) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
@@ -64,17 +64,22 @@ fn heads(lines: &mut Vec<String>, old: &Head, new: &Head) {
         let text = |issuers: &[KeyId]| join(issuers.iter().map(short));
         head.nodes
             .iter()
-            .map(|n| (n.node.to_string(), format!("of {}, issued by {}{}", n.tenant, text(&n.issuers), n.clients)))
+            .map(|entry| {
+                (
+                    entry.node.to_string(),
+                    format!("of {}, issued by {}{}", entry.tenant, text(&entry.issuers), entry.clients),
+                )
+            })
             .collect()
     };
     map(lines, "node", &nodes(old), &nodes(new));
     let edges = |head: &Head| -> BTreeMap<String, String> {
-        head.edges.iter().map(|e| (e.name.to_string(), format!("{} <-> {}", e.a, e.b))).collect()
+        head.edges.iter().map(|edge| (edge.name.to_string(), format!("{} <-> {}", edge.a, edge.b))).collect()
     };
     map(lines, "edge", &edges(old), &edges(new));
 }
 
-/// `compare` appends the differences of a tenant that both bundles have.
+/// Appends the added and removed tenants. For a tenant that both bundles have, `compare` appends the differences.
 fn tenants(
     lines: &mut Vec<String>,
     before: &Bundle,
@@ -82,11 +87,11 @@ fn tenants(
     is_removed: impl Fn(&Section) -> bool,
     compare: impl Fn(&mut Vec<String>, &Section, &Section),
 ) {
-    let of = |bundle: &Bundle| -> BTreeMap<String, Arc<Section>> {
+    let by_tenant = |bundle: &Bundle| -> BTreeMap<String, Arc<Section>> {
         bundle.sections().map(|section| (section.tenant.to_string(), Arc::clone(section))).collect()
     };
-    let held = of(before);
-    let next = of(after);
+    let held = by_tenant(before);
+    let next = by_tenant(after);
     for (tenant, _) in held.iter().filter(|(tenant, section)| !next.contains_key(*tenant) && is_removed(section)) {
         lines.push(format!("- tenant {tenant}"));
     }
@@ -104,7 +109,7 @@ fn tenants(
 
 /// Appends the differences between two versions of a tenant's section.
 pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
-    // The nonce is secret. `extensions` compares the sites, too.
+    // The nonce is secret, so it is not shown. The function `extensions` compares the sites and the extensions.
     let Section {
         tenant,
         nonce: _,
@@ -137,7 +142,7 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     set(lines, &format!("{tenant}: administrator"), &before.administrators.agents, &administrators.agents);
     set(lines, &format!("{tenant}: edge"), &before.edges, edges);
     let by_key = |issuers: &[IssuerEntry]| -> BTreeMap<String, String> {
-        issuers.iter().map(|i| (short(&i.key), format!("in {}", join(i.regions.iter())))).collect()
+        issuers.iter().map(|issuer| (short(&issuer.key), format!("in {}", join(issuer.regions.iter())))).collect()
     };
     map(lines, &format!("{tenant}: issuer"), &by_key(&before.issuers), &by_key(issuers));
     extensions(lines, &tenant, before, after);
@@ -156,15 +161,15 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
     };
     changed(lines, &format!("{tenant}: confine_sites"), &confined(before), &confined(after));
     set(lines, &format!("{tenant}: rule"), &listed_rules(&before.rules), &listed_rules(rules));
-    let came = revoked.iter().filter(|r| !before.revocations.contains(r)).count();
-    let went = before.revocations.iter().filter(|r| !revoked.contains(r)).count();
+    let came = revoked.iter().filter(|revocation| !before.revocations.contains(revocation)).count();
+    let went = before.revocations.iter().filter(|revocation| !revoked.contains(revocation)).count();
     if came + went > 0 {
         lines.push(format!("~ {tenant}: revocations: {came} came, {went} went"));
         revocations(lines, &format!("{tenant}: revocation"), &before.revocations, revoked);
     }
 }
 
-/// Returns the rules besides those for which `unlisted = "deny"` and `confine_sites` stand.
+/// Returns the rules, except the ones that encode the settings `unlisted = "deny"` and `confine_sites`.
 fn listed_rules(rules: &[AgentRule]) -> Vec<&AgentRule> {
     let is_closed = AgentRule::are_closed(rules);
     rules.iter().filter(|rule| !(rule.is_confining() || is_closed && rule.is_closing())).collect()
@@ -250,17 +255,20 @@ fn traffic(section: &Section) -> BTreeMap<String, String> {
     ends.chain(rates).collect()
 }
 
+/// Appends a `~` line if a value has changed.
 fn changed<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &T, after: &T) {
     if before != after {
         lines.push(format!("~ {what}: {before} -> {after}"));
     }
 }
 
+/// Appends a `-` or `+` line for each item that only one of the lists has.
 fn set<T: PartialEq + Display>(lines: &mut Vec<String>, what: &str, before: &[T], after: &[T]) {
     lines.extend(before.iter().filter(|item| !after.contains(item)).map(|item| format!("- {what} {item}")));
     lines.extend(after.iter().filter(|item| !before.contains(item)).map(|item| format!("+ {what} {item}")));
 }
 
+/// Appends a line for each key that was removed, added or changed.
 fn map(lines: &mut Vec<String>, what: &str, before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) {
     lines.extend(before.keys().filter(|key| !after.contains_key(*key)).map(|key| format!("- {what} {key}")));
     for (key, text) in after {
@@ -275,7 +283,8 @@ fn map(lines: &mut Vec<String>, what: &str, before: &BTreeMap<String, String>, a
 /// Returns the first digits of a key id, enough for users to compare.
 #[must_use]
 pub fn short(key: &KeyId) -> String {
-    key.to_string().chars().take(16).collect()
+    const SHORT_ID_DIGITS: usize = 16;
+    key.to_string().chars().take(SHORT_ID_DIGITS).collect()
 }
 
 #[cfg(test)]

@@ -16,13 +16,13 @@ pub enum ApplyError {
     /// There are conflicts, and one of them is a certificate that needs the root's private key. Nothing was written.
     #[error("{}", one_per_line(.0))]
     NeedsRootKey(Vec<FileError>),
-    /// The change would open a closed tenant, or take its last administrator. Nothing was written.
+    /// The change would open a closed tenant, or remove its last administrator. Nothing was written.
     #[error(transparent)]
     Hazards(#[from] Hazards),
     /// Another apply is running in the directory.
     #[error("{0}: another 'glocal fabric apply' is running in this directory")]
     Busy(PathBuf),
-    /// The plan or the directory belongs to a controller, which knows revocations that the plan lacks.
+    /// The plan or the directory belongs to a controller, which may have revocations that the plan lacks.
     #[error("this fabric has a controller, so an apply with --out could undo its changes")]
     HasController,
     /// A file or directory could not be read or written, or is invalid.

@@ -79,7 +79,8 @@ pub fn explain(presented: &[CertificateDer<'_>], roots: &Roots, envelope: &Envel
     decide(presented, roots, bundle::verify(envelope, roots, now), now)
 }
 
-/// Works as [`explain`], but ignores the expiry of a bundle with a re-signer, which renews only the copies of brokers.
+/// Works like [`explain`], but ignores the expiry of a bundle that has a re-signer. The re-signer renews only the
+/// brokers' copies, not this file.
 pub(crate) fn explain_renewed(
     presented: &[CertificateDer<'_>],
     roots: &Roots,
@@ -102,23 +103,23 @@ fn decide(
     checked: Result<Bundle, bundle::BundleFileError>,
     now: UnixTime,
 ) -> Explanation {
-    let mut answer = Explanation { steps: Vec::new(), principal: None };
+    let mut explanation = Explanation { steps: Vec::new(), principal: None };
     let Some((leaf, others)) = presented.split_first() else {
-        return answer.fail("file", "it holds no certificate", Some(Deny::NoCertificate));
+        return explanation.fail("file", "it holds no certificate", Some(Deny::NoCertificate));
     };
     let subject = match inspect(leaf) {
         Ok(certificate) => certificate,
-        Err(error) => return answer.fail("file", error.to_string(), Some(Deny::CertMalformed)),
+        Err(error) => return explanation.fail("file", error.to_string(), Some(Deny::CertMalformed)),
     };
     let parts: Vec<String> =
         subject.subject.iter().map(|a| format!("{}={} ({})", a.name, a.value, a.string_type)).collect();
     let parts = if parts.is_empty() { "an empty subject".to_owned() } else { parts.join(" · ") };
-    answer.pass("file", format!("{} certificate(s); the leaf's subject is {parts}", presented.len()));
+    explanation.pass("file", format!("{} certificate(s); the leaf's subject is {parts}", presented.len()));
     // A broker uses only the roots in its bundle.
     let listed = checked.as_ref().ok().and_then(|bundle| roots.listed_in(&bundle.head().roots));
     let names = leaf_name(leaf);
     if let Ok(name) = &names {
-        answer.pass("names", named(name));
+        explanation.pass("names", named(name));
     }
     let roots = listed.as_ref().unwrap_or(roots);
     let verified = match &checked {
@@ -131,7 +132,7 @@ fn decide(
             let step = if names == Err(deny) { "names" } else { "chain" };
             let hint = checked.ok().and_then(|bundle| own_ca_hint(presented, deny, &bundle, now));
             let text = hint.unwrap_or_else(|| glocal_pki::refusal_text(deny).to_owned());
-            return answer.fail(step, text, Some(deny));
+            return explanation.fail(step, text, Some(deny));
         }
     };
     let issuer = verified.issuer;
@@ -141,18 +142,18 @@ fn decide(
     };
     let end = if verified.is_by_own_ca() { "an own CA of its tenant" } else { "a trusted root" };
     let path = format!("leads to {end}; the key that signed it is {issuer}{ignored}");
-    // The bridge port knows only the roots.
+    // The bridge port trusts only the roots, so a tenant's own CA cannot issue brokers.
     if verified.is_by_own_ca() && verified.leaf.node.is_some() {
-        return answer.fail("chain", format!("{path}. Such a CA cannot issue brokers"), Some(Deny::CertUntrusted));
+        return explanation.fail("chain", format!("{path}. Such a CA cannot issue brokers"), Some(Deny::CertUntrusted));
     }
-    answer.pass("chain", path);
+    explanation.pass("chain", path);
     match checked {
         Ok(checked) => {
-            let index = verified.is_by_own_ca().then(|| OwnCaIndex::new(&checked));
-            let advice = index.and_then(|index| index.advice(&checked, presented, now));
-            admission(answer, verified, &checked, now).with_advice(advice)
+            let advice =
+                if verified.is_by_own_ca() { OwnCaIndex::new(&checked).advice(&checked, presented, now) } else { None };
+            admission(explanation, verified, &checked, now).with_advice(advice)
         }
-        Err(error) => answer.fail("bundle", error.to_string(), None),
+        Err(error) => explanation.fail("bundle", error.to_string(), None),
     }
 }
 
@@ -164,7 +165,10 @@ fn own_ca_hint(presented: &[CertificateDer<'_>], deny: Deny, bundle: &Bundle, no
         if pki::parse(leaf).ok()?.version() == X509Version::V1 {
             return Some(VERSION_1.to_owned());
         }
-        return name.ok()?.serial.is_empty().then(|| "its serial number is 0; issue it with another one".to_owned());
+        if name.ok()?.serial.is_empty() {
+            return Some("its serial number is 0; issue it with another one".to_owned());
+        }
+        return None;
     }
     if deny == Deny::CertUsage && name == Err(Deny::CertUsage) {
         return Some("it is the certificate of a CA; a client needs one with basicConstraints=CA:FALSE".to_owned());
@@ -205,14 +209,15 @@ fn admission(mut answer: Explanation, verified: VerifiedChain, bundle: &Bundle, 
     let fabric = &head.fabric;
     let expires = date(head.expires);
     let bundle_text = format!("fabric '{fabric}', epoch {}, version {}, expires {expires}", head.epoch, head.version);
-    // A broker's leaf with a tenant as its O is only for connections of that tenant.
-    let own = name.node.is_some().then(|| bundle.admit_node(&name, issuer, Connection::New, now));
-    let for_tenant =
-        own == Some(Err(Deny::IssuerBinding)) && bundle.admit_tenant_leaf(&name, issuer, Connection::New, now).is_ok();
+    // A broker's leaf that names a tenant as its organisation (O) is valid only for that tenant's connections.
+    let as_broker =
+        if name.node.is_some() { Some(bundle.admit_node(&name, issuer, Connection::New, now)) } else { None };
+    let for_tenant = as_broker == Some(Err(Deny::IssuerBinding))
+        && bundle.admit_tenant_leaf(&name, issuer, Connection::New, now).is_ok();
     let decision = if for_tenant {
         Ok(Role::Node)
-    } else if let Some(own) = own {
-        own.map(|_| Role::Node)
+    } else if let Some(admitted) = as_broker {
+        admitted.map(|_| Role::Node)
     } else {
         bundle.admit_client(&name, issuer, Connection::New, now)
     };

@@ -53,7 +53,7 @@ pub fn read_secret(file: &Path) -> Result<String, FileError> {
     Ok(glocal_core::text::decode(&bytes).map_err(FileError::at(file))?.text)
 }
 
-/// Returns the only line of such a file. Spaces belong to the password.
+/// Returns the password in a file with a single line. Spaces are part of the password.
 ///
 /// # Errors
 /// As [`read_secret`], or the file has no line or several.
@@ -66,7 +66,7 @@ pub fn read_password(file: &Path) -> Result<String, FileError> {
     Err(FileError::at(file)(problem))
 }
 
-/// Returns the problem of a file that a later release wrote.
+/// Returns the error text for a file that a later release wrote.
 pub(crate) fn too_new(newer: NewerFormat) -> String {
     format!("{newer}; {UPGRADE_HINT}")
 }
@@ -74,7 +74,7 @@ pub(crate) fn too_new(newer: NewerFormat) -> String {
 /// Returns the lines of a state file after its version, each with its number.
 ///
 /// # Errors
-/// The problem of a file that a later release wrote.
+/// The error text, if a later release wrote the file.
 pub(crate) fn state_lines(file: &[u8]) -> Result<Vec<(usize, String)>, String> {
     state_lines_up_to(file, format::FIRST)
 }

@@ -1,8 +1,8 @@
 //! Warns when a regenerated broker configuration gets another address, to listen on or to dial, only because a default
 //! has changed between releases.
 //!
-//! The first release listened on `127.0.0.1`, and served metrics on any free port. A configuration that still has such
-//! a value for a key that the plan leaves out gets another one without a change of the plan.
+//! The first release listened on `127.0.0.1`, and served metrics on any free port. If a configuration still has one of
+//! these values and the plan omits the setting, the value changes although the plan has not changed.
 
 use glocal_core::listener::Listener;
 use glocal_core::name::HostPort;

@@ -1,9 +1,9 @@
 //! Remembers each tenant's last *home*, the broker that stores its streams, and the home's *generation*, a number that
 //! grows when the home moves.
 //!
-//! A bundle forgets a home when the plan no longer has it, but the broker still has the streams. The file
-//! `bundle/homes` therefore remembers all homes, one per line: `<tenant> <broker> <generation>`. A cell has
-//! `[<broker>, <broker>]` in place of the broker.
+//! A bundle drops a home when the plan no longer has it, but the broker still has the streams. The file `bundle/homes`
+//! therefore records all homes, one per line: `<tenant> <broker> <generation>`. A cell has `[<broker>, <broker>]` in
+//! place of the broker.
 
 use std::collections::BTreeMap;
 
@@ -53,9 +53,10 @@ impl Homes {
     }
 
     pub(crate) fn render(&self) -> String {
-        let version = self.0.values().any(|last| last.home.is_cell()).then(|| format!("format {WITH_CELLS}\n"));
-        let lines = self.0.iter().map(|(tenant, last)| format!("{tenant} {} {}\n", last.home, last.generation));
-        version.into_iter().chain(lines).collect()
+        let has_cell = self.0.values().any(|last| last.home.is_cell());
+        let mut text = if has_cell { format!("format {WITH_CELLS}\n") } else { String::new() };
+        text.extend(self.0.iter().map(|(tenant, last)| format!("{tenant} {} {}\n", last.home, last.generation)));
+        text
     }
 
     /// Adds the homes of a bundle, unless later generations are known.
@@ -69,8 +70,8 @@ impl Homes {
         }
     }
 
-    /// Takes the homes of a plan. Returns a note for each home that moves, and each home of `held` that the plan lacks.
-    /// Adds all homes to `stores`.
+    /// Updates the homes from a plan, and adds all homes to `stores`. Returns a note for each home that moves, and for
+    /// each home in the `held` bundle that the plan lacks.
     pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>, stores: &mut Stores) -> Vec<String> {
         for (tenant, last) in &self.0 {
             stores.of(tenant).add(None, &last.home, last.generation);
@@ -89,12 +90,12 @@ impl Homes {
                         place(home)
                     ));
                     let (former, site) = stores.of(id).last_at(home).unwrap_or_default();
-                    notes.extend(site.map(|site| {
-                        format!(
+                    if let Some(site) = site {
+                        notes.push(format!(
                             "tenant '{id}': {home} may still have the streams of site '{site}'. The import then needs \
                              --replace, which deletes them; first save them there with 'glocal stream export'"
-                        )
-                    }));
+                        ));
+                    }
                     *generation = former.max(*generation).saturating_add(1);
                 }
                 last.clone_from(home);

@@ -1,4 +1,4 @@
-//! Readable contents of a certificate: subject attributes, names, dates, usages and key ids.
+//! Extracts the contents of a certificate for display: subject attributes, names, dates, usages and key ids.
 //!
 //! Subjects are shown as separate attributes with their string types. A printed DN would not show where an attribute
 //! ends.
@@ -20,7 +20,7 @@ use crate::pki::{self, PkiError};
 pub struct Attribute {
     /// `CN`, `OU`, `O`, or the object identifier.
     pub name: String,
-    /// Value, with escaped control characters. Other encodings than UTF-8 are shown as hex digits.
+    /// Value, with escaped control characters. A value that is not UTF-8 is shown as hex digits.
     pub value: String,
     /// String type.
     pub string_type: String,
@@ -109,7 +109,10 @@ fn attributes(name: &X509Name<'_>) -> Vec<Attribute> {
                     "2.5.4.11" => "OU".to_owned(),
                     _ => id,
                 },
-                value: text.map_or_else(|| format!("#{}", hex(value.data)), |t| t.escape_debug().to_string()),
+                value: match text {
+                    Some(text) => text.escape_debug().to_string(),
+                    None => format!("#{}", hex(value.data)),
+                },
                 string_type: string_type(value.tag()),
             }
         })

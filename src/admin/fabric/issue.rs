@@ -30,7 +30,7 @@ pub struct Issued {
 pub struct Trust<'p> {
     /// Bundle with the revocations.
     pub bundle: Option<&'p Path>,
-    /// Root certificate. With it, the bundle must admit the leaf.
+    /// Root certificate. If it is given, the leaf is written only if the bundle admits it.
     pub root: Option<&'p Path>,
 }
 
@@ -57,14 +57,14 @@ pub fn issue(
 
     let now = now();
     let envelope = trust.bundle.map(bundle::read).transpose()?;
-    // The revocations only move the start of validity, so their signature does not matter.
+    // The revocations are used only to choose the start of validity, so the bundle's signature is not checked here.
     let rules = envelope.as_ref().and_then(|envelope| bundle::unverified(envelope).ok());
     let start = start_of_validity(rules.as_ref(), request, now);
     let leaf_key = pki::new_key().map_err(FileError::at(certificate))?;
     let der = pki::issue_from(&ca, request, &leaf_key, start, now, None).map_err(FileError::at(certificate))?;
     if let (Some(root), Some(file), Some(envelope)) = (trust.root, trust.bundle, &envelope) {
-        let answer = explain_renewed(&ca.chain_of(der.clone()), &read_roots(root)?, envelope, now);
-        if let Some(step) = answer.steps.iter().find(|step| !step.passed) {
+        let explanation = explain_renewed(&ca.chain_of(der.clone()), &read_roots(root)?, envelope, now);
+        if let Some(step) = explanation.steps.iter().find(|step| !step.passed) {
             let code = step.deny.map_or("bundle", |deny| deny.code());
             let remedy = match revoked_before(rules.as_ref(), request) {
                 Some(end) if step.deny == Some(Deny::CertRevoked) => {

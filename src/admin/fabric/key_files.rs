@@ -15,11 +15,12 @@ use rustls_pki_types::CertificateDer;
 use crate::files::{self, FileError};
 use crate::pki::{self, BACKDATE_SECONDS, Ca, LeafKind, LeafRequest, PkiError};
 
-/// File in a fabric's directory with the certificate of each root's key by its predecessor, oldest first.
+/// File in a fabric's directory with the *link* certificates, oldest first. In each link, a root certifies its
+/// successor's key.
 pub(crate) const LINKS: &str = "root/links.pem";
 
-/// Returns the start of validity of a new leaf. It is dated back because clocks differ, but not into a revocation that
-/// has ended.
+/// Returns the start of validity for a new leaf. The start is backdated to allow for clock skew, but never into the
+/// period that a past revocation covers.
 #[must_use]
 pub fn start_of_validity(bundle: Option<&Bundle>, request: &LeafRequest, now: UnixTime) -> UnixTime {
     let usual = UnixTime(now.0.saturating_sub(BACKDATE_SECONDS));
@@ -46,8 +47,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Fi
     pki::certificates(&bytes).map_err(FileError::at(path))
 }
 
-/// Returns the paths of the PEM files in these folders of `out`, as deep as `nodes/<broker>/<tenant>/`. Folders that
-/// cannot be read have none.
+/// Returns the paths of the PEM files in these folders of `out`, down to the depth of `nodes/<broker>/<tenant>/`.
+/// Unreadable folders are skipped.
 pub(crate) fn find_certificates(out: &Path, folders: &[&str]) -> BTreeSet<PathBuf> {
     const DEPTH: usize = 2;
     let mut paths = BTreeSet::new();
@@ -73,7 +74,7 @@ pub fn read_roots(path: &Path) -> Result<Roots, FileError> {
     Roots::new(&read_certificates(path)?).map_err(|reason| FileError::at(path)(reason.template()))
 }
 
-/// Reads a private key that is not open to everybody. Returns `None` if the file does not exist.
+/// Reads a private key, and refuses a file that all users can read. Returns `None` if the file does not exist.
 pub(crate) fn read_private_key(path: &Path) -> Result<Option<KeyPair>, FileError> {
     let Some(pem) = files::read(path, PEM_BYTES_MAX).map_err(FileError::at(path))? else { return Ok(None) };
     check_private(path)?;
@@ -92,7 +93,7 @@ fn check_private(path: &Path) -> Result<(), FileError> {
 /// Opens a CA. Also returns its region, if its name contains one.
 ///
 /// # Errors
-/// [`FileError`] if the files cannot be read or are not those of a CA, or if the key is open to everybody.
+/// [`FileError`] if the files cannot be read or are not those of a CA, or if all users can read the key.
 pub fn open_ca(certificate: &Path, key: &Path) -> Result<(Ca, Option<Label>), FileError> {
     let certificates = read_certificates(certificate)?;
     let der = certificates.first().cloned().ok_or(PkiError::NoCertificate).map_err(FileError::at(certificate))?;

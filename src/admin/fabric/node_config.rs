@@ -29,18 +29,18 @@ pub fn is_as_written(text: &str) -> bool {
     marked.is_some_and(|(mark, body)| mark == hash(body))
 }
 
-/// Checks the key `format` of an existing configuration, so that an apply neither replaces nor compares one of a later
-/// release.
+/// Checks the `format` setting of an existing configuration, so that an apply neither replaces nor compares a file from
+/// a later release.
 pub(crate) fn check_format(text: &str) -> Result<(), NewerFormat> {
     let table: toml::Table = text.parse().unwrap_or_default();
     let found = table.get("format").and_then(toml::Value::as_integer).and_then(|found| u64::try_from(found).ok());
     format::check(found.unwrap_or(format::FIRST), format::FIRST)
 }
 
-/// Returns a note if the plan has changed since an edited file was written, and the file differs from the `planned`
-/// one.
+/// Returns a note that lists the planned settings that a manually edited file lacks. Returns `None` if there are none,
+/// or if the plan has not changed since the file was written.
 pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
-    /// Keys that a change of the plan can remove, beside those of listeners.
+    /// Settings that a change of the plan can remove, besides those of listeners.
     const OPTIONAL: [&str; 3] = ["bundle_signing_certificate", "bundle_signing_key_file", "edges"];
     let mark = planned.lines().next()?.strip_prefix(MARK)?;
     if edited.contains(mark) {
@@ -53,12 +53,13 @@ pub(crate) fn kept_out(edited: &str, planned: &str) -> Option<String> {
     let optional = Listener::of_broker().map(Listener::key).chain(OPTIONAL);
     let removed = optional.filter(|key| edited.contains_key(*key) && !planned.contains_key(*key));
     let list = crate::words::join(changed.chain(removed.map(|key| format!("no {key}"))));
-    (!list.is_empty()).then(|| {
-        format!(
-            "was edited by hand, and keeps out these settings of the plan: {list}. Change the file, or move it away \
+    if list.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "was edited by hand, and keeps out these settings of the plan: {list}. Change the file, or move it away \
              and apply again. If the differences are intended, add the comment '# {mark}' to the file"
-        )
-    })
+    ))
 }
 
 fn hash(body: &str) -> String {
@@ -96,6 +97,7 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
         ("state_dir", quoted("state")),
     ];
     let store = node.store.iter().map(|(key, value)| (*key, quoted(value)));
+    // An empty key stands for a blank line, and an empty value omits the setting.
     for (key, value) in identity.into_iter().chain(ports).chain(rest).chain(store) {
         if key.is_empty() {
             text.push('\n');
@@ -110,7 +112,8 @@ fn body(plan: &Plan, node: &NodePlan) -> String {
     text
 }
 
-/// The table has neither the plan's tenants nor its rates. A copy here would keep a later bundle from widening them.
+/// Appends the table of an edge. It omits the plan's tenants and rates, because a local copy would prevent a later
+/// bundle from widening them.
 fn push_edge(text: &mut String, node: &NodePlan, edge: &EdgePlan) {
     let dials = edge.dial == node.id;
     let peer = if dials { &edge.accept } else { &edge.dial };

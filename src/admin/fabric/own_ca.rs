@@ -17,8 +17,8 @@ use crate::pki;
 use crate::plan::{CaPlan, Plan, TenantPlan};
 use crate::words::join;
 
-/// Certificates of the own CAs in a plan, by tenant. Those of one tenant are sorted, so their order in the plan does
-/// not matter.
+/// Certificates of the own CAs in a plan, by tenant. Each tenant's certificates are sorted, so their order in the plan
+/// does not matter.
 #[derive(Debug, Default)]
 pub(crate) struct OwnCas(BTreeMap<TenantId, Vec<OwnCa>>);
 
@@ -43,7 +43,7 @@ impl OwnCas {
         if errors.is_empty() { Ok(all) } else { Err(errors) }
     }
 
-    /// Returns the keys of a tenant's own CAs. Two certificates may have the same one.
+    /// Returns the distinct keys of a tenant's own CAs. Several certificates may share a key.
     pub(crate) fn keys(&self, tenant: &TenantId) -> Vec<KeyId> {
         let mut keys: Vec<_> = self.0.get(tenant).into_iter().flatten().map(|ca| ca.key).collect();
         keys.dedup();
@@ -110,7 +110,7 @@ pub fn subject(certificate: &Certificate) -> String {
     join(certificate.subject.iter().map(|attribute| format!("{}={}", attribute.name, attribute.value)))
 }
 
-/// Returns the subject and the end of a CA's certificate.
+/// Returns the subject and the expiry date of a CA's certificate.
 #[must_use]
 pub fn describe(certificate: &Certificate) -> String {
     format!("{}, expires {}", subject(certificate), date(certificate.not_after))

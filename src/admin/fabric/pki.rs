@@ -1,4 +1,4 @@
-//! Making of keys and certificates: the root, region CAs, leaves and the certificate of the bundle key.
+//! Generates keys and certificates: the root, region CAs, leaves and the certificate of the bundle key.
 //!
 //! The bundle key is Ed25519, all other keys are ECDSA P-256. This module does not access files; [`mod@crate::apply`]
 //! does.
@@ -25,7 +25,7 @@ use x509_parser::prelude::FromDer;
 
 mod encodings;
 
-/// Time between the start of validity and the issue, in seconds. It allows for different clocks.
+/// Time by which the start of validity is backdated to allow for clock skew, in seconds.
 pub const BACKDATE_SECONDS: i64 = 300;
 /// Validity of a root, in days: ten years.
 const ROOT_DAYS: u32 = 3653;
@@ -176,7 +176,7 @@ pub fn key_fits(key: &KeyPair, certificate: &[u8]) -> bool {
     key_id(certificate).is_ok_and(|id| id == glocal_pki::key_id(&key.subject_public_key_info()))
 }
 
-/// Works as [`key_fits`] for a key in DER.
+/// Works like [`key_fits`] for a key in DER.
 #[must_use]
 pub fn der_fits(key: &PrivateKeyDer<'_>, certificate: &[u8]) -> bool {
     KeyPair::try_from(key).is_ok_and(|key| key_fits(&key, certificate))
@@ -209,12 +209,12 @@ impl PublicKey {
         glocal_pki::key_id(&self.subject_public_key_info())
     }
 
-    /// Returns the ids that this key has in each standard encoding, such as that of a compressed point. Returns `None`
-    /// if it is in none of them.
+    /// Returns the ids that this key has in each standard encoding, such as a compressed point. Returns `None` if the
+    /// key's own encoding is not a standard one.
     #[must_use]
     pub fn ids_of_all_encodings(&self) -> Option<Vec<KeyId>> {
         let ids: Vec<_> = encodings::of(self)?.iter().map(|der| glocal_pki::key_id(der)).collect();
-        ids.contains(&self.id()).then_some(ids)
+        if ids.contains(&self.id()) { Some(ids) } else { None }
     }
 }
 
@@ -233,7 +233,8 @@ pub struct Ca {
     der: CertificateDer<'static>,
     /// Certificate of the same key by another root, during and after a change of the root.
     cross_signed: Option<CertificateDer<'static>>,
-    /// Then also the certificate by the new root, and that root's key as the old root has signed it.
+    /// During and after a change of the root: the CA's certificate from the new root, and the link in which the old
+    /// root certifies the new root.
     linked: Option<[CertificateDer<'static>; 2]>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -254,15 +255,15 @@ impl Ca {
         Ok(Self { der, cross_signed: None, linked: None, issuer })
     }
 
-    /// Takes a further certificate of the CA's key from the contents of its file, if there is one. `links` lead from
-    /// each root of the fabric to the next.
+    /// Adds the cross-signed certificate of the CA's key, if `certificates` contain one. `links` lead from each root of
+    /// the fabric to the next.
     pub(crate) fn with_file(
         self,
         certificates: Vec<CertificateDer<'static>>,
         links: &[CertificateDer<'static>],
     ) -> Self {
-        let is_further = |other: &CertificateDer<'_>| *other != self.der && key_fits(self.issuer.key(), other);
-        let cross_signed = certificates.into_iter().find(is_further);
+        let is_cross_signed = |other: &CertificateDer<'_>| *other != self.der && key_fits(self.issuer.key(), other);
+        let cross_signed = certificates.into_iter().find(is_cross_signed);
         let linked = cross_signed.as_ref().zip(links.last()).and_then(|(other, link)| {
             let by_new_root = [&self.der, other].into_iter().find(|der| is_signed_by(der, link))?;
             Some([by_new_root.clone(), link.clone()])
@@ -272,14 +273,15 @@ impl Ca {
 
     /// Returns a leaf of this CA with the certificates that follow it in a handshake.
     ///
-    /// Around a change of the root, the chain must lead to either root. A broker's has both certificates of the CA. In
-    /// a client's, each certificate is issued by the next one, because Java's key store takes no other. Only brokers
-    /// can verify that one by the old root: OpenSSL finds it too long for that root's path length.
+    /// Around a change of the root, the chain must lead to either root. A broker's chain has both certificates of the
+    /// CA. In a client's chain, each certificate is issued by the next one, because Java's key store accepts no other
+    /// kind of chain. Only brokers can verify a client's chain against the old root: OpenSSL finds it too long for that
+    /// root's path length.
     pub fn chain_of(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         let is_of_client = leaf_name(&leaf).is_ok_and(|name| name.node.is_none());
-        match self.linked.clone().filter(|_| is_of_client) {
-            Some([ca, link]) => vec![leaf, ca, link],
-            None => [leaf, self.der.clone()].into_iter().chain(self.cross_signed.clone()).collect(),
+        match self.linked.clone() {
+            Some([ca, link]) if is_of_client => vec![leaf, ca, link],
+            _ => [leaf, self.der.clone()].into_iter().chain(self.cross_signed.clone()).collect(),
         }
     }
 
@@ -346,7 +348,8 @@ pub fn make_ca(
     })
 }
 
-/// After a rekey, the subject also has the epoch, because small TLS libraries find an issuer by its name alone.
+/// Returns the parameters of a CA's certificate. After a rekey, the subject includes the epoch, because small TLS
+/// libraries find an issuer by its name alone.
 pub(crate) fn ca_params(name: &Label, is_root: bool, epoch: u64, now: UnixTime) -> Result<CertificateParams, PkiError> {
     let (days, title, path_length) = if is_root { (ROOT_DAYS, "root", 1) } else { (CA_DAYS, "CA", 0) };
     let mut params = base(now, days)?;
@@ -360,7 +363,7 @@ pub(crate) fn ca_params(name: &Label, is_root: bool, epoch: u64, now: UnixTime) 
     Ok(params)
 }
 
-/// Makes the parameters of a root fit for a certificate by another one.
+/// Adapts the parameters of a root so that another root can sign them.
 pub(crate) const fn with_authority_key(mut params: CertificateParams) -> CertificateParams {
     params.use_authority_key_identifier_extension = true;
     params
@@ -390,7 +393,7 @@ pub(crate) fn bundle_key_params(fabric: &Label, epoch: u64, now: UnixTime) -> Re
     Ok(params)
 }
 
-/// Signs a certificate with the key, the unit and the start of validity of an `old` one.
+/// Signs a certificate with the key, the organisational unit and the start of validity of an `old` certificate.
 pub(crate) fn certify_again(
     mut params: CertificateParams,
     old: &[u8],
@@ -441,8 +444,8 @@ pub fn issue_from(
     Ok(params.signed_by(key, ca.issuer())?.into())
 }
 
-/// Marks the key of an agent as one for which messages can be sealed. RFC 8410 and RFC 3279 forbid this for Ed25519 and
-/// RSA.
+/// Adds the key usage that lets senders seal messages for an agent. Ed25519 and RSA keys do not get it, because RFC
+/// 8410 and RFC 3279 forbid that.
 fn allow_key_agreement(params: &mut CertificateParams, request: &LeafRequest, key: &impl PublicKeyData) {
     if request.kind == LeafKind::Agent && glocal_pki::wrap::WrappingKey::from_point(key.der_bytes()).is_some() {
         params.key_usages.push(KeyUsagePurpose::KeyAgreement);

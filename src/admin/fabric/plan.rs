@@ -1,8 +1,8 @@
 //! The plan of a fabric: one readable file, `fabric.toml`, with the regions, brokers, tenants, agents and edges.
 //!
-//! [`Plan::parse`] reports all mistakes at once, each with its line and the path of its key. Unknown and duplicate keys
-//! are mistakes at every depth, and every used name must be declared. A [`Plan`] is always valid. This module does not
-//! access files.
+//! [`Plan::parse`] reports all errors at once, each with its line and the path of its setting. Unknown and duplicate
+//! settings are errors at every depth, and every name that is used must be declared. A [`Plan`] is always valid. This
+//! module does not access files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -77,17 +77,17 @@ pub struct Plan {
     pub max_payload_bytes: u32,
     /// Validity of leaves, in days.
     pub leaf_days: u32,
-    /// Longest validity that a token can give to a client, in days. It is at least `leaf_days`.
+    /// Maximum validity that a token can set for a client, in days. It is at least `leaf_days`.
     pub leaf_days_max: u32,
     /// Validity of the bundle, in days.
     pub bundle_days: u32,
-    /// Longest network partition (*cut*) that certificates and the bundle must outlast, if the operator has chosen one.
+    /// Longest network partition that certificates and the bundle must outlast, if the operator has chosen one.
     pub away: Option<Away>,
-    /// Time for which a broker may be out of reach before that is a problem, in seconds.
+    /// Time for which a broker may be unreachable before it is reported as a problem, in seconds.
     pub grace_period_s: u32,
     /// Broker that renews the bundle's signature by itself.
     pub resigner: Option<NodeId>,
-    /// True if the plan has no key `resigner`.
+    /// True if the plan has no `resigner` setting.
     pub resigner_is_default: bool,
     /// Regions. Each has its own CA.
     pub regions: Vec<Label>,
@@ -99,13 +99,13 @@ pub struct Plan {
     pub agents: Vec<AgentPlan>,
     /// Edges between brokers.
     pub edges: Vec<EdgePlan>,
-    /// Rights of other tenants, each after the tenant that owns the names.
+    /// Permissions for other tenants, each paired with the tenant that grants it.
     pub grants: Vec<(TenantId, Grant)>,
-    /// Rules of tenants for their own agents, each after its tenant.
+    /// Rules of tenants for their own agents, each paired with its tenant.
     pub rules: Vec<(TenantId, AgentRule)>,
     /// Revoked certificates.
     pub revocations: Vec<RevocationPlan>,
-    /// Keys that the plan leaves out.
+    /// Settings that the plan omits.
     pub omitted: Omitted,
     /// Valid settings that are probably mistakes, each with its line and key.
     pub warnings: Vec<Problem>,
@@ -148,19 +148,19 @@ pub struct NodePlan {
     pub ports: Ports,
     /// Address of metrics and health.
     pub ops_listen: String,
-    /// Addresses that others dial instead of these ports.
+    /// Public addresses that other machines dial instead of `ports`.
     pub public: PublicAddresses,
-    /// True if the broker makes its own key, and gets its files from the controller.
+    /// True if the broker generates its own key, and gets its files from the controller.
     pub join: bool,
-    /// Its own grace period in seconds, in place of the fabric's.
+    /// The broker's own grace period in seconds, which overrides the fabric's.
     pub grace_period_s: Option<u32>,
     /// Rates of the line that its edges share.
     pub line: LineRate,
-    /// True if routes should avoid it, so that it can be stopped.
+    /// True if routes should avoid the broker, so that it can be stopped.
     pub is_drained: bool,
-    /// Tenants of its region that it serves; `None` for all. It also serves those on its edges.
+    /// Tenants of its region that the broker serves; `None` for all. The broker also serves the tenants on its edges.
     pub tenants: Option<BTreeSet<TenantId>>,
-    /// Keys of its configuration that name the database of its cell, and the master key of its streams.
+    /// Configuration settings for the database of the broker's cell, and for the master key of its streams.
     pub store: BTreeMap<&'static str, String>,
 }
 
@@ -170,7 +170,7 @@ impl NodePlan {
         format!("{}-{}", self.id.region(), self.id.agent())
     }
 
-    /// Returns true if it enrols brokers and agents.
+    /// Returns true if this broker is the controller, which enrols brokers and agents.
     pub fn is_controller(&self) -> bool {
         self.ports.get(Listener::Enroll).is_some()
     }
@@ -204,11 +204,11 @@ pub struct TenantPlan {
     pub weight: u32,
     /// Regions in which it may have agents.
     pub regions: Vec<Label>,
-    /// CAs that may issue its agents. Empty without the key `ca`, which means the CAs of its regions.
+    /// CAs that may issue the tenant's agents. Empty without the `ca` setting, which means the CAs of its regions.
     pub ca: Vec<CaPlan>,
     /// True if only the agent itself may subscribe to its reply subjects.
     pub owner_only_replies: bool,
-    /// True if clients without allow rules may do nothing. The plan's rules include those that ensure this.
+    /// True if clients without allow rules may do nothing. [`Plan::rules`] includes the rules that enforce this.
     pub is_closed: bool,
     /// Agents that may change the tenant's own part of the bundle, `<region>/<agent>`.
     pub administrators: Vec<NodeId>,
@@ -220,9 +220,9 @@ pub struct TenantPlan {
     pub terms: EdgeTerms,
     /// Maximum memory of all its sessions on one node, in bytes; `None` means only the node's limit.
     pub memory_bytes: Option<u64>,
-    /// Home and quotas of its streams. The generation is 1; an apply counts the moves.
+    /// Home and quotas of the tenant's streams. The generation is always 1 here, and an apply sets the real one.
     pub streams: Option<StreamTerms>,
-    /// Further stores, in the order of their names. An apply counts their generations, too.
+    /// Additional stores, sorted by name. An apply also sets their generations.
     pub sites: Vec<Site>,
     /// Brokers that may see its payloads, in ascending order. Empty if the tenant is not sealed.
     pub sealed_at: Vec<NodeId>,
@@ -230,10 +230,10 @@ pub struct TenantPlan {
     pub mqtt: Option<MqttTerms>,
     /// Limits of its retained messages, which also apply if the sessions are in memory.
     pub retained: RetainedTerms,
-    /// True if its stores compress what they send each other, and metered edges the heads of its messages. `None` means
-    /// yes, unless it is sealed.
+    /// True if replication between the tenant's stores is compressed, as are the heads of its messages on metered
+    /// edges. `None` means true, unless the tenant is sealed.
     pub compress: Option<bool>,
-    /// True if its sites have only the rights of their own clients, whatever its own file says.
+    /// True if the tenant's sites have only the permissions of their own clients, regardless of the tenant file.
     pub confines_sites: bool,
 }
 
@@ -263,9 +263,9 @@ pub struct EdgePlan {
     pub patterns: Vec<String>,
     /// Tenants that may cross the edge, in the order of the plan.
     pub tenants: Vec<TenantId>,
-    /// True if its link is paid by the byte.
+    /// True if the link is billed by the byte.
     pub is_metered: bool,
-    /// True if it does not use the lines of its ends.
+    /// True if the edge does not share the lines of its two brokers.
     pub has_own_line: bool,
     /// Rates and metric.
     pub traffic: TrafficPlan,
@@ -305,8 +305,8 @@ impl Plan {
         parse::parse(text, Path::new(file), rules::PlanOrigin::New)
     }
 
-    /// Parses a plan that has been applied, perhaps by an earlier release. Placeholders without effect are only
-    /// warnings in it.
+    /// Parses a plan that has already been applied, possibly by an earlier release. Placeholders without effect cause
+    /// only warnings in this case.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -337,7 +337,7 @@ impl Plan {
 
     /// Returns the edges of a broker, in the order of the plan.
     pub fn edges_of<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = &'a EdgePlan> {
-        self.edges.iter().filter(move |e| e.dial == *node || e.accept == *node)
+        self.edges.iter().filter(move |edge| edge.dial == *node || edge.accept == *node)
     }
 }
 

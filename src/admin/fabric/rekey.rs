@@ -1,13 +1,14 @@
 //! Carries out a *rekey*, the replacement of a fabric's keys: the CAs of its regions, the keys that sign its rules (the
 //! *bundle*), and on request its root.
 //!
-//! A rekey has an *overlap*, in which both the old and the new keys are trusted. The operator starts each step, and no
-//! timer does. A step changes its files atomically, and the next `fabric apply` signs the result.
+//! A rekey has an *overlap*, in which both the old and the new keys are trusted. Each step is started by the operator,
+//! never by a timer. A step changes its files atomically, and the next `fabric apply` signs the result.
 //!
-//! While the root is replaced, each new key has two certificates in one file: by the old root, and by the new one. The
-//! first one counts. In the overlap that is the old root's, so brokers and clients that know only the old root notice
-//! nothing. [`finish`] reverses the order. OpenSSL looks only at the first certificate of a CA in a chain, and so
-//! cannot be served with one order throughout. A client's chain has another form, see [`Ca::chain_of`].
+//! While the root is replaced, each new key has two certificates in one file: one from the old root, and one from the
+//! new root. The first certificate in the file is the active one. During the overlap that is the old root's, so brokers
+//! and clients that trust only the old root are unaffected. [`finish`] reverses the order. The order must change,
+//! because OpenSSL considers only the first certificate of a CA in a chain. A client's chain has a different form, see
+//! [`Ca::chain_of`].
 
 mod document;
 mod history;
@@ -41,7 +42,7 @@ pub const ROOT_KEY: &str = "root/root.key";
 pub struct NewRoot {
     /// The private key.
     pub key: KeyPair,
-    /// True if the caller has stored it outside the directory.
+    /// True if the caller has stored the key outside the directory.
     pub is_kept_elsewhere: bool,
 }
 
@@ -90,8 +91,8 @@ pub fn begin(
     commit(journal, directory, &rekey)
 }
 
-/// Replaces the keys of the brokers and agents that lie in the directory, including the controller's. Brokers that lack
-/// the new bundle refuse their new certificates, so this is a step of its own.
+/// Replaces the keys of the brokers and agents that are stored in the directory, including the controller's key. This
+/// is a separate step, because brokers that lack the new bundle refuse the new certificates.
 ///
 /// # Errors
 /// As [`begin`].
@@ -154,7 +155,7 @@ fn retire_root(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(
     let current = retired.split_off(retired.len().saturating_sub(1));
     journal.certificates(RETIRED_ROOTS, &retired);
     list_roots(directory, &retired, &current, journal);
-    // A region that has left in the overlap gets a new CA if it comes back.
+    // A region that was removed during the overlap gets a new CA if it is added again.
     delete_unused_keys(plan, directory, journal)?;
 
     let is_by_new_root = |der: &CertificateDer<'_>| current.iter().any(|root| pki::is_signed_by(der, root));
@@ -187,8 +188,8 @@ fn list_roots(directory: &Path, retired: &[CertificateDer<'_>], current: &[Certi
     }
 }
 
-/// Deletes the keys of regions and re-signers that have left the plan. An apply would use them again if these came
-/// back.
+/// Deletes the keys of regions and re-signers that are no longer in the plan. An apply would otherwise reuse the old
+/// keys if their owners were added again.
 fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> Result<(), FileError> {
     for (file, _) in unused_certificates(plan, directory)? {
         journal.delete(file.with_extension("key"));
@@ -197,8 +198,8 @@ fn delete_unused_keys(plan: &Plan, directory: &Path, journal: &mut Journal) -> R
     Ok(())
 }
 
-/// Returns the paths for the certificates of these keys, each with its region if it is that of a CA. Not each path has
-/// a file.
+/// Returns the certificate paths of the regions and re-signers that are no longer in the plan. The path of a CA is
+/// paired with its region. A returned path may have no file.
 pub(crate) fn unused_certificates(plan: &Plan, directory: &Path) -> Result<Vec<(PathBuf, Option<Label>)>, FileError> {
     let mut used: Vec<_> = plan.regions.iter().map(ca_file).collect();
     used.extend(bundle_key_files(plan).into_iter().map(|[certificate, _]| certificate));
@@ -208,7 +209,8 @@ pub(crate) fn unused_certificates(plan: &Plan, directory: &Path) -> Result<Vec<(
         for entry in std::fs::read_dir(&folder).map_err(FileError::at(&folder))? {
             let owner = entry.map_err(FileError::at(&folder))?.file_name();
             let file = Path::new(parent).join(&owner).join(name);
-            let region = owner.to_str().and_then(|owner| Label::parse(owner).ok()).filter(|_| parent == "regions");
+            let region =
+                if parent == "regions" { owner.to_str().and_then(|owner| Label::parse(owner).ok()) } else { None };
             if !used.contains(&file) && (parent == "nodes" || region.is_some()) {
                 unused.push((file, region));
             }

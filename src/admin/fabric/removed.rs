@@ -1,8 +1,8 @@
 //! Remembers the tenants and brokers that were removed from a fabric's plan. If one is added again, its certificates
 //! from before the removal are revoked.
 //!
-//! The file `bundle/removed` has a line for each: `<tenant or broker> <seconds since 1970>`. Only names of brokers have
-//! a slash. Only a controller notes brokers.
+//! The file `bundle/removed` has one line for each removal: `<tenant or broker> <seconds since 1970>`. Only the names
+//! of brokers contain a slash. Brokers are recorded only in a fabric with a controller.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -48,8 +48,10 @@ impl Removed {
     /// Returns the text of the file, or `None` if nothing was ever removed.
     #[must_use]
     pub fn render(&self) -> Option<String> {
-        let lines = self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0));
-        (!self.0.is_empty()).then(|| lines.collect())
+        if self.0.is_empty() {
+            return None;
+        }
+        Some(self.0.iter().map(|(name, time)| format!("{name} {}\n", time.0)).collect())
     }
 
     /// Returns the time of each name's last removal.
@@ -69,12 +71,13 @@ impl Removed {
         self.time_of(name).is_some_and(|removal| time < removal)
     }
 
-    /// Notes the removal of tenants and brokers. It ends their certificates that begin before `time`.
+    /// Records the removal of tenants and brokers. The removal covers their certificates whose validity starts before
+    /// `time`.
     pub fn add(&mut self, gone: impl IntoIterator<Item = String>, time: UnixTime) {
         self.0.extend(gone.into_iter().map(|name| (name, time)));
     }
 
-    /// Returns the revocations for those that are in the plan again.
+    /// Returns the revocations for the removed tenants and brokers that are in the plan again.
     #[must_use]
     pub fn revocations(&self, plan: &Plan) -> Revocations {
         let mut revocations = Revocations::default();

@@ -1,9 +1,9 @@
-//! Keeps a change from opening a *closed* tenant, in which a client may do only what a rule allows, from taking its
-//! last administrator, and from cutting off its brokers by accident.
+//! Prevents a change from accidentally opening a *closed* tenant, in which a client may do only what a rule allows.
+//! Also guards against removing such a tenant's last administrator, and against disconnecting a tenant's brokers.
 //!
-//! These can be far consequences of a change. For example, the removal of a region takes its administrators, and the
-//! rules that they have made end with the last of them. So this module does not look at the change. It compares the
-//! bundle in force with those that are about to be signed.
+//! These effects can be indirect. For example, removing a region removes its administrators, and the rules that they
+//! have made are dropped with the last administrator. This module therefore does not inspect the change itself. It
+//! compares the bundle in force with the bundle that is about to be signed.
 
 use std::fmt;
 
@@ -20,14 +20,14 @@ pub enum Hazard {
     /// No administrator of a closed tenant could act any more.
     #[error("this would leave the closed tenant '{0}' without an administrator")]
     LastAdministrator(TenantId),
-    /// The tenant's rules would end, because only its administrators have them.
+    /// The tenant's rules would be dropped, because its administrators have made them and the plan lacks them.
     #[error("this would leave '{0}' without an administrator, and end the rules that its administrators have made")]
     EndsRules(TenantId),
-    /// A newly confined region would take paths away. The text is that of a
+    /// A newly confined region would remove paths. The text describes a
     /// [`LostPaths`](glocal_core::mesh::reachability::LostPaths).
     #[error("this would cut off {1}")]
     CutsOff(TenantId, String),
-    /// A new site would have no path to its home, or a new home none to a site.
+    /// A new site would have no path to its home, or a new home would have no path to a site.
     #[error("no path would lead from the site {site} of '{tenant}' to its home {home}{}", if *.is_confined { ", because a confined region relays nothing" } else { "" })]
     LoneSite {
         /// The tenant.
@@ -36,12 +36,12 @@ pub enum Hazard {
         site: NodeId,
         /// Broker of the home.
         home: NodeId,
-        /// True if the edges alone would give a path.
+        /// True if a path would exist without confinement.
         is_confined: bool,
     },
 }
 
-/// The hazards of a refused change. It has at least one.
+/// The hazards of a refused change. The list is never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Hazards(pub Vec<Hazard>);
 
@@ -61,7 +61,7 @@ pub struct Consent {
     pub no_administrator: Vec<TenantId>,
     /// Tenants whose brokers may lose paths.
     pub cut_off: Vec<TenantId>,
-    /// True for a revocation, a renewal or a repair. Lost paths must not delay these.
+    /// True for a revocation, a renewal or a repair, which must not be blocked by lost paths.
     pub is_urgent: bool,
     /// True for a step that only completes a change which was checked at its start.
     pub is_complete: bool,
@@ -71,7 +71,7 @@ impl Consent {
     /// Checks that the user accepts all of these hazards.
     ///
     /// # Errors
-    /// The others.
+    /// The hazards that the user has not accepted.
     pub fn check(&self, mut hazards: Vec<Hazard>) -> Result<(), Hazards> {
         hazards.retain(|hazard| !self.accepts(hazard));
         if hazards.is_empty() { Ok(()) } else { Err(Hazards(hazards)) }
@@ -88,12 +88,12 @@ impl Consent {
     }
 }
 
-/// The part of a tenant's state that decides about hazards.
+/// The part of a tenant's state that determines hazards.
 #[derive(Clone, Debug)]
 pub struct Protection<'s> {
-    /// Its part of the bundle.
+    /// The tenant's section of the bundle.
     pub section: &'s Section,
-    /// Its [`acting`] administrators.
+    /// The tenant's [`acting`] administrators.
     pub acting: Vec<NodeId>,
 }
 
@@ -110,14 +110,14 @@ impl<'s> Protection<'s> {
         let (before, after) = (self.section, next.section);
         let tenant = || after.tenant.clone();
         let was_closed = AgentRule::are_closed(&before.rules);
-        let ends_office = !before.administrators.agents.is_empty() && after.administrators.agents.is_empty();
-        let ends_keys = !self.acting.is_empty() && next.acting.is_empty();
+        let removes_administrators = !before.administrators.agents.is_empty() && after.administrators.agents.is_empty();
+        let disables_administrators = !self.acting.is_empty() && next.acting.is_empty();
         let has_own_rules = before.administrators.revision > 0;
 
         let mut hazards = Vec::new();
-        if ends_office && has_own_rules && before.rules.iter().any(|rule| !after.rules.contains(rule)) {
+        if removes_administrators && has_own_rules && before.rules.iter().any(|rule| !after.rules.contains(rule)) {
             hazards.push(Hazard::EndsRules(tenant()));
-        } else if was_closed && (ends_office || ends_keys) {
+        } else if was_closed && (removes_administrators || disables_administrators) {
             hazards.push(Hazard::LastAdministrator(tenant()));
         }
         if was_closed && !AgentRule::are_closed(&after.rules) {
@@ -127,21 +127,21 @@ impl<'s> Protection<'s> {
     }
 }
 
-/// Returns the administrators that can act, or can join to do so. One that is revoked counts again with a later
-/// certificate.
+/// Returns the administrators that have a usable certificate, or can still join to get one. A revoked administrator
+/// counts again once it has a later certificate.
 #[must_use]
 pub fn acting(bundle: &Bundle, section: &Section, leaves: &[LeafName]) -> Vec<NodeId> {
     let can_act = |place: &&NodeId| {
         let (region, agent) = (place.region(), place.agent());
         let issuers: Vec<_> = section.issuers.iter().filter(|issuer| issuer.regions.contains(region)).collect();
-        let is_own = |leaf: &&LeafName| {
+        let is_of_administrator = |leaf: &&LeafName| {
             leaf.tenant == section.tenant && leaf.region.as_ref() == Some(region) && leaf.agent.as_ref() == Some(agent)
         };
-        let own: Vec<_> = leaves.iter().filter(is_own).collect();
-        let has_key = if own.is_empty() {
+        let certificates: Vec<_> = leaves.iter().filter(is_of_administrator).collect();
+        let has_key = if certificates.is_empty() {
             bundle.revoked_before(&section.tenant, region, agent, false).is_none()
         } else {
-            own.iter().any(|leaf| !issuers.iter().any(|issuer| bundle.revokes(leaf, issuer.key)))
+            certificates.iter().any(|leaf| !issuers.iter().any(|issuer| bundle.revokes(leaf, issuer.key)))
         };
         has_key && !issuers.is_empty()
     };

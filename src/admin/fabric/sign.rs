@@ -34,8 +34,8 @@ pub struct Signed {
     pub warnings: Vec<String>,
 }
 
-/// Renews the bundle of a fabric directory with a version above `above` and above those of the re-signer. Its validity
-/// is `days`, or the same as before.
+/// Renews the bundle of a fabric directory. The new version exceeds `above` and the versions that the re-signer uses.
+/// The validity is `days`, or the same as before.
 ///
 /// # Errors
 /// [`ApplyError`]. Files renewed before an I/O error are valid, and another call continues.
@@ -60,8 +60,8 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
     // All files are verified before the first one is written.
     let mut selections = Vec::new();
     for path in node_bundles(out).map_err(FileError::at(out))? {
-        let (held, of) = verified(&out.join(&path))?;
-        if of.head().version > version {
+        let (held, held_bundle) = verified(&out.join(&path))?;
+        if held_bundle.head().version > version {
             return Err(FileError::at(&out.join(path))("is newer than bundle/bundle.glocal").into());
         }
         let tenants = held.sections.iter().filter_map(|bytes| Some(decode_section(bytes).ok()?.tenant)).collect();
@@ -69,7 +69,7 @@ pub fn resign(out: &Path, days: Option<u32>, above: u64, now: UnixTime) -> Resul
     }
 
     let fresh = signed_afresh(out, &envelope, days, next, now)?;
-    // Writes the main bundle first: after an error, the other files are only older.
+    // The main bundle is written first, so that an error can only leave the other files outdated, never newer.
     write(&out.join(&main), &fresh, SECRET)?;
     let mut files = vec![main];
     for Selection { path, tenants, node } in selections {

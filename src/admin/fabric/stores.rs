@@ -1,13 +1,13 @@
-//! Remembers which brokers have stored each tenant's streams, as its main store (*home*) or a further one (*site*).
-//! From this history it derives a site's *generation*, a number that grows when a store moves.
+//! Records which brokers have stored each tenant's streams, as its main store (*home*) or as an additional store
+//! (*site*). This history determines a site's *generation*, a number that grows when a store moves.
 //!
-//! A broker keeps a tenant's streams when it ceases to be its home or site, and it serves them only in their own
-//! generation. So a store that comes to a broker gets a generation above all that the broker has had, and above its own
-//! last one. The broker then waits for an import or an erase. It never passes off the streams of one store as those of
-//! another, and a site that moves never starts empty.
+//! A broker keeps a tenant's streams when it stops being the tenant's home or site, and serves those streams only in
+//! their original generation. A store that moves to a broker therefore gets a generation above all that the broker has
+//! had, and above the store's own last generation. The broker then waits for an import or an erase. As a result, the
+//! broker never serves the streams of one store as those of another, and a moved site never starts empty by accident.
 //!
-//! The file `bundle/stores` has a line for each: `<tenant> <site or "home"> <broker> <generation>`. It exists from the
-//! first move or site.
+//! The file `bundle/stores` has one line for each store and generation: `<tenant> <site or "home"> <broker>
+//! <generation>`. The file is created with the first move or the first site.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +52,8 @@ impl Stores {
         Some(())
     }
 
-    /// Returns the text of the file. It leaves out tenants that have had only one store, because `bundle/homes` has
-    /// these.
+    /// Returns the text of the file. Tenants that have had only one store are omitted, because `bundle/homes` records
+    /// them.
     pub(crate) fn render(&self) -> String {
         let mut lines = Vec::new();
         for (tenant, History(stores)) in self.0.iter().filter(|(_, History(stores))| stores.len() > 1) {
@@ -77,8 +77,8 @@ impl Stores {
         }
     }
 
-    /// Takes the sites of a plan. Returns a note for each site that needs the operator, and each site of `held` that
-    /// the plan lacks.
+    /// Updates the history with the sites of a plan. Returns a note for each site that needs the operator's action, and
+    /// for each site in the `held` bundle that the plan lacks.
     pub(crate) fn follow(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
         let mut notes = Vec::new();
         for section in held.into_iter().flat_map(Bundle::sections) {
@@ -123,7 +123,7 @@ impl History {
         self.0.insert((generation, site.cloned()), home.clone());
     }
 
-    /// Returns generation and site of the last store at a place.
+    /// Returns the generation and the site of the last store at a broker or cell.
     pub(crate) fn last_at(&self, place: &Home) -> Option<(u32, Option<&SiteName>)> {
         let ((generation, site), _) = self.0.iter().rfind(|(_, home)| *home == place)?;
         Some((*generation, site.as_ref()))
@@ -134,19 +134,19 @@ impl History {
         Some((*generation, home))
     }
 
-    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 forgets the broker at a
-    /// move.
+    /// Returns the last generation of the home whose broker is unknown, or 0. Release 0.5.0 did not record the previous
+    /// broker after a move.
     fn forgotten(&self) -> u32 {
         self.0.keys().find(|(_, site)| site.is_none()).map_or(0, |(generation, _)| generation.saturating_sub(1))
     }
 
-    /// Returns true if a site was last at its broker, and was the last store there.
+    /// Returns true if a site has not moved, and no other store has used its broker since.
     fn has_in_place(&self, site: &Site) -> bool {
         let found = self.last_at(&site.terms.home);
         self.last_of(&site.name).is_some_and(|(generation, _)| found == Some((generation, Some(&site.name))))
     }
 
-    /// Gives a site its generation. Returns the steps that its broker waits for.
+    /// Assigns a generation to a site. Returns notes about the operator's steps for which its broker will wait.
     fn place(&mut self, tenant: &TenantId, site: &Site) -> Vec<String> {
         let name = &site.name;
         let broker = &site.terms.home;
@@ -166,16 +166,20 @@ impl History {
         let former = match found {
             Some((_, Some(other))) => Some(format!("site '{other}'")),
             Some((_, None)) => Some("the home".to_owned()),
-            None => (moved_from.is_none() && self.forgotten() > 0).then(|| "an earlier home".to_owned()),
+            None if moved_from.is_none() && self.forgotten() > 0 => Some("an earlier home".to_owned()),
+            None => None,
         };
-        notes.extend(former.map(|former| {
-            format!(
+        if let Some(former) = former {
+            notes.push(format!(
                 "{broker} may still have the streams of {former}, so site '{name}' waits. There, 'glocal stream export' \
                  saves them, 'glocal stream import --replace' gives the site those of an export, and 'glocal stream erase \
                  {tenant}' starts it without streams"
-            )
-        }));
-        let at_broker = found.map_or_else(|| self.forgotten(), |(generation, _)| generation);
+));
+        }
+        let at_broker = match found {
+            Some((generation, _)) => generation,
+            None => self.forgotten(),
+        };
         let generation = at_broker.max(last.map_or(0, |(generation, _)| generation));
         self.add(Some(name), broker, generation.saturating_add(1));
         notes

@@ -1,4 +1,4 @@
-//! Small pieces of text for messages and generated files.
+//! Formatting helpers for messages and generated files: lists, counts, and quoting for TOML and the shell.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Returns a path as one word of a shell.
+/// Quotes a path as a single shell argument, if it needs quoting.
 #[must_use]
 pub fn quoted_path(path: &Path) -> String {
     let text = path.display().to_string();

@@ -1,5 +1,5 @@
-//! Settings of buckets as users give them, by flags or in the tenant's file. Those that a user leaves out keep their
-//! values.
+//! Defines the settings of buckets, which users give as flags or in the tenant file. An omitted setting keeps its
+//! current value.
 
 use glocal_client::{BucketConfig, BucketKind};
 use glocal_core::limits::BUCKET_HISTORY_MAX;
@@ -7,7 +7,7 @@ use glocal_fabric::words::quoted;
 
 use crate::table::{Form, Row, Settings, show};
 
-/// Settings of a bucket. The special rows of its table are those that only a bucket of keys has.
+/// Settings of a bucket. The *special* rows of its table are the settings that only a key-value bucket has.
 #[derive(Clone, Debug)]
 pub struct BucketSettings {
     /// Keys or objects.
@@ -32,15 +32,15 @@ impl Settings for BucketSettings {
             given.kind = if word == "object" { BucketKind::Objects } else { BucketKind::KeyValue };
         };
         vec![
-            // Each kind has a command of its own.
+            // This setting has no flag, because each kind of bucket has its own command.
             Row::<Self>::new(Form::Word(&["kv", "object"], set_kind))
                 .key("kind")
-                .shown(|bucket| (bucket.kind == BucketKind::Objects).then(|| quoted("object"))),
+                .shown(|bucket| if bucket.kind == BucketKind::Objects { Some(quoted("object")) } else { None }),
             Row::<Self>::new(Form::Text(|given, text| given.config.description = Some(text)))
                 .key("description")
                 .flag("description", "Text that 'list' and 'info' show")
                 .shown(|bucket| bucket.config.description.as_deref().filter(|text| !text.is_empty()).map(quoted)),
-            // Streams and buckets share the flags for this key, see `at_sites::Args`.
+            // Streams and buckets share the flags for this setting, see `at_sites::Args`.
             Row::<Self>::new(Form::Switch(|given, is_on| given.at_sites = Some(is_on)))
                 .key("at_sites")
                 .shown(|bucket| show::switch(bucket.at_sites == Some(true))),
@@ -83,7 +83,7 @@ pub(crate) fn updated(old: &BucketConfig, given: &BucketConfig) -> BucketConfig 
     }
 }
 
-/// Returns the flags whose values the bucket does not have.
+/// Returns the flags whose given values differ from the bucket's current settings.
 pub fn differences(given: &BucketConfig, old: &BucketConfig) -> Vec<String> {
     let keys = |config| BucketSettings::keys(&BucketSettings { config, ..BucketSettings::default() });
     let (before, after) = (keys(old.clone()), keys(updated(old, given)));

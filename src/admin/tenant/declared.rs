@@ -1,5 +1,5 @@
-//! Reads the tables `[[stream]]`, `[[bucket]]` and `[[consumer]]` of a tenant's file. Their keys are the flags of the
-//! commands, see [`crate::table`].
+//! Reads the tables `[[stream]]`, `[[bucket]]` and `[[consumer]]` of a tenant file. Their settings correspond to the
+//! flags of the commands, see [`crate::table`].
 
 use std::collections::BTreeSet;
 
@@ -28,9 +28,9 @@ pub struct Declared {
 pub struct Entry<T> {
     /// Name of the stream, bucket or consumer.
     pub name: String,
-    /// Values of its other keys.
+    /// Values of the table's other settings.
     pub settings: T,
-    /// Place of the table, for later errors.
+    /// Location of the table in the file, for later errors.
     pub(crate) place: Problem,
 }
 
@@ -52,7 +52,7 @@ impl Declared {
         }
     }
 
-    /// Returns true if the file declares none of them.
+    /// Returns true if the file declares no stream, bucket or consumer.
     pub const fn is_empty(&self) -> bool {
         self.streams.is_empty() && self.buckets.is_empty() && self.consumers.is_empty()
     }
@@ -107,9 +107,12 @@ fn read_stream(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<Strea
 
 fn read_bucket(table: &Table<'_>, name: Option<&At<'_, String>>) -> Option<BucketSettings> {
     let bucket = BucketSettings::read(table);
-    for key in BucketSettings::rows().iter().filter_map(Row::special_key).filter(|_| bucket.kind == BucketKind::Objects)
-    {
-        table.value(key).inspect(|value| value.report("only a bucket of keys has this setting"));
+    if bucket.kind == BucketKind::Objects {
+        for key in BucketSettings::rows().iter().filter_map(Row::special_key) {
+            if let Some(value) = table.value(key) {
+                value.report("only a bucket of keys has this setting");
+            }
+        }
     }
     if bucket.config.marker_ttl.is_some_and(|ttl| ttl.subsec_nanos() > 0) {
         table.at_key("marker_ttl").report("counts only whole seconds");
@@ -124,11 +127,14 @@ fn read_consumer(table: &Table<'_>, _: Option<&At<'_, String>>) -> Option<Consum
     Some(Consumer { stream: read_name(table, "stream")?.value, reader })
 }
 
-/// Reports a table whose lists of subjects and topics are there, and all empty. It would mean the default, not "none".
+/// Reports a table whose `subjects` and `topics` lists are present but all empty. An empty list would select the
+/// default subjects instead of none.
 fn check_lists(table: &Table<'_>) {
     let lists: Vec<_> = ["subjects", "topics"].into_iter().filter_map(|key| table.value(key)).collect();
     let is_empty = |list: &At<'_, &RawValue>| matches!(list.value, RawValue::List(items) if items.is_empty());
-    if let Some(first) = lists.first().filter(|_| lists.iter().all(is_empty)) {
+    if let Some(first) = lists.first()
+        && lists.iter().all(is_empty)
+    {
         first.report("the list is empty; leave the key out");
     }
 }

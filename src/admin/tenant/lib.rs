@@ -1,5 +1,5 @@
-//! The reconciler of a tenant's file. It compares the streams, buckets and consumers that the file declares with those
-//! of the home, and computes the requests that lead from one to the other. It does no I/O.
+//! The reconciler of a tenant file. It compares the streams, buckets and consumers that the file declares with those at
+//! the home, and computes the requests that make the home match the file. It does no I/O.
 //!
 //! The commands `stream`, `kv` and `object` take their flags from the same tables of settings, so a setting means the
 //! same in a flag and in a file.

@@ -1,4 +1,4 @@
-//! Names of streams and consumers, and of the subjects that belong to them.
+//! Validates the names of streams and consumers, and derives the subject prefix of a stream's scheduled messages.
 
 /// Parses the name of a stream or consumer. It becomes one token of a request's subject.
 pub fn name(text: &str) -> Result<String, String> {

@@ -1,12 +1,15 @@
-//! The origins of sources and mirrors, in the form `NAME[@SITE][=FILTER]`.
+//! Parses and formats the origins of sources and mirrors, in the form `NAME[@SITE][=FILTER]`.
 
 use glocal_client::Source;
 use glocal_core::name::RawFilter;
 
 /// Parses `NAME[@SITE][=FILTER]`.
 pub fn origin(text: &str) -> Result<Source, String> {
-    let (origin, filter) = text.split_once('=').map_or((text, None), |(origin, filter)| (origin, Some(filter)));
-    // A list would pass for one odd name, or for one odd filter.
+    let (origin, filter) = match text.split_once('=') {
+        Some((origin, filter)) => (origin, Some(filter)),
+        None => (text, None),
+    };
+    // A comma-separated list would otherwise be accepted as a single unusual name or filter.
     if origin.contains(',') || text.split_once(',').is_some_and(|(_, rest)| rest.contains('@')) {
         return Err("this is one origin, not a list; repeat --source for each".to_owned());
     }
@@ -24,8 +27,8 @@ pub fn show_origin(source: &Source) -> String {
     }
 }
 
-/// Returns the origin in `old` with the name, site and filter of `given`, or else `given`. So an update keeps settings
-/// that have no flag.
+/// Returns the origin in `old` that has the name, site and filter of `given`, or else `given` itself. An update
+/// therefore preserves the origin's settings that have no flag.
 pub fn kept<'s>(given: &'s Source, old: impl IntoIterator<Item = &'s Source>) -> Source {
     old.into_iter().find(|old| show_origin(old) == show_origin(given)).unwrap_or(given).clone()
 }

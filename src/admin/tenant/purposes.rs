@@ -1,5 +1,5 @@
-//! Expands the rules by purpose of a tenant's file to plain rules: the narrowest with which unmodified NATS libraries
-//! and the commands work. It does no I/O.
+//! Expands the *rules by purpose* of a tenant file, which name a stream or a bucket, to plain rules. The result is the
+//! narrowest set of permissions with which unmodified NATS libraries and the commands work. This module does no I/O.
 //!
 //! The result depends only on the file and on the streams and consumers after its apply, so a second apply changes
 //! nothing.
@@ -20,7 +20,7 @@ use crate::stream_settings::{collide, covers, own_subjects};
 
 const RECIPE: &str = "see 'Give each client its own part' in docs/reference/tenant-file.md";
 
-/// What a rule by purpose may name.
+/// The streams, buckets and consumers that a rule by purpose may name.
 pub struct PurposeScope<'k> {
     /// State of the home before the apply.
     pub held: &'k HomeState,
@@ -54,7 +54,7 @@ impl PurposeScope<'_> {
         let all: Vec<_> = file.part.rules.iter().chain(&expanded).collect();
         let mut warnings: Vec<_> = file.part.rules.iter().filter_map(|rule| self.warn_of_miss(rule, &all)).collect();
         warnings.extend(file.purposes.iter().filter_map(|purpose| self.warn_of_former_subjects(purpose)));
-        // Several rules by purpose share plain ones.
+        // Several rules by purpose can expand to the same plain rule.
         expanded.sort_unstable();
         expanded.dedup();
         file.part.rules.extend(expanded);
@@ -72,8 +72,8 @@ impl PurposeScope<'_> {
             }
         };
         permissions.read.extend([format!("{REPLY_TOKEN}.{}.>", purpose.owner()), AgentRule::OWN_MARK.to_owned()]);
-        let filters =
-            permissions.read.iter().map(|one| (false, one)).chain(permissions.write.iter().map(|one| (true, one)));
+        let reads = permissions.read.iter().map(|filter| (false, filter));
+        let filters = reads.chain(permissions.write.iter().map(|filter| (true, filter)));
         let too_long = |filter| format!("'{filter}' is too long for a rule; choose shorter names");
         filters.map(|(write, filter)| purpose.rule(write, filter).ok_or_else(|| too_long(filter))).collect()
     }
@@ -120,8 +120,8 @@ impl PurposeScope<'_> {
                 ));
             }
             if filters.is_none() {
-                // The file does not have this consumer, so its readers manage it. Libraries put its filter behind its
-                // name.
+                // The file does not declare this consumer, so its readers manage it. Libraries append the consumer's
+                // filter to its name in the request subject.
                 permissions
                     .allow_requests(&["CONSUMER.CREATE", "CONSUMER.DURABLE.CREATE", "CONSUMER.DELETE"], &consumer);
                 permissions
@@ -132,7 +132,7 @@ impl PurposeScope<'_> {
                 Some(filters) => permissions.read.extend(filters),
                 None if part.is_empty() => permissions.read.extend(all_subjects(config)?),
                 None => {
-                    // A stream that copies without a filter can have any subject.
+                    // A stream that replicates an origin without a filter can have any subject.
                     let subjects = all_subjects(config).unwrap_or_else(|_| vec![">".to_owned()]);
                     permissions.read.extend(narrowed(stream, subjects, part)?);
                 }
@@ -141,25 +141,28 @@ impl PurposeScope<'_> {
         Ok(permissions)
     }
 
-    /// Returns the filters of a consumer, if the file has it. Those of any other one are its readers' choice, and must
-    /// give no right.
+    /// Returns the filters of a consumer, if the file declares it. The readers of an undeclared consumer choose its
+    /// filters themselves, so those filters must grant no permission.
     fn declared_filters(&self, stream: &str, name: &str) -> Option<Vec<String>> {
-        self.declared.consumers.iter().find(|one| one.settings.stream == stream && one.name == name)?;
+        self.declared.consumers.iter().find(|entry| entry.settings.stream == stream && entry.name == name)?;
         let config = self.steps.consumers.get(&(stream.to_owned(), name.to_owned()))?;
         Some(config.filters().map(str::to_owned).collect())
     }
 
-    /// Warns of an allow rule that misses a stream's subject by its `.>`: if it matches nothing of this stream, or if
-    /// its clients then cannot use a consumer of the whole stream.
+    /// Warns about an allow rule that misses a stream's subject only because of a trailing `.>`. The warning is given
+    /// if the rule matches nothing in the stream, or if its clients cannot use a consumer of the whole stream.
     fn warn_of_miss(&self, rule: &AgentRule, all: &[&AgentRule]) -> Option<String> {
-        let filter = Some(rule.filter.as_str()).filter(|_| !rule.deny)?;
+        if rule.deny {
+            return None;
+        }
+        let filter = rule.filter.as_str();
         let (config, subject, explanation) = self.steps.streams.values().find_map(|config| {
             own_subjects(config).find_map(|subject| Some((config, subject, explain_miss(filter, subject)?)))
         })?;
         let region = rule.region.as_ref().map(|region| region.as_str());
         let agent = rule.agent.as_ref().map(|agent| agent.as_str());
         let of_clients =
-            |write| all.iter().filter(move |one| !one.deny && one.write == write && one.selects(region, agent));
+            |write| all.iter().filter(move |other| !other.deny && other.write == write && other.selects(region, agent));
         if of_clients(rule.write).any(|other| covers(other.filter.as_str(), subject)) {
             return None;
         }
@@ -177,16 +180,19 @@ impl PurposeScope<'_> {
         ))
     }
 
-    /// Warns if a stream loses subjects whose stored messages would stop a reader. A consumer of the file keeps them,
-    /// and so does its rule.
+    /// Warns if a stream loses subjects whose stored messages would block a reader. A consumer that the file declares
+    /// is not affected, because both the consumer and its rule keep those subjects.
     fn warn_of_former_subjects(&self, purpose: &Purpose) -> Option<String> {
         let Target::Stream { name, consumers } = &purpose.target else { return None };
         let (old, new) = self.held.streams.get(name).zip(self.steps.streams.get(name))?;
-        let lost = some(own_subjects(old).filter(|subject| !new.subjects.iter().any(|one| covers(one, subject))));
+        let lost = some(own_subjects(old).filter(|subject| !new.subjects.iter().any(|kept| covers(kept, subject))));
         let stopped = some(consumers.iter().filter(|consumer| self.declared_filters(name, consumer).is_none()));
-        (!lost.is_empty() && !stopped.is_empty()).then(|| {
-            format!("the readers of {stopped} lose the right to read {lost}, and stop at such a message of {name}; let them finish first")
-        })
+        if lost.is_empty() || stopped.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the readers of {stopped} lose the right to read {lost}, and stop at such a message of {name}; let them finish first"
+        ))
     }
 }
 
@@ -234,8 +240,8 @@ impl Permissions {
     }
 }
 
-/// Returns the filters of `part`, or all subjects without any. A rule for a stream must give no permission outside of
-/// it.
+/// Returns the filters of `part`, or all `subjects` if `part` is empty. A rule for a stream must grant no permission
+/// outside that stream.
 fn narrowed(stream: &str, subjects: Vec<String>, part: &[RawFilter]) -> Result<Vec<String>, String> {
     let Some(last) = part.last() else { return Ok(subjects) };
     let is_inside = |filter: &&RawFilter| subjects.iter().any(|subject| covers(subject, filter.as_str()));
@@ -249,7 +255,7 @@ fn narrowed(stream: &str, subjects: Vec<String>, part: &[RawFilter]) -> Result<V
     Ok(part.iter().filter(is_inside).map(ToString::to_string).collect())
 }
 
-/// Returns the subjects of the keys in `part`, or those of the whole bucket without any.
+/// Returns the subjects of the keys in `part`, or the subjects of the whole bucket if `part` is empty.
 fn bucket_subjects(kind: BucketKind, name: &str, part: &[RawFilter]) -> Result<Vec<String>, String> {
     let has_objects = kind == BucketKind::Objects;
     let prefix = format!("{}.{name}.", if has_objects { "$O" } else { "$KV" });

@@ -1,11 +1,12 @@
-//! Adds up the limits of all that shares a tenant's quota at the home.
+//! Checks whether the size limits of a tenant's streams, buckets and MQTT storage together fit into its quota at the
+//! home.
 
 use glocal_client::StreamConfig;
 use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_settings::human::show_size;
 use serde_json::Value;
 
-/// Returns a warning if the limits cannot all be met. `usage` is the home's answer to `USAGE`.
+/// Returns a warning if the limits add up to more than the quota. `usage` is the home's response to `USAGE`.
 pub(crate) fn warning<'s>(usage: &Value, streams: impl Iterator<Item = &'s StreamConfig>) -> Option<String> {
     let limit = |key: &str| usage.get("limits")?.get(key)?.as_u64();
     let quota_bytes = limit("bytes")?;

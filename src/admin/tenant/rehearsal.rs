@@ -1,4 +1,5 @@
-//! Checks steps with the home's own code, on a copy of the home's settings: the *rehearsal*.
+//! Validates the steps of an apply before they are sent. This *rehearsal* runs the home's own code on a local copy of
+//! the home's settings.
 
 use std::fmt::Write as _;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::steps::{HomeState, Step};
 
-/// Answer to a set of changes.
+/// The home's response to a set of changes.
 #[derive(Debug, Deserialize)]
 pub struct Outcome {
     /// Positions of the steps that the home has carried out.
@@ -31,7 +32,7 @@ struct Refusal {
     description: String,
 }
 
-/// Returns the request of a set, which is that of its first step, and its body.
+/// Encodes steps as one set of changes. Returns the request subject, which is that of the first step, and the body.
 pub fn encode(steps: &[Step]) -> (&str, String) {
     let mut body = String::new();
     for step in steps {
@@ -47,12 +48,13 @@ pub enum RehearsalError {
     /// This release refuses a setting that the home has.
     #[error(transparent)]
     Refused(#[from] glocal_core::jetstream::ApiError),
-    /// The configuration of a consumer is no JSON object.
+    /// The configuration of a consumer is not a JSON object.
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
 }
 
-/// Returns a copy of the home's settings. The streams and consumers that `held` lacks lower its limits.
+/// Returns a copy of the home's settings. The limits of the copy are lowered by the number of streams and consumers
+/// that the home has but `held` lacks.
 pub fn rehearsal(held: &HomeState, sites: Vec<SiteName>) -> Result<Rehearsal, RehearsalError> {
     let figure = |pointer: &str| held.usage.pointer(pointer).and_then(Value::as_u64);
     let limit = |key: &str, known: usize| {
@@ -79,13 +81,14 @@ pub fn rehearsal(held: &HomeState, sites: Vec<SiteName>) -> Result<Rehearsal, Re
     Ok(rehearsal)
 }
 
-/// Checks the steps as one set. Returns `None` if they are too many for that.
+/// Checks the steps as one set. Returns `None` if there are too many steps for one set.
 pub fn check_locally(rehearsal: &mut Rehearsal, steps: &[Step]) -> Option<Outcome> {
     let (request, body) = encode(steps);
     Outcome::deserialize(rehearsal.check(request, body)).ok()
 }
 
-/// Returns an order in which each step passes by itself.
+/// Returns an order in which each step succeeds as a separate request. Refused steps are retried until no step makes
+/// progress.
 pub fn find_order(rehearsal: &mut Rehearsal, steps: &[Step]) -> Result<Vec<usize>, ConfigErrors> {
     let mut order = Vec::new();
     let mut waiting = Vec::from_iter(steps.iter().enumerate());
@@ -93,8 +96,8 @@ pub fn find_order(rehearsal: &mut Rehearsal, steps: &[Step]) -> Result<Vec<usize
         let before = order.len();
         let mut problems = Vec::new();
         waiting.retain(|(index, step)| {
-            let answer = rehearsal.ask(&step.request, step.body.to_string());
-            let refusal = answer.get("error").and_then(|error| Refusal::deserialize(error).ok());
+            let response = rehearsal.ask(&step.request, step.body.to_string());
+            let refusal = response.get("error").and_then(|error| Refusal::deserialize(error).ok());
             match &refusal {
                 Some(refusal) => problems.push(refusal.at(step)),
                 None => order.push(*index),
@@ -111,7 +114,7 @@ pub fn find_order(rehearsal: &mut Rehearsal, steps: &[Step]) -> Result<Vec<usize
 }
 
 impl Outcome {
-    /// Returns the number of refusals that the home has left out of its answer.
+    /// Returns the number of refusals that the home has omitted from its response.
     pub const fn omitted(&self) -> usize {
         self.refused_total.saturating_sub(self.refused.len())
     }
@@ -135,7 +138,7 @@ impl Refusal {
     }
 }
 
-/// Returns the next step after a refusal, in the words of the file.
+/// Returns advice for a refusal, in terms of the tenant file.
 const fn advice(kind: ErrorKind) -> Option<&'static str> {
     Some(match kind {
         ErrorKind::TooManyStreams | ErrorKind::TooManyConsumers | ErrorKind::NoStorage => {

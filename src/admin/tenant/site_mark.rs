@@ -1,4 +1,5 @@
-//! The *mark*: the metadata that declares a stream to exist at every site. The home's stream collects from the sites'.
+//! Reads and sets the *mark*, the metadata that declares a stream to exist at every site. The home's stream collects
+//! the messages of the sites' streams of the same name.
 
 use glocal_client::{Source, StreamConfig};
 use glocal_core::jetstream::AT_SITES_KEY;
@@ -17,18 +18,19 @@ pub fn set_mark(config: &mut StreamConfig, is_marked: bool) {
     }
 }
 
+/// Returns true for the source with which the home's stream collects the streams of the same name at all sites.
 fn is_collector(config: &StreamConfig, source: &Source) -> bool {
     source.name == config.name && source.site_name() == Some("*") && source.filter_subject.is_empty()
 }
 
-/// Lets the home's stream collect its namesakes.
+/// Adds the source that collects the streams of the same name at all sites, unless the stream already has it.
 pub fn collect(config: &mut StreamConfig) {
     if !config.sources.iter().any(|source| is_collector(config, source)) {
         config.sources.push(Source::new(&config.name).all_sites());
     }
 }
 
-/// Returns the sources of a stream besides the one that its mark brings.
+/// Returns the sources of a stream, except the one that its mark implies.
 pub fn own_sources(config: &StreamConfig) -> impl Iterator<Item = &Source> {
     config.sources.iter().filter(|source| !(is_marked(config) && is_collector(config, source)))
 }

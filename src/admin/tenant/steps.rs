@@ -1,5 +1,5 @@
-//! Compares the streams, buckets and consumers of a tenant's file with those of the home, and returns the requests that
-//! lead from one to the other. It does no I/O, and checks nothing that the home checks, see [`crate::rehearsal`].
+//! Compares the streams, buckets and consumers of a tenant file with those at the home, and returns the requests that
+//! make the home match the file. This module does no I/O. It leaves the home's own checks to [`crate::rehearsal`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::stream_settings::{
 use crate::table::{Keys, Settings};
 use crate::{quota, site_mark};
 
-/// What the home has.
+/// The current streams, buckets, consumers and usage at the home.
 #[derive(Debug, Default)]
 pub struct HomeState {
     /// Streams by name.
@@ -26,24 +26,24 @@ pub struct HomeState {
     pub buckets: BTreeMap<String, BucketInfo>,
     /// Consumers by stream and name.
     pub consumers: BTreeMap<(String, String), ConsumerConfig>,
-    /// Answer to `USAGE`.
+    /// Response to `USAGE`.
     pub usage: Value,
 }
 
 /// One request of the JetStream API.
 #[derive(Debug)]
 pub struct Step {
-    /// Its subject after `$JS.API.`.
+    /// Subject of the request, after `$JS.API.`.
     pub request: String,
-    /// Its payload.
+    /// Payload of the request.
     pub body: Value,
-    /// Kind and name of the thing that it changes.
+    /// Kind and name of the stream, bucket or consumer that the request changes.
     pub title: String,
-    /// Place of its table in the file.
+    /// Location of the corresponding table in the file.
     pub place: Problem,
     /// Differences, in the form of `glocal tenant diff`.
     pub lines: Vec<String>,
-    /// Changes that can delete messages, or leave some unstored.
+    /// Changes that can delete messages, or stop some messages from being stored.
     pub losses: Vec<String>,
 }
 
@@ -54,13 +54,13 @@ pub struct Steps {
     pub steps: Vec<Step>,
     /// Streams of the file that are at every site afterwards.
     pub marked: Vec<String>,
-    /// Streams that get new origins of their own.
+    /// Streams that get new sources or a new mirror origin.
     pub copies: Vec<String>,
     /// Stores that the origins of the changed streams name.
     pub stores: BTreeSet<String>,
     /// Effects that the author may not expect.
     pub warnings: Vec<String>,
-    /// Tables for which there is no request.
+    /// Errors in tables that cannot be converted to a request.
     pub mistakes: Vec<Problem>,
     /// All streams afterwards.
     pub streams: BTreeMap<String, StreamConfig>,
@@ -69,7 +69,7 @@ pub struct Steps {
 }
 
 impl HomeState {
-    /// Returns true if the home knows sets of changes.
+    /// Returns true if the home supports sets of changes.
     pub fn takes_sets(&self) -> bool {
         self.usage.get("changes") == Some(&Value::Bool(true))
     }
@@ -93,9 +93,9 @@ impl Steps {
         let old = held.streams.get(name);
         let mut config = old.cloned().unwrap_or_else(|| settings.defaults(name));
         settings.apply(&mut config, true);
-        // A copy that now takes publishes gets the subjects of a new stream.
-        let is_copy = config.mirror.is_some() || !(config.sources.is_empty() || site_mark::is_marked(&config));
-        if config.subjects.is_empty() && !is_copy {
+        // A replicated stream that now accepts publishes gets the default subjects of a new stream.
+        let is_replicated = config.mirror.is_some() || !(config.sources.is_empty() || site_mark::is_marked(&config));
+        if config.subjects.is_empty() && !is_replicated {
             config = config.subjects(StreamSettings::default().defaults(name).subjects).allow_msg_schedules(true);
         }
         settings.limits.follow_age(old, &mut config);
@@ -153,7 +153,9 @@ impl Steps {
         losses: Vec<String>,
     ) {
         let name = config.name.clone();
-        self.marked.extend(site_mark::is_marked(&config).then(|| name.clone()));
+        if site_mark::is_marked(&config) {
+            self.marked.push(name.clone());
+        }
         if lines.is_empty() {
             return;
         }
@@ -173,20 +175,23 @@ impl Steps {
 
     fn add_consumer(&mut self, held: &HomeState, entry: &Entry<Consumer>) {
         let Entry { name, settings: Consumer { stream, reader }, place } = entry;
-        let Some(of) = self.streams.get(stream).cloned() else {
+        let Some(stream_config) = self.streams.get(stream).cloned() else {
             return self.refuse(place, format!("there is no stream '{stream}', neither in this file nor at the home"));
         };
         let old = held.consumers.get(&(stream.clone(), name.clone()));
-        // The home lets a stream with sources have any filter. Those of the sites bring only its own subjects, so
-        // another one is a slip.
+        // The home accepts any filter for a stream with sources, but sites deliver only the stream's own subjects.
         let is_new = |filter: &&String| old.is_none_or(|old| old.filters().all(|kept| kept != *filter));
-        let slip = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&of, filter));
-        match slip.filter(|_| site_mark::is_marked(&of)) {
-            Some(slip) if old.is_none() => return self.refuse(place, slip),
-            slip => self.warnings.extend(slip),
+        let mistake = reader.filter.iter().filter(is_new).find_map(|filter| explain_outside(&stream_config, filter));
+        if site_mark::is_marked(&stream_config)
+            && let Some(mistake) = mistake
+        {
+            if old.is_none() {
+                return self.refuse(place, mistake);
+            }
+            self.warnings.push(mistake);
         }
-        let mut defaults = consumer_defaults(&of, name);
-        if let Some(dead) = dead_letter_stream(&of, old) {
+        let mut defaults = consumer_defaults(&stream_config, name);
+        if let Some(dead) = dead_letter_stream(&stream_config, old) {
             if !self.streams.contains_key(&dead) {
                 let config = StreamConfig::new(&dead).subjects([&dead]);
                 let title = format!("stream {dead}");
@@ -196,17 +201,19 @@ impl Steps {
             defaults = defaults.dead_letter(dead);
         }
         let config = match old {
-            Some(old) if reader.filter.is_empty() => reader.apply(following(old, &of, held.takes_sets())),
+            Some(old) if reader.filter.is_empty() => reader.apply(following(old, &stream_config, held.takes_sets())),
             Some(old) => reader.apply(old.clone()),
             None => reader.apply(defaults),
         };
 
         let title = format!("consumer {stream}/{name}");
         let lines = differences(&title, old.map(ConsumerSettings::keys), &ConsumerSettings::keys(&config));
-        // Such a stream deletes the messages that no consumer wants any more.
-        let narrows = of.retention == Retention::Interest && old.is_some_and(|old| !reads_all(&config, old.filters()));
-        let losses =
-            Vec::from_iter(narrows.then(|| "other subjects can delete the messages that wait for it".to_owned()));
+        // A stream with interest retention deletes the messages that no consumer matches any more.
+        let has_interest = stream_config.retention == Retention::Interest;
+        let mut losses = Vec::new();
+        if has_interest && old.is_some_and(|old| !reads_all(&config, old.filters())) {
+            losses.push("other subjects can delete the messages that wait for it".to_owned());
+        }
         let action = if old.is_some() { "update" } else { "create" };
         let body = json!({ "stream_name": stream, "config": config, "action": action });
         self.consumers.insert((stream.clone(), name.clone()), config);
@@ -231,9 +238,10 @@ impl Steps {
         let Some(old) = held.streams.get(stream) else { return };
         let added = || own_subjects(config).filter(|subject| !old.subjects.contains(subject));
         let is_declared =
-            |name: &str| declared.consumers.iter().any(|one| one.settings.stream == stream && one.name == name);
+            |name: &str| declared.consumers.iter().any(|entry| entry.settings.stream == stream && entry.name == name);
         let others = consumers().filter(|consumer| !consumer.durable_name.is_empty() && !is_declared(&consumer.name));
-        let behind = some(others.filter(|consumer| added().any(|one| misses(consumer, one))).map(|one| &one.name));
+        let behind = others.filter(|consumer| added().any(|subject| misses(consumer, subject)));
+        let behind = some(behind.map(|consumer| &consumer.name));
         if !behind.is_empty() {
             self.warnings.push(format!(
                 "these consumers of {stream} are not in the file, and keep their own subjects: {behind}"
@@ -251,26 +259,28 @@ impl Steps {
     }
 }
 
-/// Returns a consumer that reads all subjects of its stream, as a new one without subjects of its own does. With
-/// `keeps_former`, it also keeps the subjects that the stream has lost, because their messages may still wait.
+/// Returns `old` with filters for all subjects of its stream, like a new consumer without filters. With `keeps_former`,
+/// the consumer also keeps the subjects that the stream has lost, because their messages may still be pending.
 fn following(old: &ConsumerConfig, stream: &StreamConfig, keeps_former: bool) -> ConsumerConfig {
-    // The source that a former `at_sites` has left brings no other subjects.
+    // The source that remains from a former `at_sites` setting delivers no other subjects.
     let is_namesake = |source: &glocal_client::Source| source.name == stream.name && source.site_name() == Some("*");
     if stream.subjects.is_empty() || !stream.sources.iter().all(is_namesake) {
         return old.clone().filter_subjects(Vec::<String>::new());
     }
     let wanted = || own_subjects(stream).map(String::as_str);
     let former: Vec<_> =
-        old.filters().filter(|filter| !stream.subjects.iter().any(|one| collide(one, filter))).collect();
+        old.filters().filter(|filter| !stream.subjects.iter().any(|subject| collide(subject, filter))).collect();
     if reads_all(old, wanted()) && (keeps_former || former.is_empty()) {
         return old.clone();
     }
-    old.clone().filter_subjects(wanted().chain(former.into_iter().filter(|_| keeps_former)))
+    let kept = if keeps_former { former } else { Vec::new() };
+    old.clone().filter_subjects(wanted().chain(kept))
 }
 
 /// Returns true if a consumer gets all messages of these subjects.
 pub fn reads_all<'s>(consumer: &ConsumerConfig, mut subjects: impl Iterator<Item = &'s str>) -> bool {
-    consumer.filters().next().is_none() || subjects.all(|subject| consumer.filters().any(|one| covers(one, subject)))
+    consumer.filters().next().is_none()
+        || subjects.all(|subject| consumer.filters().any(|filter| covers(filter, subject)))
 }
 
 /// Returns true if a consumer gets no message of a subject.
@@ -278,12 +288,12 @@ fn misses(consumer: &ConsumerConfig, subject: &str) -> bool {
     consumer.filters().next().is_some() && !consumer.filters().any(|filter| collide(filter, subject))
 }
 
-/// Returns the lines of a table's keys that have a value.
+/// Returns a `key = value` line for each setting that has a value.
 pub fn lines(keys: &Keys) -> impl Iterator<Item = String> {
     keys.iter().filter_map(|(key, value)| Some(format!("{key} = {}", value.as_ref()?)))
 }
 
-/// Returns one line for a new thing, or one for each key that differs.
+/// Returns one line for a new stream, bucket or consumer, or else one line for each setting that differs.
 fn differences(title: &str, old: Option<Keys>, new: &Keys) -> Vec<String> {
     let Some(old) = old else {
         let settings = lines(new).collect::<Vec<_>>().join(", ");
@@ -297,7 +307,7 @@ fn differences(title: &str, old: Option<Keys>, new: &Keys) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns true if a limit is new or lower. Zero stands for none.
+/// Returns true if a limit is new or lower. Zero means no limit.
 fn is_lowered<T: Copy + Default + Ord>(old: Option<T>, new: Option<T>) -> bool {
     let [old, new] = [old, new].map(|limit| limit.filter(|limit| *limit != T::default()));
     new.is_some_and(|new| old.is_none_or(|old| new < old))
@@ -317,7 +327,7 @@ fn stream_losses(old: &StreamConfig, new: &StreamConfig) -> Vec<String> {
         ("max_bytes", is_lowered(old.max_bytes, new.max_bytes)),
         ("max_messages", is_lowered(old.max_msgs, new.max_msgs)),
     ]);
-    let removed = old.subjects.iter().filter(|subject| !new.subjects.iter().any(|one| covers(one, subject)));
+    let removed = old.subjects.iter().filter(|subject| !new.subjects.iter().any(|kept| covers(kept, subject)));
     losses.extend(removed.map(|subject| format!("'{subject}' is no longer stored in it")));
     let sources: BTreeSet<_> = new.sources.iter().map(ToString::to_string).collect();
     let ended = old.sources.iter().filter(|source| !sources.contains(&source.to_string()));

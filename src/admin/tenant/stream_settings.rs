@@ -1,5 +1,5 @@
-//! Settings of streams and consumers as users give them, by flags or in the tenant's file. Those that a user leaves out
-//! keep their values.
+//! Defines the settings of streams and consumers, which users give as flags or in the tenant file. An omitted setting
+//! keeps its current value.
 
 use std::time::Duration;
 
@@ -23,21 +23,21 @@ use crate::table::{Flag, Form, LARGEST, Row, Settings, UNLIMITED, show};
 pub struct StreamSettings {
     /// Subjects that the stream stores.
     pub subjects: Option<Vec<String>>,
-    /// Streams that it collects.
+    /// Streams whose messages are replicated into this stream.
     pub sources: Option<Vec<Source>>,
-    /// Stream that it mirrors.
+    /// Stream that this stream mirrors.
     pub mirror: Option<Source>,
     /// True for a work queue, and false for a log.
     pub is_queue: Option<bool>,
-    /// True if it stores each message's verified sender.
+    /// True if the stream stores each message's verified sender.
     pub stores_sender: Option<bool>,
-    /// False if it refuses scheduled messages.
+    /// False if the stream refuses scheduled messages.
     pub takes_schedules: Option<bool>,
     /// Limit of the quarantine for each site. 0 turns it off.
     pub quarantine_bytes: Option<u64>,
     /// True for a stream that exists at every site, and false for one that does not.
     pub at_sites: Option<bool>,
-    /// Its limits.
+    /// Retention limits.
     pub limits: Limits,
 }
 
@@ -55,7 +55,7 @@ pub struct Limits {
 pub struct ConsumerSettings {
     /// Name of the consumer.
     pub consumer: Option<String>,
-    /// Subjects that it reads; all if this is empty.
+    /// Subjects that the consumer reads. If the list is empty, the consumer reads all subjects.
     pub filter: Vec<String>,
     lease: Vec<Duration>,
     deliveries: Option<u64>,
@@ -104,7 +104,7 @@ impl Settings for StreamSettings {
                 .flag("queue", "Makes a work queue instead of a log")
                 .with(|flag| Flag { short: Some('q'), ..flag })
                 .shown(|config| show::switch(config.retention == Retention::WorkQueue)),
-            // Streams and buckets share the flags for this key, see `at_sites::Args`.
+            // Streams and buckets share the flags for this setting, see `at_sites::Args`.
             Row::<Self>::new(Form::Switch(|given, is_on| given.at_sites = Some(is_on)))
                 .key("at_sites")
                 .shown(|config| show::switch(site_mark::is_marked(config))),
@@ -118,7 +118,7 @@ impl Settings for StreamSettings {
                 .shown(|config| show::switch(config.metadata.get(SENDER_KEY).is_some_and(|value| value == "true"))),
             Row::<Self>::new(Form::Switch(|given, is_on| given.takes_schedules = Some(is_on)))
                 .key("schedules")
-                .shown(|config| refuses_schedules(config).then(|| false.to_string())),
+.shown(|config| if refuses_schedules(config) { Some(false.to_string()) } else { None }),
             Row::<Self>::new(Form::Period(|given, age| given.limits.max_age = Some(age)))
                 .key("max_age")
                 .flag("max-age", "Maximum age of a message, such as 7d")
@@ -221,8 +221,8 @@ impl StreamSettings {
             config.subjects.clone_from(subjects);
             let schedules = schedule_subject(&config.name);
             // A subject with a leading wildcard can overlap the subject for schedules, which is then left out.
-            let has_capacity = !subjects.iter().any(|subject| collide(subject, &schedules));
-            if has_capacity && (config.sources.is_empty() || config.allow_msg_schedules) {
+            let overlaps_schedules = subjects.iter().any(|subject| collide(subject, &schedules));
+            if !overlaps_schedules && (config.sources.is_empty() || config.allow_msg_schedules) {
                 config.subjects.push(schedules);
             }
         }
@@ -257,8 +257,8 @@ impl StreamSettings {
             Some(true) => config.metadata.remove(SCHEDULES_KEY),
             None => None,
         };
-        // A store knows a stream of the command line by its subject for schedules. Without that, writers could delete
-        // their history.
+        // A store recognises a stream that the command line has created by its subject for schedules. If that subject
+        // is missing, the metadata must say so instead, or writers could delete the stream's history.
         let is_stated = self.subjects.is_some() || self.takes_schedules.is_some();
         if is_stated && config.allow_msg_schedules && !config.subjects.contains(&schedule_subject(&config.name)) {
             config.metadata.entry(SCHEDULES_KEY.to_owned()).or_insert_with(|| "true".to_owned());
@@ -282,8 +282,8 @@ impl Limits {
         }
     }
 
-    /// Also raises a window that only a former maximum age has lowered. A file must give the same stream whatever came
-    /// before it.
+    /// Works like [`Self::fit_window`], but also raises a window that a former maximum age had lowered. A tenant file
+    /// must produce the same stream regardless of the previous settings.
     pub(crate) fn follow_age(&self, old: Option<&StreamConfig>, config: &mut StreamConfig) {
         if self.duplicate_window.is_none() && old.is_some_and(|old| old.duplicate_window == Some(usual_window(old))) {
             config.duplicate_window = Some(usual_window(config));
@@ -341,19 +341,19 @@ fn schedule_subject(stream: &str) -> String {
     format!("{}.>", schedules_of(stream))
 }
 
-/// Returns the subjects of a stream besides that of its schedules, which it gets by itself.
+/// Returns the subjects of a stream, except the subject for schedules, which is added automatically.
 pub fn own_subjects(stream: &StreamConfig) -> impl Iterator<Item = &String> {
     let schedules = schedule_subject(&stream.name);
     stream.subjects.iter().filter(move |subject| **subject != schedules)
 }
 
-/// Returns true if two texts are subjects that take a common name.
+/// Returns true if two texts are valid subject filters that can match the same subject.
 pub fn collide(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|text| RawFilter::parse(text.as_bytes()).ok());
     one.zip(other).is_some_and(|(one, other)| subjects_collide(&one, &other))
 }
 
-/// Returns true if a filter matches all names of a subject.
+/// Returns true if `filter` matches every subject that `subject` matches.
 pub fn covers(filter: &str, subject: &str) -> bool {
     let [filter, subject] = [filter, subject].map(|text| RawFilter::parse(text.as_bytes()).ok());
     filter.zip(subject).is_some_and(|(filter, subject)| filter.covers(&subject))
@@ -361,7 +361,8 @@ pub fn covers(filter: &str, subject: &str) -> bool {
 
 /// Returns the configuration of a new consumer before the user's settings.
 pub fn consumer_defaults(stream: &StreamConfig, name: &str) -> ConsumerConfig {
-    let defaults = ConsumerConfig::durable(name).max_deliver(5);
+    const DELIVERIES_DEFAULT: u64 = 5;
+    let defaults = ConsumerConfig::durable(name).max_deliver(DELIVERIES_DEFAULT);
     // Collected messages keep the subjects of their origins.
     if site_mark::own_sources(stream).next().is_some() {
         return defaults;
@@ -369,16 +370,16 @@ pub fn consumer_defaults(stream: &StreamConfig, name: &str) -> ConsumerConfig {
     defaults.filter_subjects(own_subjects(stream))
 }
 
-/// Returns the stream that takes the dead letters of a consumer. A log keeps them in place, because a redriven copy
-/// would reach its other consumers twice.
+/// Returns the stream that stores a consumer's dead letters. Returns `None` for a log, which keeps dead letters in
+/// place, because a redriven copy would reach its other consumers twice.
 pub fn dead_letter_stream(stream: &StreamConfig, old: Option<&ConsumerConfig>) -> Option<String> {
     let dead = format!("{}-dead", stream.name);
     let is_used = old.is_none_or(|old| old.dead_letter_subject() == Some(&dead));
-    (stream.retention == Retention::WorkQueue && is_used).then_some(dead)
+    if stream.retention == Retention::WorkQueue && is_used { Some(dead) } else { None }
 }
 
-/// Explains a filter that matches none of a stream's subjects. Returns `None` for a stream that can get others from
-/// origins or transforms.
+/// Explains a filter that matches none of a stream's subjects. Returns `None` for a stream that can get other subjects
+/// from origins or transforms.
 pub fn explain_outside(stream: &StreamConfig, filter: &str) -> Option<String> {
     let parse = |text: &str| RawFilter::parse(text.as_bytes()).ok();
     let wanted = parse(filter)?;

@@ -1,5 +1,5 @@
-//! Turns one table of settings into the flags of a command, the keys of the tenant's file, and the lines that show a
-//! configuration. A setting has the same meaning and the same checks in all of them, because it is one [`Row`].
+//! Derives a command's flags, the settings of the tenant file, and the display of a configuration from one table. Each
+//! setting is a single [`Row`], so it has the same meaning and the same checks in all three.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub type Keys = Vec<(&'static str, Option<String>)>;
 
 /// Settings that a user has given.
 pub trait Settings: Default {
-    /// Configuration that they change.
+    /// Configuration that the settings change.
     type Config;
 
     /// Returns the table, in the order of the help and of the file.
@@ -35,7 +35,9 @@ pub trait Settings: Default {
     fn read(table: &Table<'_>) -> Self {
         let mut given = Self::default();
         for row in Self::rows() {
-            row.key.and_then(|key| row.form.read(table, key, &mut given));
+            if let Some(key) = row.key {
+                row.form.read(table, key, &mut given);
+            }
         }
         given
     }
@@ -52,7 +54,7 @@ pub enum Form<S> {
     Switch(fn(&mut S, bool)),
     /// A count within a range.
     Count(RangeInclusive<u64>, fn(&mut S, u64)),
-    /// A count up to this one, or [`UNLIMITED`], for which the function gets 0.
+    /// A count up to the given maximum, or [`UNLIMITED`], which is passed to the function as 0.
     Limit(u64, fn(&mut S, u64)),
     /// A number of bytes.
     Size(fn(&mut S, u64)),
@@ -80,15 +82,15 @@ type Show<C> = fn(&C) -> Option<String>;
 
 /// One setting.
 pub struct Row<S: Settings> {
-    /// Kind of its value.
+    /// Kind of the setting's value.
     pub form: Form<S>,
     key: Option<&'static str>,
-    /// Its flag in commands.
+    /// The setting's flag in commands.
     pub flag: Option<Flag>,
     /// Flag that stands for `false`, or for an empty list.
     pub off: Option<Flag>,
     show: Option<Show<S::Config>>,
-    /// True if only some of the table's commands have it.
+    /// True if only some of the table's commands have this setting.
     pub is_special: bool,
 }
 
@@ -105,7 +107,7 @@ pub struct Flag {
     pub value_name: Option<&'static str>,
     /// Heading in `--help`.
     pub heading: Option<&'static str>,
-    /// Names of the flags that exclude it.
+    /// Names of the flags that conflict with this flag.
     pub conflicts: &'static [&'static str],
 }
 
@@ -135,7 +137,7 @@ impl<S: Settings> Row<S> {
         Self { flag: self.flag.map(change), ..self }
     }
 
-    /// Adds the flag that ends the setting in an update.
+    /// Adds the flag that turns the setting off in an update.
     pub fn off(self, name: &'static str, help: &'static str) -> Self {
         Self { off: Some(Flag { name, help, ..Flag::default() }), ..self }
     }
@@ -153,7 +155,7 @@ impl<S: Settings> Row<S> {
 
     /// Returns the key of a special row.
     pub(crate) fn special_key(&self) -> Option<&'static str> {
-        self.key.filter(|_| self.is_special)
+        if self.is_special { self.key } else { None }
     }
 
     /// Returns the name of the flag of a key.
@@ -202,12 +204,12 @@ pub fn parse_lease(text: &str) -> Result<Duration, String> {
     check_lease(parse_period(text)?)
 }
 
-/// The home would take 0 for its default.
+/// Refuses a lease of 0, which the home would replace with its default.
 fn check_lease(lease: Duration) -> Result<Duration, String> {
     if lease.is_zero() { Err("a lease must be longer than 0; by default, it is 30s".to_owned()) } else { Ok(lease) }
 }
 
-/// Returns the subjects for filters of MQTT. No stream can have the subject `>`, so `#` becomes two.
+/// Converts MQTT topic filters to subjects. No stream can have the subject `>`, so `#` becomes `*` and `*.>`.
 pub fn subjects_of(topics: &[Vec<RawFilter>]) -> Vec<String> {
     let filters = topics.iter().flatten().map(RawFilter::as_str);
     filters.flat_map(|filter| if filter == ">" { vec!["*", "*.>"] } else { vec![filter] }).map(str::to_owned).collect()
@@ -226,12 +228,12 @@ fn read_size<'a>(value: At<'a, &'a RawValue>) -> Option<u64> {
     Some(value.convert("a size such as \"1 MiB\"", |value| Ok(value.quantity(&(0..=LARGEST), parse)?))?.value)
 }
 
-/// A number alone could be of any unit, so only 0 may lack one.
+/// Reads a duration. A bare number would be ambiguous, so only 0 may omit the unit.
 fn read_period<'a>(value: At<'a, &'a RawValue>) -> Option<At<'a, Duration>> {
     value.convert("a duration with a unit, such as \"30d\" or \"90s\"", |value| match value {
         RawValue::Integer(Some(0)) => Ok(Duration::ZERO),
         RawValue::Text(text) if text == "0" || text.trim_end().ends_with(char::is_alphabetic) => {
-            // These two know the reason why a text is ambiguous.
+            // These two checks come first, because their errors explain why a text is ambiguous.
             check_grouping(text)?;
             parse_duration(text, SECOND)?;
             parse_period(text).map_err(|_| Wrong::Type)
@@ -264,7 +266,9 @@ fn read_subject(text: At<'_, String>) -> Option<String> {
     if let Some(warning) = topic_warning(&text.value) {
         text.warn(format!("{warning}, or use the key 'topics'"));
     }
-    space_warning(&text.value).inspect(|warning| text.warn(warning));
+    if let Some(warning) = space_warning(&text.value) {
+        text.warn(warning);
+    }
     Some(text.parse(|text| RawFilter::parse(text.as_bytes()))?.value.to_string())
 }
 
@@ -272,7 +276,9 @@ fn read_topics(text: At<'_, String>) -> Option<Vec<RawFilter>> {
     if text.value.split(['/', '.']).any(|part| matches!(part, "*" | ">")) {
         text.warn("'*' and '>' are no wildcards in a topic; write '+' and '#', or use the key 'subjects'");
     }
-    space_warning(&text.value).inspect(|warning| text.warn(warning));
+    if let Some(warning) = space_warning(&text.value) {
+        text.warn(warning);
+    }
     Some(text.parse(|text| filters_of(text))?.value)
 }
 
@@ -281,14 +287,14 @@ pub(crate) mod show {
     use super::{Duration, exact_size, quoted};
 
     pub(crate) fn switch(is_set: bool) -> Option<String> {
-        is_set.then(|| "true".to_owned())
+        if is_set { Some("true".to_owned()) } else { None }
     }
 
-    /// The order of a list has no meaning, so it is sorted.
+    /// Formats a list. The order of its items has no meaning, so they are sorted.
     pub(crate) fn list(items: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
         let mut items: Vec<_> = items.map(|item| quoted(item.as_ref())).collect();
         items.sort_unstable();
-        (!items.is_empty()).then(|| format!("[{}]", items.join(", ")))
+        if items.is_empty() { None } else { Some(format!("[{}]", items.join(", "))) }
     }
 
     pub(crate) fn period(period: Option<Duration>) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Validates the rules that involve several configuration keys, and assembles the checked configuration.
+//! Validates the rules that involve several settings, and assembles the checked configuration.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
@@ -24,10 +24,10 @@ use super::{
 /// Cresco's default for `global_controller_port`.
 const CRESCO_DISCOVERY_PORT: u16 = 32_005;
 
-/// Checks the rules across keys, and assembles the configuration.
+/// Checks the rules across settings, and assembles the configuration.
 ///
 /// # Errors
-/// The problems of all keys and of the rules.
+/// The problems of all settings and of the rules.
 pub(super) fn build(table: &Table, findings: &Findings<'_>, notes: Vec<Note>) -> Result<Loaded, ConfigErrors> {
     let file = findings.file();
     let mut rules = Rules { table, findings, notes };
@@ -63,7 +63,7 @@ struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Returns the source of a key, or the line in which its table begins.
+    /// Returns the location of a setting. If the setting is not given, returns the line in which its table begins.
     fn place(&self, table: &Table, key: &str) -> Location {
         table.given(key).cloned().unwrap_or_else(|| Location::line(self.findings.file(), table.line))
     }
@@ -140,7 +140,8 @@ impl Rules<'_> {
         }
     }
 
-    /// Refuses sinks that include anonymous clients only by a wildcard, because such a sink does not show this.
+    /// Refuses sinks that include anonymous clients only through a wildcard, because the operator could overlook that
+    /// they do.
     fn sinks_of_anonymous(&mut self, tenant: &TenantId) {
         let sinks: Vec<Sink> = self.table.get("broker_cross_tenant_sinks").unwrap_or_default();
         let is_hidden = |sink: &&Sink| {
@@ -155,7 +156,7 @@ impl Rules<'_> {
         }
     }
 
-    /// Checks the keys that decide about the form of names and ids.
+    /// Checks the settings that determine the form of names and ids.
     fn names(&mut self) {
         if self.table.get("tenant_id_form") == Some("opaque") {
             let text =
@@ -177,7 +178,8 @@ impl Rules<'_> {
         }
     }
 
-    /// Refuses shared names below other shared names, because removing one of them would not end the sharing.
+    /// Refuses shared names below other shared names, because removing the lower name would not stop it from being
+    /// shared.
     fn shared(&mut self) {
         let names: Vec<OwnedName> = self.table.get("broker_shared_destinations").unwrap_or_default();
         let texts: HashSet<&str> = names.iter().map(|name| name.name().as_str()).collect();
@@ -192,7 +194,7 @@ impl Rules<'_> {
 
     fn edges(&mut self) -> Option<Vec<EdgeConfig>> {
         let tables = self.table.get::<Vec<Table>>("edges")?;
-        let own = own_id(self.table);
+        let this_broker = own_id(self.table);
         let mut names: Vec<(Label, usize)> = Vec::new();
         let mut edges = Vec::new();
         for (index, table) in tables.iter().enumerate() {
@@ -204,7 +206,7 @@ impl Rules<'_> {
                 }
                 names.push((name, table.line));
             }
-            if own.is_some() && table.get("peer") == own {
+            if this_broker.is_some() && table.get("peer") == this_broker {
                 self.report_in(table, &path, "peer", "is this broker itself");
             }
             if let Some(lane) = table.get::<u64>("lane_bytes")
@@ -222,7 +224,7 @@ impl Rules<'_> {
         Some(edges)
     }
 
-    /// Checks the certificates of an edge. They need a dedicated edge, and each tenant may have one.
+    /// Checks the certificates of an edge. Certificates need a dedicated edge, and each tenant may have at most one.
     fn certificates(&mut self, table: &Table, path: &str) {
         let certificates: Vec<Table> = table.get("certificates").unwrap_or_default();
         let allowed = table.get("tenants").map(TenantSet::new);
@@ -286,7 +288,7 @@ impl Rules<'_> {
             }
         }
         let exceptions: String = self.table.get("no_proxy").unwrap_or_default();
-        // This is no error, because `join` copies `NO_PROXY`, which may have forms of other programs.
+        // This is only a warning, because `join` copies `NO_PROXY`, which may use the syntax of other applications.
         if let Err(error) = Proxy::check_exceptions(&exceptions) {
             self.warn("no_proxy", error.to_string());
         }
@@ -353,7 +355,7 @@ impl Rules<'_> {
     fn ports(&mut self) {
         let table = self.table;
         let is_given = |listener: Listener| table.given(listener.key()).is_some();
-        // A wrong value was reported already. As port 0, it conflicts with no other.
+        // An invalid value was already reported. It is treated as port 0, which conflicts with no other port.
         let ports = Ports::from_fn(|listener| table.integer(listener.key()).or(Some(0)));
         for (listener, port) in ports.fixed() {
             let Some(earlier) = ports.conflict(listener) else { continue };

@@ -1,4 +1,4 @@
-//! Parses and validates the raw value of one configuration key, according to the key's kind.
+//! Parses and validates the raw value of one setting, according to the setting's kind.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,9 +16,10 @@ use super::schema::{Key, Kind};
 use super::table::Value;
 use super::value::{EdgeAddress, Secret, SecretSource, proxy, shared_name};
 
-/// Maximum number of entries in one list of a configuration, such as an edge's addresses: no sane file has more.
+/// Maximum number of entries in one list of a configuration, such as an edge's addresses. No realistic file has more.
 const CONFIG_LIST_MAX: usize = 100_000;
-/// Maximum number of entries in `broker_cross_tenant_sinks`: a name of another tenant is compared with all of them.
+/// Maximum number of entries in `broker_cross_tenant_sinks`. The limit is low, because each subject of another tenant
+/// is compared with all entries.
 const CONFIG_SINKS_MAX: usize = 256;
 
 /// Converts a value that is not a table. Reports a value of the wrong kind and returns `None`.
@@ -73,7 +74,7 @@ fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
         Kind::Tenant | Kind::Tenants => TenantId::parse(text).map(Value::Tenant).map_err(named),
         Kind::Globs => TenantGlob::parse(text).map(Value::Glob).map_err(Wrong::Value),
         Kind::Names => shared_name(text).map(Value::Name).map_err(Wrong::Value),
-        Kind::Sinks => Sink::parse(text).map(Value::Sink).map_err(|e| Wrong::Value(e.to_string())),
+        Kind::Sinks => Sink::parse(text).map(Value::Sink).map_err(|error| Wrong::Value(error.to_string())),
         Kind::Origins => origin(text).map(Value::Text).map_err(Wrong::Value),
         Kind::Addresses => EdgeAddress::parse(text).map(Value::Address).map_err(Wrong::Value),
         Kind::Proxy => proxy(text).map(Value::Proxy).map_err(Wrong::Value),
@@ -82,7 +83,7 @@ fn textual(kind: &Kind, text: &str, directory: &Path) -> Result<Value, Wrong> {
         Kind::Listen if text == "off" => Ok(Value::Listen(None)),
         Kind::Listen => text.parse().map(|address| Value::Listen(Some(address))).map_err(|_| Wrong::Type),
         Kind::Host => {
-            check_host(text).map(|host| Value::Text(host.to_owned())).map_err(|e| Wrong::Value(e.to_string()))
+            check_host(text).map(|host| Value::Text(host.to_owned())).map_err(|error| Wrong::Value(error.to_string()))
         }
         Kind::Database => {
             DatabaseUrl::parse(text).map(Value::Database).map_err(|error| Wrong::Value(error.to_string()))
@@ -114,8 +115,8 @@ pub(super) fn convert_secret_file<'a>(at: At<'a, &'a RawValue>) -> Option<Value>
     Some(Value::Secret(SecretSource::File(file?.value)))
 }
 
-/// Joins a path to the directory of the file. Refuses `~`, because only a shell replaces it. Otherwise it would
-/// become a directory name.
+/// Joins a path to the directory of the file. Refuses a leading `~`, which only a shell expands, and which would
+/// otherwise become a directory name.
 fn join(directory: &Path, text: &str) -> Result<PathBuf, Wrong> {
     if text.starts_with('~') {
         let why = "begins with '~', which is not expanded here: write the full path";
@@ -135,25 +136,25 @@ fn convert_list<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Value> {
     let mut seen = BTreeSet::new();
     for item in &items {
         let report = |reason: &str| item.report(format!("\"{}\" {reason}", shown(&item.value)));
-        let is_repeated = !seen.insert(&item.value);
-        if is_repeated {
+        let is_duplicate = !seen.insert(&item.value);
+        if is_duplicate {
             report("is in the list twice");
         }
         match textual(&key.kind, &item.value, at.findings().directory()) {
-            Ok(_) if is_repeated => {}
+            Ok(_) if is_duplicate => {}
             Ok(value) => values.push(value),
             Err(Wrong::Value(reason)) => report(&reason),
             Err(Wrong::Type) => report("is not valid"),
         }
     }
-    (values.len() == items.len()).then_some(Value::List(values))
+    if values.len() == items.len() { Some(Value::List(values)) } else { None }
 }
 
 /// Returns the entries of an array, or of a text with separators, which is Cresco's format. Reports values of other
 /// types.
 fn list_items<'a>(key: &Key, at: At<'a, &'a RawValue>) -> Option<Vec<At<'a, String>>> {
     let Some(text) = at.value.text().map(str::trim) else {
-        // All wrong entries are reported, not only the first.
+        // Collect into a vector first, so that all invalid entries are reported, not only the first.
         let items: Vec<_> = at.list(&key.kind.expected())?.into_iter().map(At::string).collect();
         return items.into_iter().collect();
     };

@@ -1,8 +1,8 @@
-//! Configuration keys of Cresco, Glocal's predecessor, that have no meaning here. They cause notes and not errors, so
-//! Cresco's files can be used unchanged.
+//! Lists the settings of Cresco, Glocal's predecessor, that have no meaning in Glocal. They cause notes instead of
+//! errors, so Cresco's files can be used unchanged.
 
-/// Patterns for keys of Cresco, by the reason for which they are ignored. They are in lower case; a final `*` stands
-/// for any characters.
+/// Patterns for Cresco's settings, grouped by the reason for ignoring them. Patterns are in lower case, and a final `*`
+/// matches any characters.
 const IGNORED: &[(&str, &[&str])] = &[
     (
         "brokers find each other by the edges in the plan",
@@ -104,9 +104,12 @@ const IGNORED: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Returns the reason for which a key of Cresco is ignored. Returns `None` for any other key.
+/// Returns the reason why a setting of Cresco is ignored. Returns `None` for any other setting.
 pub(super) fn ignored(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
-    let fits = |pattern: &&str| pattern.strip_suffix('*').map_or(name == *pattern, |prefix| name.starts_with(prefix));
-    IGNORED.iter().find(|(_, patterns)| patterns.iter().any(fits)).map(|(reason, _)| *reason)
+    let is_match = |pattern: &&str| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == *pattern,
+    };
+    IGNORED.iter().find(|(_, patterns)| patterns.iter().any(is_match)).map(|(reason, _)| *reason)
 }

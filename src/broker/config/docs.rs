@@ -1,4 +1,4 @@
-//! Generates `docs/reference/configuration.md` from the table of keys. A test compares the file with the result.
+//! Generates `docs/reference/configuration.md` from the table of settings. A test compares the file with the result.
 
 use std::fmt::Write as _;
 
@@ -11,8 +11,8 @@ use super::schema::{Key, Kind, Presence};
 #[must_use]
 pub fn markdown() -> String {
     let mut text = INTRODUCTION.to_owned();
-    let (for_cresco, own): (Vec<_>, Vec<_>) = all().into_iter().partition(|(_, key)| is_for_cresco(key));
-    for (path, key) in own {
+    let (for_cresco, general): (Vec<_>, Vec<_>) = all().into_iter().partition(|(_, key)| is_for_cresco(key));
+    for (path, key) in general {
         write_key(&mut text, key, &path);
     }
     text.push_str(VARIABLES);
@@ -155,9 +155,9 @@ migration from Cresco's flat names to namespaced names.
 ## Keys for a move from Cresco
 ";
 
-/// Keys of Cresco that other brokers need, too.
+/// Settings from Cresco that every broker needs, so they are listed in the general section.
 const FOR_ALL: [&str; 6] = ["regionname", "agentname", "is_global", "is_region", "is_agent", "broker_port"];
-/// Keys that Cresco lacks, but that serve only a move from it.
+/// Settings that Cresco lacks, but that are only used for a migration from Cresco.
 const FOR_A_MOVE: [&str; 4] = ["tenant_id_form", "transition", "strict", "anonymous_tenant"];
 
 fn is_for_cresco(key: &Key) -> bool {
@@ -170,7 +170,7 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     text.push('\n');
 }
 
-/// Returns every key with its path. Each table precedes its own keys.
+/// Returns every setting with its path. Each table precedes its own settings.
 fn all() -> Vec<(String, &'static Key)> {
     fn add(out: &mut Vec<(String, &'static Key)>, parent: &str, keys: &'static [Key]) {
         for key in keys {

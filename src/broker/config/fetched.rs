@@ -22,7 +22,7 @@ pub const TUNNELS: &str = "tunnels";
 /// File with the renewed certificate of a broker that cannot write to `node_certificate`.
 pub const RENEWED_CERTIFICATE: &str = "renewed.pem";
 
-/// Adds the addresses of edges, and chooses the renewed certificate if it continues the configured one.
+/// Adds the addresses of edges, and selects the renewed certificate if it is a newer one for the configured key.
 pub(super) fn complete(config: &mut Config) {
     config.fetched_addresses = addresses(&config.state_dir.join(ADDRESSES)).unwrap_or_default();
     config.fetched_tunnels = addresses(&config.state_dir.join(TUNNELS)).unwrap_or_default();
@@ -46,7 +46,8 @@ impl Config {
     }
 }
 
-/// Returns `None` for a file that is missing or damaged. The next answer of the controller replaces it.
+/// Reads a file of addresses. Returns `None` if the file is missing or damaged, in which case the controller's next
+/// response replaces it.
 fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     let text = String::from_utf8(glocal_files::read(file, CONFIG_BYTES_MAX).ok()?).ok()?;
     let entry = |line: &str| {
@@ -56,8 +57,8 @@ fn addresses(file: &Path) -> Option<BTreeMap<Label, HostPort>> {
     format::after_version_line(&text, format::FIRST).ok()?.lines().map(entry).collect()
 }
 
-/// Returns the key and the rank of a file's leaf certificate. One whose validity has begun ranks above one that was
-/// issued while a clock was ahead. Otherwise the later expiry ranks higher.
+/// Returns the key and the rank of a file's leaf certificate. A certificate whose validity has started ranks above one
+/// that was issued while a clock was ahead. Otherwise the later expiry ranks higher.
 fn key_and_rank(file: &Path) -> Option<(KeyId, (bool, UnixTime))> {
     let now = UnixTime::of_millis(unix_ms());
     let text = glocal_core::access::pem::certificates(&glocal_files::read(file, PEM_BYTES_MAX).ok()?).ok()?.to_string();

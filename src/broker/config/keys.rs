@@ -1,4 +1,4 @@
-//! Table of all configuration keys, with their kinds, defaults and documentation.
+//! Table of all settings of a broker, with their kinds, defaults and documentation.
 //!
 //! Checks, suggestions and `docs/reference/configuration.md` all use this table, so they always agree.
 
@@ -14,17 +14,17 @@ use super::schema::{Key, Kind, Presence, has_all_listeners};
 
 /// Highest configurable limit for all lanes of an edge together, in bytes.
 const EDGE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Longest time that each of the two waits of a shutdown may be given, in milliseconds.
+/// Maximum of `lame_duck_ms` and of `drain_ms`, the two waits of a shutdown, in milliseconds.
 const STOP_WAIT_MS_MAX: u64 = 600_000;
 /// Maximum number of worker threads that a configuration may set.
 const RUNTIME_THREADS_MAX: u64 = 1_024;
-/// Longest configurable time of busy polling for a client's next message, in microseconds. For slower clients, sleep is
-/// better.
+/// Maximum configurable time of busy polling for a client's next message, in microseconds. If a client takes longer,
+/// sleeping is cheaper than polling.
 const BUSY_POLL_US_MAX: u64 = 1_000;
-/// Longest configurable wait for a NATS client to begin with TLS, in milliseconds. Then the broker sends INFO in clear.
-/// Clients that expect INFO first wait as long, and give up after 2 s.
+/// Maximum configurable wait for a NATS client to begin with TLS, in milliseconds. After the wait, the broker sends
+/// INFO in clear text. Clients that expect INFO first are delayed by this time, and time out after 2 s.
 const NATS_TLS_FIRST_MS_MAX: u64 = 1_500;
-/// Highest value of `mqtt_record_bytes`: the limit of TLS.
+/// Maximum of `mqtt_record_bytes`, which is the record size limit of TLS.
 const MQTT_RECORD_BYTES_MAX: usize = 16 * 1024;
 /// Lowest value of `enroll_proxy_daily_bytes`. A quarter of it is enough for a join and a few renewals.
 const ENROLL_PROXY_DAILY_BYTES_MIN: u64 = 1024 * 1024;
@@ -58,7 +58,8 @@ const TRUE: Presence = Presence::Default("true");
 
 const _: () = assert!(has_all_listeners(KEYS), "a listener lacks its `Key::port` in `KEYS`");
 
-/// All top-level keys, in the order of `docs/reference/configuration.md`, which puts Cresco's last.
+/// All top-level settings, in the order of `docs/reference/configuration.md`, except that the page lists Cresco's
+/// settings last.
 pub const KEYS: &[Key] = &[
     Key::new(
         "regionname",
@@ -584,7 +585,7 @@ pub const KEYS: &[Key] = &[
     ),
 ];
 
-/// Keys of one `[[edges]]` table.
+/// Settings of one `[[edges]]` table.
 pub(super) const EDGE_KEYS: &[Key] = &[
     Key::new(
         "name",
@@ -667,7 +668,7 @@ pub(super) const EDGE_KEYS: &[Key] = &[
     ),
 ];
 
-/// Keys of one `[[edges.certificates]]` table.
+/// Settings of one `[[edges.certificates]]` table.
 const CERTIFICATE_KEYS: &[Key] = &[
     Key::new(
         "tenant",

@@ -1,8 +1,9 @@
 //! Recognises the environment variables that Kubernetes sets for each service of a namespace, so that they are not
 //! mistaken for configuration.
 //!
-//! A service named `glocal` or `glocal-broker` gives variables with the prefix of the configuration. One of them,
-//! `GLOCAL_BROKER_PORT=tcp://10.0.0.11:32010`, even has the name of a key, so its value decides.
+//! A service named `glocal` or `glocal-broker` produces variables with the configuration's prefix `GLOCAL_`. One of
+//! them, `GLOCAL_BROKER_PORT=tcp://10.0.0.11:32010`, even has the name of a setting, so it can only be recognised by
+//! its value.
 
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
@@ -19,7 +20,7 @@ pub(super) fn is_service_variable(name: &str, value: &str) -> bool {
         {
             true
         }
-        // A port with a name.
+        // A named port produces `<service>_SERVICE_PORT_<name>`.
         _ => name.contains("_SERVICE_PORT_") && is_port(value),
     }
 }

@@ -72,10 +72,10 @@ pub struct Config {
     pub clients: ClientAuth,
     /// `broker_superuser_tenants`: if set, only tenants in both this list and the bundle's list are superusers here.
     pub broker_superuser_tenants: Option<Vec<TenantId>>,
-    /// `broker_shared_destinations`: names that all tenants share, with all names below them. None is below another
-    /// one.
+    /// `broker_shared_destinations`: names that all tenants share, including all names below them. No entry is below
+    /// another entry.
     pub broker_shared_destinations: Vec<OwnedName>,
-    /// `broker_cross_tenant_sinks`: rights on names of other tenants, at this broker.
+    /// `broker_cross_tenant_sinks`: permissions for the subjects of other tenants, at this broker only.
     pub broker_cross_tenant_sinks: Vec<Sink>,
     /// `broker_security_log_allow`: also log every ALLOW.
     pub broker_security_log_allow: bool,
@@ -89,7 +89,7 @@ pub struct Config {
     pub proxy: Option<Proxy>,
     /// `listen_address`: local address of all `ports`.
     pub listen_address: IpAddr,
-    /// The keys of all listeners.
+    /// Ports of all listeners.
     pub ports: Ports,
     /// `enroll_proxy_daily_bytes`: bytes that `enroll_proxy_port` passes in 24 hours.
     pub enroll_proxy_daily_bytes: u64,
@@ -106,11 +106,12 @@ pub struct Config {
     pub http_allowed_origins: Vec<String>,
     /// `mqtt_tls12`: true if `mqtt_port` also accepts TLS 1.2.
     pub mqtt_tls12: bool,
-    /// `mqtt_tls12_without_ems`: true if TLS 1.2 there needs no extended master secret.
+    /// `mqtt_tls12_without_ems`: true if TLS 1.2 on `mqtt_port` does not require the extended master secret.
     pub mqtt_tls12_without_ems: bool,
-    /// `mqtt_record_bytes`: size of the largest TLS record that the broker sends there.
+    /// `mqtt_record_bytes`: size of the largest TLS record that the broker sends on `mqtt_port`.
     pub mqtt_record_bytes: usize,
-    /// `stream_ignore_replicas`: true if streams may ask for replicas that the embedded store does not make.
+    /// `stream_ignore_replicas`: true if streams may request replicas, although the embedded store does not create
+    /// them.
     pub stream_ignore_replicas: bool,
     /// `ops_listen`: metrics and health over HTTP; `None` if `off`.
     pub ops_listen: Option<SocketAddr>,
@@ -132,9 +133,9 @@ pub struct Config {
     pub log_format: LogFormat,
     /// `log_level`.
     pub log_level: tracing::Level,
-    /// `lame_duck_ms`: time that clients have to leave at shutdown.
+    /// `lame_duck_ms`: time that clients have to disconnect at shutdown.
     pub lame_duck_ms: u64,
-    /// `drain_ms`: time that other brokers then have to acknowledge accepted messages.
+    /// `drain_ms`: time that other brokers have to acknowledge accepted messages, after the clients have disconnected.
     pub drain_ms: u64,
     /// `tenant_messages_per_s`, `tenant_bytes_per_s`, `session_messages_per_s` and `session_bytes_per_s`: maximum rates
     /// at which one tenant and one session may publish here.
@@ -153,7 +154,7 @@ pub struct Config {
     pub runtime_threads: usize,
     /// `bridge_threads`: threads of bridges; 0 means one for every two cores.
     pub bridge_threads: usize,
-    /// `bridge_grace_ms`: further time before the peer of a bridge counts as dead.
+    /// `bridge_grace_ms`: additional time before the peer of a bridge is considered dead.
     pub bridge_grace_ms: u64,
     /// `busy_poll_us`: time to poll for the next input of a client; 0 means never.
     pub busy_poll_us: u64,
@@ -167,13 +168,13 @@ pub struct Config {
     pub disabled_edges: Vec<EdgeConfig>,
     /// Rates of the line that the edges share; empty until the node has read a bundle.
     pub line: LineRate,
-    /// Addresses that the controller has named for the edges that this node dials.
+    /// UDP addresses from the controller, for the edges that this node dials.
     pub fetched_addresses: BTreeMap<Label, HostPort>,
-    /// Addresses of tunnels that the controller has named for these edges.
+    /// Tunnel addresses from the controller, for the edges that this node dials.
     pub fetched_tunnels: BTreeMap<Label, HostPort>,
 }
 
-/// Settings of the broker that enrols others.
+/// Settings of the controller, the broker that enrols other brokers and clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerConfig {
     /// `fabric_dir`: the plan, the CAs and the tokens.
@@ -313,7 +314,8 @@ impl EdgeConfig {
         StatedCost { metric: self.metric, bits_per_s: self.path.least_bits_per_s(), is_drained: self.is_drained }
     }
 
-    /// Returns true if each tenant has a connection of its own, and no stated rate makes them take turns.
+    /// Returns true if tenant weights have no effect on the edge: each tenant has its own connection, and no rate limit
+    /// makes the tenants share a scheduler.
     #[must_use]
     pub fn ignores_weights(&self) -> bool {
         let StatedPath { own, peer } = self.path;
@@ -351,13 +353,13 @@ pub struct Loaded {
 }
 
 impl Config {
-    /// Returns the stated facts about an edge. An unknown edge has none.
+    /// Returns the rates and lines that the plan states for an edge. Returns the default for an unknown edge.
     #[must_use]
     pub fn path_of(&self, edge: &Label) -> StatedPath {
         self.edges.iter().find(|known| known.name == *edge).map(|known| known.path).unwrap_or_default()
     }
 
-    /// Returns the naming mode. `transition` decides before the others.
+    /// Returns the naming mode. `transition` takes precedence over the other two settings.
     pub const fn naming_mode(&self) -> NamingMode {
         match (self.transition, self.tenant_namespacing, self.strict) {
             (true, ..) => NamingMode::Transition,
@@ -375,15 +377,15 @@ impl Config {
     /// Reads and compiles one file, and adds the files from the controller.
     ///
     /// # Errors
-    /// An error if the file cannot be read, is too large or is no text, or an error of [`compile`].
+    /// An error if the file cannot be read, is too large or is not text, or an error of [`compile`].
     pub fn load(
         file: &Path,
         overrides: &[(String, String)],
         env: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Loaded, ConfigErrors> {
-        let whole = |message: String| ConfigErrors::one(Problem::new(Location::file(file), "", message));
-        let bytes =
-            glocal_files::read(file, CONFIG_BYTES_MAX).map_err(|error| whole(format!("cannot be read: {error}")))?;
+        let file_error = |message: String| ConfigErrors::one(Problem::new(Location::file(file), "", message));
+        let bytes = glocal_files::read(file, CONFIG_BYTES_MAX)
+            .map_err(|error| file_error(format!("cannot be read: {error}")))?;
         let text = glocal_settings::decode(&bytes, file)?;
         let mut loaded = compile(&text, file, overrides, env)?;
         fetched::complete(&mut loaded.config);
@@ -407,7 +409,7 @@ impl Config {
         self.fetched_tunnels.get(&edge.name).into_iter().cloned().collect()
     }
 
-    /// Returns the files that must exist before a start, each with its key.
+    /// Returns the files that must exist before a start, each with the name of its setting.
     pub fn files(&self) -> Vec<(&'static str, &Path)> {
         let mut files = vec![
             ("fabric_root", self.fabric_root.as_path()),
@@ -456,7 +458,7 @@ fn parse(text: &str, file: &Path) -> Result<glocal_settings::Parsed, ConfigError
     }
 }
 
-/// Adds to the syntax errors of a file how its name decides about its form, unless the name ends in `.toml`.
+/// Adds a hint to a file's syntax errors that the file name determines the format, unless the name ends in `.toml`.
 fn named_toml(file: &Path, errors: ConfigErrors) -> ConfigErrors {
     if errors.is_newer_format() || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
         return errors;

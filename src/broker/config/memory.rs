@@ -1,4 +1,4 @@
-//! Memory limits of a node, from the configuration and from the memory of the machine.
+//! Computes a node's memory limits from its configuration and from the memory of the machine.
 
 use std::path::Path;
 
@@ -10,26 +10,28 @@ use super::limits::{MEMORY_BYTES_MIN, STORE_CACHES};
 
 mod cgroup;
 
-/// Divisor of a node's memory: its store takes at most that part.
+/// The store uses at most the node's memory divided by this number.
 const STORE_NODE_PARTS: usize = 8;
-/// Maximum memory of a cell's store, in bytes. Its memtables then hold the jobs of a busy queue until they are
-/// finished.
+/// Maximum memory of a cell's store, in bytes. With this size, the memtables can hold the jobs of a busy queue until
+/// the jobs are finished.
 const CELL_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Returns the limits for a configuration.
 pub fn bounds(config: &Config) -> MemoryBounds {
     let node_bytes = config.memory_bytes.unwrap_or_else(|| of_machine(machine_bytes()));
-    let by_half = MemoryBounds::of_node(node_bytes);
-    MemoryBounds { tenant_bytes: config.tenant_memory_bytes.unwrap_or(by_half.tenant_bytes), ..by_half }
+    let defaults = MemoryBounds::of_node(node_bytes);
+    MemoryBounds { tenant_bytes: config.tenant_memory_bytes.unwrap_or(defaults.tenant_bytes), ..defaults }
 }
 
 /// Returns the memory of the open store for a configuration.
 pub fn store_bytes(config: &Config) -> usize {
-    let most = if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_CACHES * STORE_CACHE_BYTES };
-    (bounds(config).node_bytes / STORE_NODE_PARTS).min(most)
+    let store_bytes_max =
+        if config.stream_store.is_some() { CELL_MEMORY_BYTES_MAX } else { STORE_CACHES * STORE_CACHE_BYTES };
+    (bounds(config).node_bytes / STORE_NODE_PARTS).min(store_bytes_max)
 }
 
-/// Returns a quarter of the machine's memory.
+/// Returns a quarter of the machine's memory, but at least the minimum. Returns the default if the machine's memory is
+/// unknown.
 fn of_machine(bytes: Option<u64>) -> usize {
     let quarter = bytes.and_then(|bytes| usize::try_from(bytes / 4).ok());
     quarter.map_or(MEMORY_BYTES_DEFAULT, |quarter| quarter.max(MEMORY_BYTES_MIN))

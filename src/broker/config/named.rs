@@ -1,5 +1,5 @@
-//! Lists the file paths that a configuration refers to, for backups. The paths follow from the table of keys, so a
-//! backup misses no file of a new key.
+//! Lists the file paths that a configuration refers to, for backups. The paths are derived from the table of settings,
+//! so a backup automatically includes the file of a new setting.
 
 use std::path::{Path, PathBuf};
 
@@ -7,19 +7,19 @@ use super::schema::Kind;
 use super::table::{Table, Value};
 use super::{ConfigErrors, Location, SecretSource};
 
-/// Paths of a configuration, and its keys that are not in its file.
+/// The paths of a configuration, and the settings whose values do not come from its file.
 #[derive(Clone, Debug, Default)]
 pub struct NamedPaths {
-    /// Each path with its key, such as `node_key_file`, or `edges.0.certificates.1.key` in a list of tables.
+    /// Each path with its setting, such as `node_key_file`, or `edges.0.certificates.1.key` in a list of tables.
     pub paths: Vec<(String, PathBuf)>,
-    /// Keys of other kinds that have their value from `-D` or the environment.
+    /// Settings other than paths whose values come from `-D` or the environment.
     pub outside: Vec<String>,
 }
 
-/// Returns the paths of a configuration, also those of defaults. The arguments are those of [`super::compile`].
+/// Returns the paths of a configuration, including default paths. The arguments are those of [`super::compile`].
 ///
 /// # Errors
-/// Errors of the file's syntax. Keys with a wrong value are left out.
+/// Syntax errors in the file. Settings with an invalid value are omitted.
 pub fn named(
     text: &str,
     file: &Path,

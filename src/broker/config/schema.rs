@@ -72,7 +72,7 @@ impl Key {
     }
 }
 
-/// Returns true if one of the keys sets the port of each listener.
+/// Returns true if every listener has a key that sets its port.
 pub(super) const fn has_all_listeners(mut keys: &[Key]) -> bool {
     let mut found = 0_u64;
     while let [key, rest @ ..] = keys {
@@ -89,7 +89,7 @@ pub(super) const fn has_all_listeners(mut keys: &[Key]) -> bool {
 pub enum Kind {
     /// `true` or `false`.
     Bool,
-    /// An integer within a range that includes both ends.
+    /// An integer within an inclusive range.
     Integer {
         /// Minimum value.
         min: u64,
@@ -110,7 +110,7 @@ pub enum Kind {
     },
     /// A number of `unit`, or a duration with a unit of its own.
     Duration {
-        /// Unit of a number alone, and of the checked value.
+        /// Unit of a plain number, and of the checked value.
         unit: Duration,
         /// Maximum value. The minimum is 0.
         max: u64,
@@ -178,7 +178,10 @@ impl Kind {
                 [] => "nothing".to_owned(),
                 [one] => format!("\"{one}\""),
                 [init @ .., last] => {
-                    format!("{} or \"{last}\"", init.iter().map(|w| format!("\"{w}\"")).collect::<Vec<_>>().join(", "))
+                    format!(
+                        "{} or \"{last}\"",
+                        init.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(", ")
+                    )
                 }
             },
             Self::Label => "a name".to_owned(),

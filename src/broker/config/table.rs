@@ -16,8 +16,8 @@ use super::value::{EdgeAddress, SecretSource};
 
 /// Checked keys of one table.
 ///
-/// With debug assertions, a lookup panics if the key is not in the table of keys, or has another type. It would
-/// otherwise look like an absent key, and a check would be skipped in silence.
+/// With debug assertions, a lookup panics if the key is not in the table of keys, or has another type. Such a bug would
+/// otherwise look like an absent key, and silently skip a check.
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     /// Line of the table's header; 1 for the file itself.
@@ -35,7 +35,7 @@ pub(super) struct Slot {
 }
 
 impl Table {
-    /// Returns the checked value of a key, or its default. Returns `None` if the key has no value, or a bad one.
+    /// Returns the checked value of a key, or its default. Returns `None` if the key has no value, or an invalid one.
     pub(super) fn get<T: FromValue>(&self, key: &str) -> Option<T> {
         let slot = self.slot(key)?;
         debug_assert!(T::IS_LIST == slot.kind.is_list() && T::is_of(slot.kind), "{key} has another type");
@@ -54,7 +54,7 @@ impl Table {
         T::try_from(self.get(key)?).ok()
     }
 
-    /// Returns the source of a key, even if its value is bad.
+    /// Returns the source of a key, even if its value is invalid.
     pub(super) fn given(&self, key: &str) -> Option<&Location> {
         self.slot(key)?.place.as_ref()
     }

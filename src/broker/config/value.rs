@@ -1,4 +1,4 @@
-//! Types for values of configuration keys. Each has one fallible constructor.
+//! Types and parsers for the values of settings: shared names, edge addresses, proxies and secrets.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ impl EdgeAddress {
     }
 }
 
-/// Parses the URL of a proxy. No error quotes it.
+/// Parses the URL of a proxy. Errors never quote the URL, because it may contain a password.
 pub(super) fn proxy(text: &str) -> Result<Proxy, String> {
     if text.trim().eq_ignore_ascii_case("none") {
         return Err("would name a host 'none'; delete the key to use no proxy".to_owned());
@@ -87,7 +87,7 @@ impl fmt::Debug for Secret {
 pub enum SecretSource {
     /// The secret itself.
     Inline(Secret),
-    /// A file that holds it.
+    /// A file that contains the secret.
     File(PathBuf),
 }
 
@@ -95,7 +95,7 @@ impl SecretSource {
     /// Returns the secret. Reads its file if it has one.
     ///
     /// # Errors
-    /// An error if the file cannot be read, is larger than a configuration may be, or is no text.
+    /// An error if the file cannot be read, exceeds the size limit of a configuration, or is not text.
     pub fn read(&self) -> std::io::Result<Secret> {
         match self {
             Self::Inline(secret) => Ok(secret.clone()),

@@ -1,4 +1,4 @@
-//! Reads every known configuration key from the file, the environment and the `-D` overrides, and reports unknown keys.
+//! Reads every known setting from the file, the environment and the `-D` overrides, and reports unknown settings.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) const GLOCAL_PREFIX: &str = "GLOCAL_";
 /// Prefix of Cresco's environment variables.
 pub(super) const CRESCO_PREFIX: &str = "CRESCO_";
 
-/// Keys from the overrides, or from the variables with one prefix, each with its source.
+/// Settings from the overrides, or from the variables with one prefix, each with its source.
 type Outside = Vec<(Entry, Location)>;
 
 /// Checks all sources against the table of keys.
@@ -28,7 +28,7 @@ pub(super) fn walk<'f>(
     env: impl IntoIterator<Item = (String, String)>,
 ) -> (Table, Vec<Note>) {
     let mut env: Vec<(String, String)> = env.into_iter().collect();
-    // The order decides which of two spellings of a variable is reported.
+    // Sorting makes it deterministic which of two spellings of a variable is reported.
     env.sort();
     let mut walker = Walker { findings, notes: Vec::new() };
     let outside =
@@ -76,7 +76,7 @@ impl Walker<'_> {
         layer
     }
 
-    /// Adds a key to a layer, or reports `twice` if the layer has it.
+    /// Adds a setting to a layer. If the layer already has the setting, reports the message `twice` instead.
     fn add(&self, layer: &mut Outside, source: Location, name: &str, text: &str, twice: &str) {
         if layer.iter().any(|(earlier, _)| earlier.key == name) {
             return self.findings.report(Problem::new(source, name, twice));
@@ -89,12 +89,12 @@ impl Walker<'_> {
         self.notes.push(Note { warning: false, what });
     }
 
-    /// Checks one table of the file. The first layer that contains a key has precedence, and all come before the file.
-    /// Values in the file are checked even if a layer replaces them.
+    /// Checks one table of the file. The first layer that contains a setting takes precedence, and every layer takes
+    /// precedence over the file. Values in the file are checked even if a layer overrides them.
     fn table(&mut self, keys: &'static [Key], layers: &[Vec<Reader<'_>>], file: &Reader<'_>) -> Table {
         let mut slots = BTreeMap::new();
         for key in keys {
-            // Every layer is asked, so that each knows the key.
+            // Look the setting up in every layer, so that no layer later reports it as unknown.
             let outside: Vec<_> = layers.iter().filter_map(|layer| given(key, layer)).collect();
             let in_file = given(key, std::slice::from_ref(file)).map(|given| self.slot(key, given));
             let slot = outside.into_iter().next().map(|given| self.slot(key, given)).or(in_file);
@@ -130,7 +130,8 @@ impl Walker<'_> {
         let is_at_top = reader.at.path().is_empty();
         for entry in reader.unknown() {
             let name = entry.value.key.as_str();
-            match ignored(name).filter(|_| is_at_top) {
+            let ignored_because = if is_at_top { ignored(name) } else { None };
+            match ignored_because {
                 Some(reason) => self.note(entry.problem(format!("is ignored: {reason}"))),
                 None => entry.report(misplaced(name, is_at_top).unwrap_or_else(|| reader.describe_unknown(name))),
             }
@@ -141,11 +142,11 @@ impl Walker<'_> {
 /// Unchecked value of a key.
 struct UncheckedValue<'a> {
     at: At<'a, &'a RawValue>,
-    /// True if it is the value of `<key>_file`.
+    /// True if this is the value of `<key>_file`.
     is_file_of_secret: bool,
 }
 
-/// Returns the value of a key in one layer. For a secret, this may be the key of its file. Giving both is an error.
+/// Returns the value of a setting in one layer. A secret may also be given as `<key>_file`. Giving both is an error.
 fn given<'a>(key: &Key, layer: &[Reader<'a>]) -> Option<UncheckedValue<'a>> {
     let mut found = Vec::new();
     for name in key.names() {
@@ -182,7 +183,7 @@ fn has_key(keys: &[Key], name: &str) -> bool {
 fn misplaced(name: &str, is_at_top: bool) -> Option<String> {
     if !is_at_top {
         let text = "unknown key here; it is a key of the file itself, to be given before the first [[edges]]";
-        return has_key(KEYS, name).then(|| text.to_owned());
+        return if has_key(KEYS, name) { Some(text.to_owned()) } else { None };
     }
     let owner = KEYS.iter().find(|key| matches!(key.kind, Kind::Tables { keys, .. } if has_key(keys, name)))?;
     Some(format!("unknown key here; it is a key of [[{}]]", owner.name))

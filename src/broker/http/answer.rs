@@ -1,4 +1,4 @@
-//! Constructors of HTTP responses: empty, whole, JSON and streamed.
+//! Constructors of HTTP responses: empty, buffered, JSON and streamed.
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _};
@@ -20,20 +20,20 @@ pub(crate) const EVENTS: &str = "text/event-stream";
 pub(crate) type Answer = Response<UnsyncBoxBody<Bytes, Failure>>;
 pub(crate) type Outcome = Result<Answer, Failure>;
 
-/// Returns an answer without a body.
+/// Returns a response without a body.
 pub(crate) fn empty(status: StatusCode) -> Answer {
     let mut answer = Answer::default();
     *answer.status_mut() = status;
     answer
 }
 
-/// Returns an answer whose body is in memory.
+/// Returns a response whose body is in memory.
 pub(crate) fn whole(memory: &Memory, kind: &'static str, body: Bytes) -> Answer {
     let body = Full::new(memory.charge(body)).map_err(|never| match never {});
     with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
 }
 
-/// Returns an answer in JSON. It ends with a line break, for terminals.
+/// Returns a JSON response. The body ends with a line break, for display in terminals.
 pub(crate) fn json(memory: &Memory, value: &impl Serialize) -> Answer {
     let mut text = text(value);
     text.push('\n');
@@ -43,12 +43,12 @@ pub(crate) fn json(memory: &Memory, value: &impl Serialize) -> Answer {
 
 /// Returns JSON on one line.
 pub(crate) fn text(value: &impl Serialize) -> String {
-    // All maps in answers have texts as their keys, so this cannot fail.
+    // All maps in responses have string keys, so this cannot fail.
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// Returns an answer whose parts are made as fast as the client reads. An error breaks the connection, so that the
-/// client cannot take the body for complete.
+/// Returns a response whose parts are produced as fast as the client reads them. An error aborts the connection, so
+/// that the client cannot mistake the body for complete.
 pub(crate) fn streamed(
     memory: &Memory,
     kind: &'static str,
@@ -59,7 +59,7 @@ pub(crate) fn streamed(
     with(Answer::new(body.boxed_unsync()), CONTENT_TYPE, kind)
 }
 
-/// Returns the answer for an error.
+/// Returns the response for an error.
 pub(crate) fn failed(memory: &Memory, error: Failure) -> Answer {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let retry_after_ms = error.retry_after_ms;
@@ -74,7 +74,7 @@ pub(crate) fn failed(memory: &Memory, error: Failure) -> Answer {
     }
 }
 
-/// Sets a header to a text of the broker itself.
+/// Sets a header. The value must come from the broker itself, because an invalid value is silently dropped.
 pub(crate) fn with(mut answer: Answer, name: HeaderName, value: &str) -> Answer {
     if let Ok(value) = HeaderValue::from_str(value) {
         answer.headers_mut().insert(name, value);

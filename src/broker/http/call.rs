@@ -26,7 +26,7 @@ use crate::names;
 use crate::pace::Input;
 use crate::target::Target;
 
-/// Test of the value of `Origin`.
+/// Predicate for the value of the `Origin` header.
 type OriginTest = dyn Fn(&[u8]) -> bool + Send + Sync;
 type SessionLookup = dyn Fn() -> Option<Arc<SessionHandle>> + Send + Sync;
 
@@ -34,7 +34,7 @@ type SessionLookup = dyn Fn() -> Option<Arc<SessionHandle>> + Send + Sync;
 pub struct Host {
     /// Memory of the session's tenant.
     pub memory: Arc<Account>,
-    /// The client, for whose share that memory counts.
+    /// The client to whose share of the tenant's memory the connection is charged.
     pub owner: Owner,
     /// Counts a request that is refused for lack of memory.
     pub count_refusal: Arc<RefusalCounter>,
@@ -46,7 +46,7 @@ pub struct Host {
     pub is_listed: Box<OriginTest>,
     /// Returns the session, once it has been welcomed.
     pub session: Box<SessionLookup>,
-    /// Set if the connection has ended because its client did not read.
+    /// Set if the connection was closed because its client did not read.
     pub has_stalled: Arc<AtomicBool>,
     /// Cancelled when the broker begins to shut down.
     pub leaving: CancellationToken,
@@ -67,16 +67,17 @@ pub(crate) struct Call {
     pub(crate) link: Arc<OpenSession>,
     pub(crate) target: Target,
     pub(crate) headers: HeaderMap,
-    /// The handlers of keys, of objects and of `PUT` check these. For all others, `dispatch` does.
+    /// Conditional headers. The handlers of keys, of objects and of `PUT` check them. For all other routes, `dispatch`
+    /// does.
     pub(crate) conditions: Conditions,
-    /// True for `HEAD`, whose answer loses its body.
+    /// True for `HEAD`, whose response is sent without its body.
     pub(crate) is_head: bool,
-    /// The whole body, unless `contents` has it.
+    /// The whole body. It is empty if the body is streamed through `contents`.
     pub(crate) body: Bytes,
     pub(crate) contents: Option<Input>,
     /// Store that the request names.
     pub(crate) streams: Streams,
-    /// Time to wait for each answer.
+    /// Timeout for each response from the broker or the store.
     pub(crate) timeout: Duration,
     /// Memory of the body.
     pub(crate) reserved: Reservation,
@@ -87,9 +88,10 @@ impl Call {
         self.streams.clone()
     }
 
-    /// Lets large replies wait for memory, until the result is dropped. The answer must be made and charged by then.
+    /// Makes large replies wait for memory, until the returned guard is dropped. The response must be built and charged
+    /// before then.
     pub(crate) fn collect(&self) -> GateInUse {
-        // A pull asks for half of the client's buffer, and the largest message fits into this half.
+        // A pull requests half of the client's buffer, and the largest message fits into this half.
         self.link.gate.collect(self.link.memory.reading(), self.link.client.options().buffering.bytes_max / 2)
     }
 
@@ -113,8 +115,8 @@ impl Call {
             .map_err(|error| Failure::invalid(format!("the JSON in the body is wrong: {error}")))
     }
 
-    /// Works as [`Self::read`] for an object. serde would also take a list for one, with its values in the order of the
-    /// fields.
+    /// Works like [`Self::read`], but requires a JSON object. serde would otherwise also accept an array, with its
+    /// values in the order of the fields.
     pub(crate) fn read_object<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         if self.body.trim_ascii().first().is_some_and(|first| *first != b'{') {
             return Err(Failure::invalid("the body must be a JSON object, or empty"));
@@ -137,7 +139,7 @@ impl Call {
         }
     }
 
-    /// Answers with JSON.
+    /// Returns a JSON response.
     pub(crate) fn json(&self, value: &impl Serialize) -> Outcome {
         Ok(answer::json(&self.link.memory, value))
     }

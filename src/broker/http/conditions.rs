@@ -1,5 +1,5 @@
 //! Evaluates conditional HTTP requests: `If-Match` and `If-None-Match` (RFC 9110, 13). Keys and objects in buckets have
-//! entity tags. All other resources only exist or do not.
+//! entity tags. For all other resources, a condition can only test whether the resource exists.
 
 use aws_lc_rs::digest::{Context, SHA256};
 use glocal_client::Condition;
@@ -9,8 +9,8 @@ use hyper::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use crate::failure::Failure;
 use crate::head::{self, HeadError};
 
-/// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone would also name another
-/// value after the bucket is made again or restored. The digest is the same in a mirror, and a `PUT` can compute it
+/// Returns the entity tag of a key: its revision, and a digest of its value. A revision alone could match a different
+/// value after the bucket is recreated or restored. The digest is the same in a mirror, and a `PUT` can compute it
 /// without reading the key.
 pub(crate) fn key_tag(revision: u64, value: &[u8], encoding: Option<&str>) -> String {
     let mut digest = Context::new(&SHA256);
@@ -31,9 +31,11 @@ pub(crate) struct Conditions {
 /// State of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResourceState<'t> {
+    /// The resource does not exist.
     Absent,
+    /// The resource exists, and has no entity tag.
     Untagged,
-    /// It has this tag, without the quotes.
+    /// The resource has this entity tag, without the quotes.
     Tagged(&'t str),
 }
 
@@ -68,7 +70,7 @@ impl Conditions {
         if self.hold(state) { Ok(()) } else { Err(self.failure(state)) }
     }
 
-    /// Returns true if a read needs the representation, and false if the client has it.
+    /// Returns true if a read must send the representation, and false if the client already has it.
     pub(crate) fn is_modified(&self, state: ResourceState<'_>) -> Result<bool, Failure> {
         if self.is_expected(state) { Ok(!self.is_known(state)) } else { Err(self.failure(state)) }
     }
@@ -114,12 +116,13 @@ impl Conditions {
 }
 
 fn with_revision(text: &str) -> Option<Condition> {
-    // The home takes revision 0 for a key without a value, which no tag matches.
+    // The home interprets revision 0 as a key without a value, which no tag may match.
     text.parse().ok().filter(|revision| *revision > 0).map(Condition::Revision)
 }
 
 impl Tags {
-    /// Reads a header. No tag of this broker has a comma, so one that is cut at a comma rightly matches nothing.
+    /// Reads a conditional header. Splitting at commas is safe: no tag of this broker contains a comma, so the
+    /// fragments of such a tag correctly match nothing.
     fn of(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, Failure> {
         if !headers.contains_key(&name) {
             return Ok(None);
@@ -146,7 +149,7 @@ impl Tags {
 }
 
 impl Tag {
-    /// Reads an entity tag. Shells easily lose its quotes.
+    /// Parses an entity tag. The quotes are optional, because shell scripts easily drop them.
     fn parse(item: &[u8]) -> Self {
         let text = String::from_utf8_lossy(item.strip_prefix(b"W/").unwrap_or(item));
         Self { text: text.trim_matches('"').to_owned(), is_weak: item.starts_with(b"W/") }

@@ -28,10 +28,12 @@ use crate::memory::Memory;
 use crate::pace::Watched;
 use crate::parts::side_by_side;
 
-/// Time from the end of one request to the complete head of the next one, in milliseconds. Then the connection ends.
+/// Maximum time from the end of one request to the complete head of the next one, in milliseconds. After that time, the
+/// connection is closed.
 const HTTP_IDLE_MS_MAX: u64 = 60_000;
 
-/// Time that a client has to read the last answer while it still sends.
+/// Time for which a closing connection keeps reading, so that a client that is still sending can read the last
+/// response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Serves the requests on `stream` through the session at the other end of `pipe`. If the session is refused, the first
@@ -46,7 +48,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: Du
         Ok((client, client_work)) => {
             let link = Arc::new(OpenSession { client, host, memory, gate, last_bucket: Mutex::default() });
             let requests = async {
-                // The client is dropped with the last request. This ends the session, and with it a waiting pull.
+                // The client is dropped with the last request. This closes the session, and cancels a waiting pull.
                 serve_requests(&mut stream, link).await;
                 linger(&mut stream).await;
             };
@@ -67,7 +69,7 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: S, pipe: Du
 fn options(host: &Host) -> ConnectOptions {
     let mut options = ConnectOptions::new(Vec::new(), PemSource::Text(String::new()));
     "http".clone_into(&mut options.client_name);
-    // A pull asks for half of this size, which the largest message must not exceed.
+    // A pull requests half of this size, which the largest message must not exceed.
     options.buffering.bytes_max = 2 * (host.payload_bytes_max.max(DIRECT_GET_BYTES_MAX) + 2 * HEADERS_BYTES_MAX);
     options
 }
@@ -84,7 +86,7 @@ fn builder() -> http1::Builder {
 async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut Watched<S>, link: Arc<OpenSession>) {
     let service = service_fn(|request| respond(Arc::clone(&link), request).map(dated).map(Ok::<_, Infallible>).boxed());
     let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
-    // An error concerns only this client, and it cannot be told.
+    // Errors are ignored: they affect only this client, and there is no connection left to report them on.
     tokio::select! {
         biased;
         _ = connection.as_mut() => return,
@@ -95,7 +97,8 @@ async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin + Send>(stream: &mut W
     let _ = connection.await;
 }
 
-/// Closes the stream. With unread input, the system would reset it before the client has read the last answer.
+/// Closes the stream after draining its input. With unread input, the system would reset the connection before the
+/// client has read the last response.
 async fn linger(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     let close = async {
         let _ = stream.shutdown().await;

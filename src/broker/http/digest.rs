@@ -1,5 +1,5 @@
-//! Digests that a client sends with a body: `Content-Digest` and `Repr-Digest` (RFC 9530), and the older `Digest` (RFC
-//! 3230).
+//! Verifies the digests that a client sends with a body: `Content-Digest` and `Repr-Digest` (RFC 9530), and the older
+//! `Digest` (RFC 3230).
 //!
 //! A body is never a fragment, so all three cover the same bytes.
 
@@ -21,7 +21,8 @@ const NAMES: [&str; 3] = ["content-digest", "repr-digest", "digest"];
 pub(crate) struct Digests(Vec<(Vec<u8>, Context)>);
 
 impl Digests {
-    /// Reads the headers of a request. Each of them needs a supported algorithm, beside which others are skipped.
+    /// Reads the digest headers of a request. Each header must list at least one supported algorithm. Unsupported
+    /// algorithms are skipped.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
         let mut digests = Self::default();
         for name in NAMES.into_iter().filter(|name| headers.contains_key(*name)) {
@@ -44,12 +45,12 @@ impl Digests {
 
     /// Compares the digests at the end of the body.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
-        let is_right = self.0.drain(..).all(|(expected, context)| context.finish().as_ref() == expected);
-        if is_right { Ok(()) } else { Err(differs()) }
+        let all_match = self.0.drain(..).all(|(expected, context)| context.finish().as_ref() == expected);
+        if all_match { Ok(()) } else { Err(differs()) }
     }
 
     fn expect(&mut self, algorithm: &'static Algorithm, expected: Vec<u8>) -> Result<(), Failure> {
-        // The algorithms differ in the length of their results.
+        // The length of a digest identifies its algorithm.
         match self.0.iter().find(|(earlier, _)| earlier.len() == expected.len()) {
             Some((earlier, _)) if *earlier == expected => {}
             Some(_) => return Err(differs()),

@@ -23,7 +23,7 @@ use crate::routes::{find, methods};
 use crate::target::Target;
 use crate::{head, json, meaning, origin};
 
-/// Answers one request.
+/// Returns the response to one request.
 pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) -> Answer {
     let checked = origin::check(request.headers(), &link.host.is_listed);
     let (mut answer, origin) = match (checked, head::check(&request)) {
@@ -37,7 +37,8 @@ pub(crate) async fn respond(link: Arc<OpenSession>, request: Request<Incoming>) 
         (Err(failure), _) => (last(&link, failure), None),
     };
     let headers = answer.headers_mut();
-    // All tenants use the same URLs, and a browser must not run what one of them has stored.
+    // All tenants use the same URLs, so responses must not be cached. A browser also must not execute content that a
+    // tenant has stored.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if link.host.leaving.is_cancelled() || link.client.is_closed() {
@@ -84,7 +85,10 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
         site = target.text(SITE.name).map(str::to_owned);
         let streams = link.client.streams(timeout);
         let streams = if target.text(TIMEOUT.name).is_none() { streams.patient() } else { streams };
-        let streams = site.as_deref().map(|site| streams.at_site(site)).transpose()?.unwrap_or(streams);
+        let streams = match site.as_deref() {
+            Some(site) => streams.at_site(site)?,
+            None => streams,
+        };
         let conditions = Conditions::of(&head.headers)?;
         let is_head = head.method == Method::HEAD;
         let link = Arc::clone(link);
@@ -111,8 +115,8 @@ async fn carry_out(link: &Arc<OpenSession>, request: Request<Incoming>) -> Answe
     }
 }
 
-/// Calls the handler. For resources without an entity tag, it also evaluates the conditional headers, except for `PUT`.
-/// It assumes that the resource exists, because the handler answers 404 otherwise.
+/// Calls the handler. For resources without an entity tag, also evaluates the conditional headers, except for `PUT`.
+/// The evaluation assumes that the resource exists, because the handler responds with 404 otherwise.
 async fn handle(route: &Route, call: Call) -> Outcome {
     if call.conditions.is_empty() || route.is_tagged() || route.method == "PUT" {
         return (route.handler)(call).await;
@@ -128,7 +132,7 @@ async fn handle(route: &Route, call: Call) -> Outcome {
     Ok(if is_modified? { answer } else { answer::empty(StatusCode::NOT_MODIFIED) })
 }
 
-/// Reads a whole body. One whose announced size is above the limit is refused before its first byte.
+/// Reads a whole body. If its announced size is above the limit, the body is refused before its first byte is read.
 async fn read(
     input: &mut Input,
     takes: Takes,
@@ -136,7 +140,7 @@ async fn read(
     reserved: &mut Reservation,
 ) -> Result<Bytes, Failure> {
     let bytes_max = takes.bytes_max(payload_bytes_max);
-    let mut make_room = |body: &mut Vec<u8>, bytes: usize| {
+    let mut ensure_capacity = |body: &mut Vec<u8>, bytes: usize| {
         if bytes > bytes_max {
             return Err(Failure::too_large(bytes_max as u64));
         }
@@ -148,10 +152,10 @@ async fn read(
         Ok(())
     };
     let mut body = Vec::new();
-    make_room(&mut body, usize::try_from(input.announced_bytes().unwrap_or(0)).unwrap_or(usize::MAX))?;
+    ensure_capacity(&mut body, usize::try_from(input.announced_bytes().unwrap_or(0)).unwrap_or(usize::MAX))?;
     while let Some(part) = input.next().await? {
         let bytes = body.len() + part.len();
-        make_room(&mut body, bytes)?;
+        ensure_capacity(&mut body, bytes)?;
         body.extend_from_slice(&part);
     }
     Ok(body.into())
@@ -171,7 +175,7 @@ fn reserve_for_json(body: &[u8], takes: Takes, reserved: &mut Reservation) -> Re
     reserve(reserved, BODY_COPIES * (body.len() + values * JSON_VALUE_BYTES))
 }
 
-/// Answers a request without a route.
+/// Returns the response to a request without a route: 404, or 405 if the path has routes for other methods.
 fn unknown(link: &OpenSession, path: &str) -> Answer {
     let methods = methods(path).join(", ");
     if methods.is_empty() {
@@ -182,7 +186,8 @@ fn unknown(link: &OpenSession, path: &str) -> Answer {
     answer::with(answer::failed(&link.memory, failure), ALLOW, &methods)
 }
 
-/// Answers a request whose body may be unread, so that no other request can follow on its connection.
+/// Returns an error response that closes the connection. The request's body may be unread, so no other request can
+/// follow.
 fn last(link: &OpenSession, failure: Failure) -> Answer {
     answer::with(answer::failed(&link.memory, failure), CONNECTION, "close")
 }

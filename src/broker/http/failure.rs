@@ -1,5 +1,5 @@
-//! The errors that HTTP clients get, in the form of the JetStream API. A text never repeats a subject, so it is the
-//! same for other tenants' subjects and for missing ones.
+//! The errors that HTTP clients get, in the format of the JetStream API. An error text never includes a subject, so it
+//! is the same for another tenant's subject and for a missing subject.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use crate::head::HeadError;
 
-/// Pause that a client is asked to make after status 503, in milliseconds.
+/// Retry delay that is suggested to a client after status 429 or 503, in milliseconds.
 const RETRY_MS: u64 = 1_000;
 
 /// Error in the form of the JetStream API.
@@ -44,7 +44,7 @@ impl Failure {
             503 => ErrorKind::Unavailable.number(),
             _ => 0,
         };
-        let retry_after_ms = matches!(code, 429 | 503).then_some(RETRY_MS);
+        let retry_after_ms = if matches!(code, 429 | 503) { Some(RETRY_MS) } else { None };
         Self { code, err_code, description: description.into(), retry_after_ms, is_store_away: false }
     }
 
@@ -70,17 +70,17 @@ impl Failure {
         Self::of_kind(ErrorKind::StreamNotFound, text)
     }
 
-    /// Names the site of the request, if it is the store that has not answered.
+    /// Names the request's site in the error text, if that site is the store that has not responded.
     pub(crate) fn naming_site(self, site: Option<&str>) -> Self {
-        match site.filter(|site| self.is_store_away && *site != SiteName::HOME) {
-            Some(site) => {
+        match site {
+            Some(site) if self.is_store_away && site != SiteName::HOME => {
                 Self { description: format!("the site {site} is out of reach"), is_store_away: false, ..self }
             }
-            None => self,
+            _ => self,
         }
     }
 
-    /// Names the cut that has left the client's last request without responders, if there was one.
+    /// Names the outage that left the client's last request without responders, if there was one.
     pub(crate) fn naming_cut(self, client: &Client) -> Self {
         match client.take_cut_of_last_request() {
             Some(cut) if self.code == 503 => {
@@ -90,7 +90,7 @@ impl Failure {
         }
     }
 
-    /// Translates a refusal of the home. `kind` is `None` for a number of a later release.
+    /// Translates a refusal from the home. `kind` is `None` for an error number that only a later release defines.
     fn refused(kind: Option<ErrorKind>, err_code: u64, mut description: String) -> Self {
         if matches!(kind, Some(ErrorKind::StreamExists | ErrorKind::ConsumerExists)) {
             description.push_str("; PATCH changes its settings");
@@ -98,7 +98,7 @@ impl Failure {
         Self { err_code, ..Self::new(kind.map_or(400, status_of), description) }
     }
 
-    /// Translates a refusal of the session's own broker. `reason` is a code of the catalogue.
+    /// Translates a refusal from the session's own broker. `reason` is a code from the catalogue of deny reasons.
     fn denied(reason: &str, text: &str, retry_after: Option<Duration>) -> Self {
         let code = match Deny::ALL.iter().find(|deny| deny.code() == reason) {
             Some(Deny::NoDestination | Deny::MalformedName | Deny::CompositeDestination | Deny::UnknownClass) => 400,
@@ -124,7 +124,8 @@ impl Failure {
     }
 }
 
-/// Returns the HTTP status for a refusal of the home. The JetStream API has code 500 for many mistakes of the client.
+/// Returns the HTTP status for a refusal from the home. The JetStream API's own code is not used, because it is 500 for
+/// many client errors.
 const fn status_of(kind: ErrorKind) -> u16 {
     use ErrorKind as K;
     match kind {

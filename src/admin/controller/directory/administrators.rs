@@ -28,7 +28,7 @@ impl Directory {
     }
 
     fn leaves_of(&self, tenant: &TenantId, place: &NodeId) -> Vec<LeafName> {
-        // Without a readable file, the revocations of the name decide.
+        // If the file is unreadable, only the revocations of the client identity are considered.
         let leaves = agents::leaves(self, tenant, place).unwrap_or_default();
         leaves.iter().map(|leaf| leaf.name().clone()).collect()
     }

@@ -1,11 +1,12 @@
 //! Stores the newest certificates of each client (*agent*), in `recipients/<tenant>/<region>/<name>.pem`. Senders of
-//! end-to-end encrypted messages ask for them.
+//! end-to-end encrypted messages request these certificates.
 //!
-//! A file has one leaf for each key. Revocations do not touch it: every lookup compares it with the bundle.
+//! A file has one leaf certificate for each key. Revocations do not change the file, because every lookup checks the
+//! certificates against the bundle.
 //!
-//! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which the
-//! agent has got last. So a list of all agents decodes no certificate. Readers of PEM skip the line, and files of 0.6.0
-//! lack it.
+//! The first line, `<joined or renewed> <time> <start> <end> <serial number>`, describes the first leaf, which is the
+//! most recently issued one. Listing all agents therefore needs no certificate decoding. PEM parsers skip the line, and
+//! files from release 0.6.0 lack it.
 
 use std::collections::BTreeSet;
 use std::fs::{DirEntry, File};
@@ -26,15 +27,15 @@ const RECIPIENTS: &str = "recipients";
 /// Time by which a new leaf must outlast the stored one to replace it, in seconds. An agent that renews in a loop must
 /// not keep the disk busy.
 pub(crate) const GAIN_SECONDS: i64 = 60;
-/// Room for the first line of a file, in bytes.
+/// Size of the buffer for the first line of a file, in bytes.
 const FIRST_LINE_BYTES: usize = 256;
 const JOINED: &str = "joined";
 const RENEWED: &str = "renewed";
 
-/// The certificate that an agent has got last.
+/// Summary of an agent's most recently issued certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Latest {
-    /// False if a token has given it.
+    /// True for a renewal, and false for an enrolment with a token.
     pub(crate) is_renewal: bool,
     /// Time at which it was issued.
     pub(crate) at: UnixTime,
@@ -66,7 +67,7 @@ impl Latest {
     }
 }
 
-/// Returns the certificate that an agent has got last.
+/// Returns the summary of an agent's most recently issued certificate.
 pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Option<Latest>, FileError> {
     let path = path(directory, tenant, agent);
     if let Some(latest) = Latest::read(&path) {
@@ -79,8 +80,8 @@ pub(crate) fn latest(directory: &Directory, tenant: &TenantId, agent: &NodeId) -
     Ok(Some(Latest::of(name, is_renewal, UnixTime(name.not_before.0 + pki::BACKDATE_SECONDS))))
 }
 
-/// Returns the leaves of an agent's other keys than its latest one. Most agents have none, and their files are not
-/// decoded.
+/// Returns the leaves of all of an agent's keys except the latest. Most agents have only one key, so their files are
+/// not decoded.
 pub(crate) fn earlier_leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Vec<Chain> {
     let path = path(directory, tenant, agent);
     let has_several = std::fs::read_to_string(&path).is_ok_and(|text| text.matches("-----BEGIN").count() > 1);
@@ -90,17 +91,18 @@ pub(crate) fn earlier_leaves(directory: &Directory, tenant: &TenantId, agent: &N
     leaves
 }
 
-/// Returns the leaves of an agent, without their CAs: those that it has got here, and the one that a plan has made.
+/// Returns an agent's leaves without their CAs: the leaves that the controller has issued, and the leaf that was
+/// generated from the plan.
 pub(crate) fn leaves(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Chain>, FileError> {
     Ok([read(&path(directory, tenant, agent))?, read(&planned_path(directory, tenant, agent))?].concat())
 }
 
-/// Returns the key that a plan has made for an agent.
+/// Returns the key that was generated for an agent from the plan.
 pub(crate) fn planned_key(directory: &Directory, tenant: &TenantId, agent: &NodeId) -> Option<KeyId> {
     read(&planned_path(directory, tenant, agent)).ok()?.first()?.key()
 }
 
-/// Notes a certificate. If the agent has too many keys, the one whose certificate ends first is left out.
+/// Stores a certificate. If the agent has too many keys, drops the key whose certificate expires first.
 pub(crate) fn note(
     directory: &Directory,
     tenant: &TenantId,
@@ -113,20 +115,21 @@ pub(crate) fn note(
     let path = path(directory, tenant, agent);
     // A damaged file is replaced, so a renewal repairs it.
     let mut leaves = read(&path).unwrap_or_default();
-    // A leaf from a clock that was ahead ends later, but is not valid yet. One of a retired CA may soon be refused.
+    // A later expiry is not enough to keep the stored leaf. If the clock was ahead when it was issued, the leaf is not
+    // valid yet. If its CA is retired, the leaf may soon be refused.
     let is_as_good = |old: &Chain| {
         new.certificates().get(1).is_none_or(|ca| pki::is_signed_by(old.leaf(), ca))
             && new.controller() == old.controller()
             && new.name().not_after.0 - old.name().not_after.0 < GAIN_SECONDS
             && old.name().not_before.0 - new.name().not_before.0 < GAIN_SECONDS
     };
-    // The list of agents must show the first renewal, and one that has shortened the life.
+    // The list of agents must show the first renewal, and any renewal that shortens the lifetime.
     let is_listed = |latest: Latest| latest.is_renewal && latest.not_after.0 - new.name().not_after.0 < GAIN_SECONDS;
-    let is_news = is_renewal && !Latest::read(&path).is_some_and(is_listed);
-    if !is_news && leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
+    let must_update_list = is_renewal && !Latest::read(&path).is_some_and(is_listed);
+    if !must_update_list && leaves.iter().any(|old| old.key() == new.key() && is_as_good(old)) {
         return Ok(());
     }
-    // A revocation must cover the leaf from a clock that was ahead, so that one stays known.
+    // Keep a leaf that was issued while the clock was ahead, because a later revocation must cover it.
     leaves.retain(|old| old.key() != new.key() || old.name().not_before > now);
     leaves.sort_by_key(|old| std::cmp::Reverse(old.name().not_after));
     leaves.truncate(AGENT_KEYS_MAX - 1);

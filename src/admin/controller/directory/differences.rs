@@ -1,8 +1,8 @@
 //! Describes in words, for the audit log, the difference between two versions of the *plan*, the file that describes
 //! the fabric.
 //!
-//! Plans are compared by their keys, so each key counts, also one that no bundle has. Comments and the order of tables
-//! do not.
+//! Plans are compared setting by setting, including the settings that do not appear in a bundle. Comments and the order
+//! of tables are ignored.
 
 use std::collections::BTreeMap;
 
@@ -45,16 +45,19 @@ impl Directory {
             revocations.of_brokers.iter().map(|one| format!("revoked among brokers: {one}")).collect();
         let bundle = if revocations.of_agents.is_empty() { None } else { self.bundle().ok() };
         for (tenant, listed) in &revocations.of_agents {
-            // Each CRL repeats the earlier ones.
+            // Each CRL also lists all earlier revocations, so skip those that the bundle already has.
             let section = bundle.as_ref().and_then(|bundle| bundle.section(tenant.as_str()));
-            let new: Vec<&Revocation> =
-                section.map_or_else(|| listed.iter().collect(), |section| section.lacking(listed).collect());
-            items.extend(new.into_iter().map(|one| format!("revoked in {tenant}: {one}")));
+            let new: Vec<&Revocation> = match section {
+                Some(section) => section.lacking(listed).collect(),
+                None => listed.iter().collect(),
+            };
+            items.extend(new.into_iter().map(|revocation| format!("revoked in {tenant}: {revocation}")));
         }
         items
     }
 }
 
+/// Returns an audit log item for each difference between the texts of two plans.
 fn of_plans(old: &str, new: &str) -> Vec<String> {
     if old == new {
         return Vec::new();
@@ -88,6 +91,7 @@ fn changed<'t>(
     })
 }
 
+/// Returns true if a change of this setting is visible in the difference of two bundles.
 fn is_in_bundle(title: &str, key: &str) -> bool {
     match title.split(' ').next().unwrap_or_default() {
         "" => ["fabric", "grace_period", "max_payload", "resigner", "superusers", "mqtt"].contains(&key),
@@ -99,7 +103,8 @@ fn is_in_bundle(title: &str, key: &str) -> bool {
     }
 }
 
-/// A plan that cannot be read has no settings, so all of the next one count as added.
+/// Splits a plan into its tables. An unparsable plan yields no settings, so all settings of the next plan count as
+/// added.
 fn tables(plan: &str) -> Tables {
     let mut tables = Tables::new();
     let top = plan.parse::<DocumentMut>().unwrap_or_default().into_table().into_inline_table();
@@ -108,7 +113,7 @@ fn tables(plan: &str) -> Tables {
     tables
 }
 
-/// Returns the settings of a table, and adds the tables in its lists to `tables`. `owner` ends their titles.
+/// Returns the settings of a table, and adds the tables in its lists to `tables`. `owner` is appended to their titles.
 fn collect(table: &toml_edit::InlineTable, owner: &str, tables: &mut Tables) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     for (key, value) in table {
@@ -118,13 +123,13 @@ fn collect(table: &toml_edit::InlineTable, owner: &str, tables: &mut Tables) -> 
         };
         for (whole, member) in list.iter().filter_map(|member| Some((member, member.as_inline_table()?))) {
             let Some((title, named_by)) = title(key, member, owner) else {
-                // A rule or a revocation has no name, so another value makes it another one.
+                // A rule or a revocation has no name, so its whole value identifies it.
                 tables.insert(format!("{key} {}{owner}", text(whole)), BTreeMap::new());
                 continue;
             };
-            let mut own = collect(member, &format!(" of {title}"), tables);
-            own.remove(named_by);
-            tables.insert(title, own);
+            let mut member_settings = collect(member, &format!(" of {title}"), tables);
+            member_settings.remove(named_by);
+            tables.insert(title, member_settings);
         }
     }
     settings

@@ -1,8 +1,8 @@
-//! The sequence in which an operator's plan comes into force.
+//! Puts an operator's plan into force, in three steps.
 //!
-//! 1. [`PlanApply::begin`] lists what the plan removes, and what a restored directory has missed. The operator confirms
-//!    that.
-//! 2. [`PlanApply::check`] makes all checks, and changes nothing. The caller then drains the sites that leave.
+//! 1. [`PlanApply::begin`] lists the plan's removals, and the changes that a restored directory has missed. The
+//!    operator confirms both lists.
+//! 2. [`PlanApply::check`] runs all checks, and changes nothing. The caller then drains the removed sites.
 //! 3. [`PlanApply::commit`] signs the bundle.
 //!
 //! A prompt or a drain can take minutes, so the directory is locked only during a step. The last step therefore makes
@@ -26,7 +26,7 @@ pub struct PlanApply<'d> {
     pub plan: Plan,
     /// Everything that the new plan removes, in words.
     pub removals: Vec<String>,
-    /// Changes that the fabric has had since this directory's last apply. With any, the apply is a *repair*.
+    /// Changes to the fabric since this directory's last apply. If there are any, the apply is a *repair*.
     pub missed: Option<Missed>,
 }
 
@@ -42,7 +42,7 @@ pub enum PlanApplyError {
     /// The plan adds these rules to tenants whose administrators have taken over.
     #[error("administrators keep the tenant's rules, so these lines would have no effect: {}", .0.join("; "))]
     Overruled(Vec<String>),
-    /// The plan now removes other things than those that the operator has seen.
+    /// The plan's removals differ from the removals that the operator has confirmed.
     #[error("another command has changed the fabric meanwhile")]
     ConcurrentChange,
 }
@@ -70,7 +70,7 @@ impl<'d> PlanApply<'d> {
     }
 
     /// Returns true if the apply repairs a restored directory. A repair may first have to finish a rekey, which
-    /// [`Self::check`] cannot do. So it needs no check.
+    /// [`Self::check`] cannot do. The caller may therefore skip the check for a repair.
     #[must_use]
     pub const fn is_repair(&self) -> bool {
         self.missed.is_some()
@@ -88,12 +88,12 @@ impl<'d> PlanApply<'d> {
         Ok(preview)
     }
 
-    /// Returns the plan whose sites must be drained if the new one lacks them.
+    /// Returns the plan to compare with the new plan, to find the removed sites that must be drained.
     ///
     /// # Errors
     /// [`PlanApplyError::Unreadable`].
     pub fn previous_plan(&self) -> Result<Plan, PlanApplyError> {
-        // A repair repeats the removals since the backup, whose sites have been drained then.
+        // A repair only repeats removals that were made after the backup, and those sites are already drained.
         if self.is_repair() { Ok(self.plan.clone()) } else { Ok(self.directory.applied()?) }
     }
 
@@ -121,7 +121,7 @@ impl<'d> PlanApply<'d> {
         Ok((changed, before.differences(&after)))
     }
 
-    /// Reads the state before the change. The turn proves that no other change is running.
+    /// Reads the state before the change. The lock argument proves that no other change is running.
     fn baseline(&self, _turn: &DirectoryLock<'_>) -> Result<Baseline, PlanApplyError> {
         if list_removals(self.directory, &self.plan)? != self.removals {
             return Err(PlanApplyError::ConcurrentChange);
@@ -133,7 +133,7 @@ impl<'d> PlanApply<'d> {
 
 /// The state with which the result of an apply is compared.
 struct Baseline {
-    /// It is `None` if the first apply has ended before it signed a bundle.
+    /// The current bundle. `None` if the first apply was interrupted before it signed a bundle.
     bundle: Option<Bundle>,
     /// Changes of the plan that no bundle shows, in words.
     beside_bundle: Vec<String>,

@@ -1,4 +1,4 @@
-//! Computes what a change of the fabric would do, and writes nothing.
+//! Computes the result of a change of the fabric without writing anything, for checks and dry runs.
 
 use glocal_core::access::bundle::Bundle;
 use glocal_fabric::{Applied, Plan};
@@ -8,7 +8,7 @@ use super::{BUNDLE, Change, ChangeError, CheckedChange, DirectoryLock, configure
 /// Result that a change would have.
 #[derive(Debug)]
 pub struct Preview {
-    /// The bundle afterwards. Keys that the change makes will differ.
+    /// The bundle after the change. Newly generated keys will differ in the real apply.
     pub bundle: Bundle,
     /// Notes and warnings of the apply.
     pub applied: Applied,
@@ -17,15 +17,18 @@ pub struct Preview {
 }
 
 impl DirectoryLock<'_> {
-    /// Makes all checks of [`Self::apply`].
+    /// Runs all checks of [`Self::apply`], and returns the result that the change would have.
     ///
     /// # Errors
-    /// The same.
+    /// The same errors as [`Self::apply`].
     pub fn preview(&self, change: Change) -> Result<Preview, ChangeError> {
         let directory = self.directory;
         let CheckedChange { old, plan, options, .. } = self.check(change)?;
         let (mut applied, bundle) = glocal_fabric::apply::preview_bundle(&plan, &directory.fabric, &options)?;
-        let bundle = bundle.map_or_else(|| read_bundle(&directory.path(BUNDLE)), Ok)?;
+        let bundle = match bundle {
+            Some(bundle) => bundle,
+            None => read_bundle(&directory.path(BUNDLE))?,
+        };
         applied.warnings.extend(plan.gap_warnings());
         let Some(old) = old else { return Ok(Preview { bundle, applied, overruled: Vec::new() }) };
         let has_own_file = |node: &_| reports::may_have_joined(directory, node) || node.is_controller();
@@ -34,7 +37,8 @@ impl DirectoryLock<'_> {
     }
 }
 
-/// Returns what the `new` plan adds for tenants whose administrators have taken over their rules.
+/// Describes the additions in the `new` plan that have no effect, because the tenant's administrators have taken over
+/// its rules.
 fn overruled(old: &Plan, new: &Plan, bundle: &Bundle) -> Vec<String> {
     let mut lines = Vec::new();
     for section in bundle.sections().filter(|section| section.administrators.revision > 0) {
@@ -47,8 +51,11 @@ fn overruled(old: &Plan, new: &Plan, bundle: &Bundle) -> Vec<String> {
         lines.extend(
             grants.filter(|entry| !old.grants.contains(entry)).map(|(_, grant)| format!("grant of {id}: {grant}")),
         );
-        let [was, is] = [old, new].map(|plan| plan.tenant(id.as_str()).is_some_and(|tenant| tenant.owner_only_replies));
-        lines.extend((is != was && is != section.owner_only_replies).then(|| format!("'owner_only_replies' of {id}")));
+        let [old_value, new_value] =
+            [old, new].map(|plan| plan.tenant(id.as_str()).is_some_and(|tenant| tenant.owner_only_replies));
+        if new_value != old_value && new_value != section.owner_only_replies {
+            lines.push(format!("'owner_only_replies' of {id}"));
+        }
     }
     lines.dedup();
     lines

@@ -31,11 +31,11 @@ const BEGUN: &str = "begun";
 pub(super) enum Author {
     /// The user of this process, which is a local command.
     User,
-    /// The controller, or one of its peers. This process has the log.
+    /// The controller, or one of its peers. The current process writes the audit log itself.
     Named(String),
 }
 
-/// Contents of a file.
+/// Contents of a record file in `<state_dir>/changes`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     by: String,
@@ -68,14 +68,14 @@ impl Directory {
         }
     }
 
-    /// Returns the directory for work that a peer of the controller has asked for. A local command stays the author of
-    /// its work.
+    /// Returns a handle that attributes changes to `peer`, which has requested them from the controller. A local
+    /// command remains the author of its own changes.
     pub(crate) fn on_behalf_of(&self, peer: String) -> Self {
         let author = if matches!(self.author, Author::User) { Author::User } else { Author::Named(peer) };
         Self { author, ..self.clone() }
     }
 
-    /// Begins the record of an apply. The caller has the turn.
+    /// Begins the record of an apply. The caller must hold the directory lock.
     pub(super) fn begin_record(&self, items: Vec<String>) -> Result<PendingRecord, FileError> {
         Ok(match &self.author {
             _ if items.is_empty() => PendingRecord::Empty,
@@ -84,6 +84,7 @@ impl Directory {
         })
     }
 
+    /// Writes a record file for the controller to log later. The file names sort by creation time.
     fn leave(&self, items: Vec<String>, extension: &str) -> Result<PathBuf, FileError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let nanos = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
@@ -94,11 +95,11 @@ impl Directory {
         Ok(path)
     }
 
-    /// Logs and deletes the oldest records of local commands. Returns the first failure. Its file stays, and delays no
-    /// other.
+    /// Logs and deletes the oldest records of local commands. Returns the first error. A file that fails stays on disk,
+    /// and does not delay the other files.
     pub(crate) fn log_records(&self) -> Result<(), FileError> {
         let mut paths = self.waiting_records()?;
-        // With the turn, no apply is running. So a record that is still begun is that of an interrupted one.
+        // No apply runs while the lock is held, so any remaining `.begun` file belongs to an interrupted apply.
         let _turn = if paths.iter().any(|path| has_extension(path, BEGUN)) {
             let turn = self.turn()?;
             paths = self.waiting_records()?;
@@ -146,7 +147,8 @@ fn has_extension(path: &Path, extension: &str) -> bool {
     path.extension().is_some_and(|own| own == extension)
 }
 
-/// Reads and deletes a file. One that cannot be deleted would be logged every second, so it is not returned.
+/// Reads and deletes a record file. Fails if the file cannot be deleted, because its entry would otherwise be logged
+/// every second.
 fn take(path: &Path) -> Result<Entry, FileError> {
     let bytes = std::fs::read(path).map_err(FileError::at(path))?;
     let mut entry: Entry = super::tokens::decode(path, &bytes)?;
@@ -155,7 +157,8 @@ fn take(path: &Path) -> Result<Entry, FileError> {
             item.insert_str(0, "interrupted, and perhaps not in force: ");
         }
     }
-    // After a power cut, a line may come twice. That is better than a sync for each of thousands of files.
+    // The deletion is not synced, so a line may be logged twice after a power failure. That is better than a sync for
+    // each of thousands of files.
     std::fs::remove_file(path).map_err(FileError::at(path))?;
     Ok(entry)
 }

@@ -2,8 +2,8 @@
 //! records which brokers and clients (*holders*) have switched to the new CAs. During the *overlap*, both the old and
 //! the new CAs are accepted.
 //!
-//! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate of the new CA. It says `root` if the holder also
-//! has the newest root.
+//! `rekeyed/<epoch>/<key id>` exists once a holder has a certificate from the new CA. The file contains `root` if the
+//! holder also has the newest root.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ use super::{Change, ChangeError, Changed, Directory, DirectoryLock, UNFINISHED, 
 const REKEYED: &str = "rekeyed";
 const WITH_ROOT: &[u8] = b"root\n";
 
-/// The part of a rekey that a holder has followed.
+/// Progress of one holder in a rekey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RekeyProgress {
     Nothing,
@@ -45,7 +45,7 @@ impl Directory {
         self.applied().is_ok_and(|plan| self.is_copy(&plan))
     }
 
-    /// Returns true if `newest` has ended the overlap in which this directory is.
+    /// Returns true if this directory is still in the overlap of a rekey that the `newest` bundle has finished.
     pub(super) fn has_finished_rekey(&self, newest: &Head) -> Result<bool, FileError> {
         let open = self.rekey()?.filter(|last| last.phase == Phase::Overlap && last.epoch == newest.epoch);
         let Some(open) = open else { return Ok(false) };
@@ -94,13 +94,13 @@ impl DirectoryLock<'_> {
         let keys = if new_root.is_some() { "the root and the CAs" } else { "the CAs" };
         directory.record(&format!("began the rekey of {keys} for epoch {epoch}, which ends all tokens"))?;
         directory.write(UNFINISHED, "")?;
-        // Records of an earlier epoch only take room.
+        // Records of an earlier epoch only use disk space, so a failed deletion is harmless.
         let _ = std::fs::remove_dir_all(directory.path(REKEYED));
         Ok(rekey::begin(&plan, &directory.fabric, root, new_root, epoch, now())?)
     }
 
-    /// Replaces the keys that lie in the directory, unless that is done. Tokens name the controller's key, so all of
-    /// them end.
+    /// Replaces the keys that are stored in the directory, unless they are already replaced. Tokens pin the
+    /// controller's key, so all tokens are invalidated.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -113,7 +113,7 @@ impl DirectoryLock<'_> {
         Ok(rekey::replace_keys(&directory.fabric, &begun, &directory.bundle()?, now())?)
     }
 
-    /// Ends the overlap, unless that is done.
+    /// Ends the overlap. Does nothing if no rekey is in its overlap phase.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -135,7 +135,7 @@ impl DirectoryLock<'_> {
         self.apply(step_of_rekey())
     }
 
-    /// Works as [`Self::sign_rekey`], and tells the brokers that a thief may have had the retired CAs.
+    /// Works like [`Self::sign_rekey`], and also marks the retired CAs as possibly stolen.
     ///
     /// # Errors
     /// [`ChangeError`].
@@ -151,8 +151,8 @@ impl DirectoryLock<'_> {
         self.apply(Change { revocations, ..step_of_rekey() })
     }
 
-    /// Deletes the certificates that brokers have shown without a record of their keys. The thief of an old CA may have
-    /// made them, and would get the keys of sealed tenants.
+    /// Deletes the certificates that brokers have presented, if the controller has no record of their keys. An attacker
+    /// with an old CA key may have issued them, and would get the keys of sealed tenants.
     fn forget_doubtful_brokers(&self, plan: &Plan, rekey: &Rekey) -> Result<(), FileError> {
         let directory = self.directory;
         for node in &plan.nodes {
@@ -170,7 +170,8 @@ impl DirectoryLock<'_> {
     }
 }
 
-/// A rekey that has begun must be able to end. Its hazards were checked at its start.
+/// Returns the change for one step of a rekey. It accepts all hazards, because they were checked when the rekey began,
+/// and a started rekey must be able to finish.
 fn step_of_rekey() -> Change {
     let consent = glocal_fabric::safeguard::Consent { is_complete: true, ..Default::default() };
     Change { is_rekey: true, consent, ..Change::default() }

@@ -1,7 +1,7 @@
-//! Stores what each broker last reported when it fetched its bundle from the controller, in
+//! Stores the report that each broker sent when it last fetched its bundle from the controller, in
 //! `brokers/<region>/<name>.json`.
 //!
-//! Commands read these files to learn which brokers have a change, and which extensions of sections they know.
+//! Commands read these files to learn which brokers have received a change, and which section extensions they support.
 //! `<name>.pem` beside a report is the broker's certificate, for which an apply encrypts the keys of sealed tenants.
 //! The empty file `<name>.unknown` marks a broker that had no report when the directory was restored: it may have
 //! joined after the backup.
@@ -24,12 +24,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, Directory};
 
-/// What a broker has said in its last call.
+/// State that a broker reported in its last request to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Version of the last bundle that it has fetched and put into force; 0 before the first one.
+    /// Version of the last bundle that the broker has fetched and put into force; 0 before the first bundle.
     pub version: u64,
-    /// Types of extensions that it knows.
+    /// Extension types that the broker supports.
     pub extensions: Vec<u16>,
 }
 
@@ -53,13 +53,14 @@ pub(crate) fn last_seen(directory: &Directory, node: &NodeId) -> Option<UnixTime
 /// State of a broker other than the controller, as far as the directory knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Membership {
-    /// It has reported this version.
+    /// The broker has reported this bundle version.
     Reported(u64),
-    /// It has not reported, but may run: it has copied files, has joined, or may have joined after a backup.
+    /// The broker has not reported, but may be running: it has copied files, has joined, or may have joined after a
+    /// backup.
     Silent,
-    /// It gets no further bundle. If it still runs, it serves its own clients by its last one.
+    /// The broker gets no further bundle. If it is still running, it serves its own clients under its last bundle.
     Revoked,
-    /// It has no bundle.
+    /// The broker has not joined, so it has no bundle.
     NotJoined,
 }
 
@@ -81,8 +82,8 @@ pub fn standing(directory: &Directory, plan: &Plan, bundle: &Bundle, node: &Node
         return Membership::Reported(report.version);
     }
     let revoked_before = bundle.revoked_before(&plan.operator, node.id.region(), node.id.agent(), true);
-    // A join fetches the first bundle, and so shows its certificate. The first report follows only when the broker
-    // runs.
+    // A join fetches the first bundle, and so presents the broker's certificate. The first report follows only when the
+    // broker runs.
     let has_joined = shown_start(directory, &node.id).is_some_and(|start| Some(start) >= revoked_before);
     if has_joined || is_unknown(directory, node) {
         Membership::Silent
@@ -101,14 +102,14 @@ pub(crate) fn may_have_run(directory: &Directory, plan: &Plan, bundle: &Bundle, 
     read(directory, &node.id).is_some() || is_unknown(directory, node) || is_revoked
 }
 
-/// Returns true if the bundle revokes the last certificate with which a broker has called.
+/// Returns true if the bundle revokes the last certificate that a broker has presented.
 pub(crate) fn has_revoked_certificate(directory: &Directory, bundle: &Bundle, node: &NodeId) -> bool {
     let chain = read_certificates(&directory.path(shown_certificate(node))).unwrap_or_default();
     let shown = chain.first().and_then(|leaf| leaf_name(leaf).ok()).zip(bundle.node(node));
     shown.is_some_and(|(name, entry)| entry.issuers.iter().any(|issuer| bundle.revokes(&name, *issuer)))
 }
 
-/// Returns the start of validity of the last certificate with which a broker has called.
+/// Returns the start of validity of the last certificate that a broker has presented.
 pub(crate) fn shown_start(directory: &Directory, node: &NodeId) -> Option<UnixTime> {
     let chain = read_certificates(&directory.path(shown_certificate(node))).ok()?;
     Some(certificate_facts(chain.first()?).ok()?.not_before)
@@ -139,7 +140,7 @@ pub(crate) fn note(directory: &Directory, node: &NodeId, report: &Report) -> Res
     super::write(&path(directory, node), &serde_json::to_vec(report).unwrap_or_default())
 }
 
-/// Stores the leaf with which a broker has called, unless a newer one is stored. Returns true if its key is new.
+/// Stores the leaf that a broker has presented, unless a newer one is stored. Returns true if the leaf's key is new.
 pub(crate) fn note_certificate(
     directory: &Directory,
     node: &NodeId,
@@ -149,7 +150,7 @@ pub(crate) fn note_certificate(
     let path = directory.path(shown_certificate(node));
     let stored = read_certificates(&path).ok().and_then(|chain| chain.into_iter().next());
     let start = |der: &[u8]| certificate_facts(der).map_or(UnixTime(0), |facts| facts.not_before);
-    // A machine that was replaced may still call with its old key.
+    // A machine that was replaced may still connect with its old key.
     let is_newer = |stored: &[u8]| start(stored) > start(leaf) && start(stored) <= now;
     if stored.as_ref().is_some_and(|stored| stored == leaf || is_newer(stored)) {
         return Ok(false);
@@ -165,17 +166,18 @@ pub(crate) fn lacks_tenant_key(directory: &Directory, plan: &Plan, bundle: &Bund
         let leaf = read_certificates(&directory.path(shown_certificate(node))).ok()?.into_iter().next()?;
         let name = leaf_name(&leaf).ok()?;
         let is_revoked = bundle.node(node)?.issuers.iter().any(|issuer| bundle.revokes(&name, *issuer));
-        WrappingKey::of(&leaf).filter(|_| !is_revoked)
+        if is_revoked { None } else { WrappingKey::of(&leaf) }
     };
     let lacks = |Member { node, copy }: Member| {
-        let shown = plan.node(&node).filter(|node| node.join).and_then(|_| shown_key(&node));
+        let is_joining = plan.node(&node).is_some_and(|node| node.join);
+        let shown = if is_joining { shown_key(&node) } else { None };
         shown.is_some_and(|shown| copy.is_none_or(|copy| copy.public != *shown.point()))
     };
     bundle.sections().filter_map(|section| section.sealing()).flat_map(|sealing| sealing.members).any(lacks)
 }
 
-/// Refuses a plan that gives a broker a section with an extension that it may not know. It would refuse its whole
-/// bundle file.
+/// Refuses a plan that gives a broker a section with an extension that the broker may not support. That broker would
+/// refuse its whole bundle file.
 pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) -> Result<(), ChangeError> {
     // Administrators add rules for fleets without the plan. A first apply that was interrupted has left no bundle.
     let bundle = directory.bundle().ok();
@@ -201,13 +203,13 @@ pub(super) fn check_extensions(directory: &Directory, old: &Plan, new: &Plan) ->
             }
         }
     }
-    let has_key = |tenant: &TenantPlan| {
+    let is_confined = |tenant: &TenantPlan| {
         tenant.confines_sites
             || section(tenant)
                 .is_some_and(|section| section.rules.iter().any(glocal_core::access::bundle::AgentRule::is_confining))
     };
-    for tenant in new.tenants.iter().filter(|tenant| has_key(tenant)) {
-        let before = old.tenant(tenant.id.as_str()).filter(|tenant| has_key(tenant));
+    for tenant in new.tenants.iter().filter(|tenant| is_confined(tenant)) {
+        let before = old.tenant(tenant.id.as_str()).filter(|tenant| is_confined(tenant));
         let known = before.map(|tenant| guards(old, tenant)).unwrap_or_default();
         if let Some(node) = unable_guard(directory, new, guards(new, tenant).difference(&known).copied()) {
             return Err(ChangeError::OldBroker(node, "a tenant with confined sites"));
@@ -226,10 +228,14 @@ fn guards<'p>(plan: &'p Plan, tenant: &'p TenantPlan) -> BTreeSet<&'p NodeId> {
     let edges = plan.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id));
     let ends = edges.flat_map(|edge| [(&edge.dial, &edge.accept), (&edge.accept, &edge.dial)]);
     let leaving = ends.filter(|(inner, outer)| confined.contains(inner.region()) && inner.region() != outer.region());
-    leaving.map(|(_, outer)| outer).chain(homes.iter().filter(|_| !confined.is_empty())).collect()
+    let mut guards: BTreeSet<_> = leaving.map(|(_, outer)| outer).collect();
+    if !confined.is_empty() {
+        guards.extend(homes.iter());
+    }
+    guards
 }
 
-/// Returns the first of these brokers that may not know confined sites.
+/// Returns the first of the `guards` that may not support confined sites.
 fn unable_guard<'p>(
     directory: &Directory,
     plan: &Plan,
@@ -239,8 +245,8 @@ fn unable_guard<'p>(
     others.find(|node| !knows(node, read(directory, &node.id).as_ref(), CONFINED_SITES)).map(|node| node.id.clone())
 }
 
-/// Returns true if a broker knows a type of extension. One that has not joined yet holds no section. With an old
-/// release, it cannot start.
+/// Returns true if a broker supports an extension type. A broker that has not joined yet counts as supporting it: it
+/// holds no section, and could not start with an old release.
 pub(super) fn knows(node: &NodePlan, report: Option<&Report>, kind: u16) -> bool {
     report.map_or(node.join, |report| report.extensions.contains(&kind))
 }
@@ -270,7 +276,7 @@ impl Records for Directory {
     }
 
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String> {
-        // The error could name other tenants.
+        // The original error is dropped, because it could name other tenants.
         let plan = self.applied().map_err(|_| "the controller cannot read its plan; ask the operator")?;
         let others = plan.nodes.iter().filter(|node| !node.is_controller());
         let mut old = others.filter(|node| !knows(node, read(self, &node.id).as_ref(), FLEETS));
@@ -278,9 +284,9 @@ impl Records for Directory {
     }
 }
 
-/// Deletes the report of a broker that will not call again, so that commands do not wait for it.
+/// Deletes the report of a broker that will not connect again, so that commands do not wait for that broker.
 pub fn forget(directory: &Directory, node: &NodeId) {
-    // A report that stays only makes commands wait.
+    // Errors are ignored, because a leftover report only makes commands wait.
     let _ = std::fs::remove_file(path(directory, node));
     let _ = std::fs::remove_file(unknown_path(directory, node));
     directory.note_heard(node);

@@ -1,9 +1,9 @@
 //! Detects that the controller's files were restored from a backup. A bundle that is made from such files could undo
 //! revocations, and bring back removed tenants.
 //!
-//! There are two signs. Before the controller has heard a neighbour, the directory is a *copy*: the file `stamp` no
-//! longer has the inode and time of change of `bundle/salt`. Afterwards it is *outdated*: the bundle in force has
-//! contents that its last apply lacks.
+//! A restore is detected in two ways. Before the controller has heard from a neighbour, the directory is a *copy*: the
+//! file `stamp` no longer matches the inode and ctime of `bundle/salt`. Afterwards the directory is *outdated*: the
+//! bundle in force has contents that the directory's last apply lacks.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -37,7 +37,7 @@ pub struct Recovery {
     pub changes: Vec<String>,
     /// Guesses and gaps in the new plan.
     pub to_check: Vec<String>,
-    /// Brokers that may know further changes.
+    /// Brokers that have not reported since the restore, and may have further changes.
     pub unheard: Vec<String>,
 }
 
@@ -69,27 +69,24 @@ impl DirectoryLock<'_> {
                 "tenants whose newest rules have not arrived ({lacking} in all): run this command again when their brokers are back"
             ));
         }
-        to_check.extend(
-            directory
-                .parse(&draft.text())
-                .err()
-                .iter()
-                .flat_map(|error| error.to_string().lines().map(str::to_owned).collect::<Vec<_>>()),
-        );
-        let changes = Some(missed.differences).filter(|all| !all.is_empty());
-        let changes = changes.unwrap_or_else(|| vec!["changes of tenants whose rules have not arrived".to_owned()]);
+        if let Err(error) = directory.parse(&draft.text()) {
+            to_check.extend(error.to_string().lines().map(str::to_owned));
+        }
+        let mut changes = missed.differences;
+        if changes.is_empty() {
+            changes.push("changes of tenants whose rules have not arrived".to_owned());
+        }
         Ok(Recovery { changes, to_check, unheard })
     }
 }
 
 impl Directory {
-    /// Returns true if the directory has a stamp of another place.
+    /// Returns true if the directory has a stamp that does not match its files, as after a restore.
     pub(super) fn is_restored(&self) -> bool {
         self.path(STAMP).exists() && !self.is_stamped()
     }
 
-    /// Returns true if the directory was copied since the controller last knew that it is up to date, and other brokers
-    /// may know more.
+    /// Returns true if the directory was copied since it was last stamped, and other brokers may have a newer bundle.
     pub(super) fn is_copy(&self, plan: &Plan) -> bool {
         let has_others = plan.nodes.iter().any(|node| node.join || reports::read(self, &node.id).is_some());
         has_others && !self.is_stamped()
@@ -100,15 +97,20 @@ impl Directory {
         self.text(STAMP).ok() == self.stamp()
     }
 
-    /// Notes that the directory is no unchecked copy. If it was one, each broker of the plan may have joined meanwhile.
+    /// Records that the directory has been checked. If it was a copy, any broker of the plan may have joined since the
+    /// backup, so those without a report are marked as unknown.
     pub(crate) fn renew_stamp(&self, plan: &Plan) -> Result<(), FileError> {
-        let Some(stamp) = self.stamp().filter(|_| !self.is_stamped()) else { return Ok(()) };
-        // The marks come first, because the new stamp hides that the directory was copied.
+        let Some(stamp) = self.stamp() else { return Ok(()) };
+        if self.is_stamped() {
+            return Ok(());
+        }
+        // The marks are written first, because the new stamp hides that the directory was copied.
         reports::mark_unknown(self, plan)?;
         self.write(STAMP, &stamp)
     }
 
-    /// No program that copies files can set these values, and no apply replaces this file.
+    /// Returns the inode and ctime of `bundle/salt`. No copy tool can preserve these values, and no apply replaces the
+    /// file.
     fn stamp(&self) -> Option<String> {
         let metadata = self.path("bundle/salt").metadata().ok()?;
         Some(format!("{} {} {}\n", metadata.ino(), metadata.ctime(), metadata.ctime_nsec()))
@@ -129,11 +131,10 @@ impl Directory {
             others.push(read_bundle(path)?);
         }
         let newest = others.into_iter().max_by_key(|bundle| (bundle.head().version, bundle.sections().len()));
-        let Some(newest) =
-            newest.filter(|newest| newest.head().version >= own.head().version && !has_same_plan(&own, newest))
-        else {
+        let Some(newest) = newest else { return Ok(None) };
+        if newest.head().version < own.head().version || has_same_plan(&own, &newest) {
             return Ok(None);
-        };
+        }
 
         let listed = lineages(newest.head());
         let is_removed = |section: &Section| {
@@ -147,7 +148,7 @@ impl Directory {
             .filter(|entry| newest.node(&entry.node).is_none())
             .map(|entry| entry.node.to_string());
         let removed: Vec<_> = tenants.chain(brokers).collect();
-        // A section that has not arrived looks like a removed tenant.
+        // Without `is_removed`, a section that has not arrived would look like a removed tenant.
         let mut differences = diff::diff_of_plans(&own, &newest, is_removed);
         let unknown = count_unknown_tenants(&own, &newest);
         if unknown > 0 {
@@ -167,7 +168,7 @@ impl Directory {
         Ok(Some(Missed { differences, removed, has_finished_rekey, newest }))
     }
 
-    /// Returns the regions that have got their first broker after the backup. An apply gives each a new CA.
+    /// Returns the regions whose first broker was added after the backup. An apply gives each of them a new CA.
     fn regions_without_ca<'h>(&self, head: &'h Head) -> BTreeSet<&'h Label> {
         let regions = head.nodes.iter().map(|entry| entry.node.region());
         regions.filter(|region| !self.path(format!("regions/{region}/ca.pem")).exists()).collect()
@@ -189,7 +190,8 @@ impl Missed {
     }
 }
 
-/// Returns true if two bundles differ only in what a change keeps anyway: revocations, and the rules of administrators.
+/// Returns true if two bundles differ only in the parts that every change preserves: revocations, and the rules of
+/// administrators.
 fn has_same_plan(own: &Bundle, newest: &Bundle) -> bool {
     let planned = |head: &Head| Head {
         version: 0,

@@ -1,7 +1,8 @@
 //! Puts revocations into force in every state of the controller's directory, and keeps them there.
 //!
-//! The usual way is an apply of the plan. If that fails, or could undo changes that only other brokers know, the newest
-//! bundle is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result until the next apply.
+//! Normally a revocation is made by an apply of the plan. If the apply fails, or could undo changes that only other
+//! brokers have, the newest bundle is [amended](glocal_fabric::amend) instead. `bundle/amended.glocal` keeps the result
+//! until the next apply.
 
 use glocal_core::access::bundle::{Bundle, EncodedSection, HeldBundle};
 use glocal_core::name::TenantId;
@@ -20,7 +21,8 @@ use glocal_wire::bundle::Envelope;
 use super::{AMENDED, BUNDLE, Change, ChangeError, Changed, Directory, DirectoryLock, read_bundle, write};
 
 impl DirectoryLock<'_> {
-    /// Signs a bundle with these revocations, whatever the plan lacks. `change` has the operator's other options.
+    /// Signs a bundle with these revocations, even if the plan cannot be applied. `change` has the operator's other
+    /// options.
     ///
     /// # Errors
     /// [`ChangeError`] only if the directory cannot sign at all, or for the reason of [`Directory::check_revocations`].
@@ -29,14 +31,16 @@ impl DirectoryLock<'_> {
         let plan = directory.applied()?;
         directory.check_revocations(&revocations, &change.consent)?;
         // Only an apply gives sealed tenants a key that a revoked broker lacks.
-        let needs_new_keys = !revocations.of_brokers.is_empty() && plan.tenants.iter().any(|one| one.is_sealed());
+        let needs_new_keys = !revocations.of_brokers.is_empty() && plan.tenants.iter().any(|tenant| tenant.is_sealed());
         let mut warnings = Vec::new();
         if needs_new_keys || !directory.is_in_doubt(&plan) {
             match self.apply(Change { revocations: revocations.clone(), ..change }) {
                 Ok(changed) => return Ok(changed),
                 Err(cause) => warnings.push(format!("the revocation holds, but other changes will fail: {cause}")),
             }
-            warnings.extend(needs_new_keys.then(|| "sealed tenants keep their keys until the next apply".to_owned()));
+            if needs_new_keys {
+                warnings.push("sealed tenants keep their keys until the next apply".to_owned());
+            }
         }
 
         let record = directory.begin_record(directory.describe_revocations(&revocations))?;
@@ -55,17 +59,21 @@ impl DirectoryLock<'_> {
         Ok(Changed { plan, applied, events: Vec::new(), revokes: true })
     }
 
-    /// Adds the revocations that the bundle in force has lost: those of this directory, and those in the bundle file
-    /// that a broker has `returned`. Returns true if it has signed a bundle.
+    /// Restores the revocations that the bundle in force has lost. They come from this directory, and from the bundle
+    /// file that a broker has `returned`. Returns true if a new bundle was signed.
     ///
     /// # Errors
     /// [`ChangeError`].
     pub(crate) fn keep_revocations(&self, returned: Option<&[u8]>) -> Result<bool, ChangeError> {
         let directory = self.directory;
-        let returned = returned.map(|file| directory.verify_returned(file)).transpose()?.flatten();
+        let returned = match returned {
+            Some(file) => directory.verify_returned(file)?,
+            None => None,
+        };
         let in_force = directory.in_force().map(|file| read_bundle(&file)).transpose()?;
         let signed = read_bundle(&directory.path(BUNDLE))?;
-        // The controller is about to take the last apply, and adds the changes of administrators by itself.
+        // The controller is about to load the bundle of the last apply, and then adds the administrators' changes
+        // itself.
         if returned.is_none() && in_force.is_none_or(|in_force| in_force.head().version < signed.head().version) {
             return Ok(false);
         }
@@ -90,7 +98,7 @@ impl DirectoryLock<'_> {
 }
 
 impl Directory {
-    /// Refuses revocations that would take the last administrator of a closed tenant, unless the operator accepts that.
+    /// Refuses to revoke the last administrator of a closed tenant, unless the operator has accepted this hazard.
     ///
     /// # Errors
     /// [`ApplyError::Hazards`], or a bundle cannot be read.
@@ -114,7 +122,7 @@ impl Directory {
         Ok(revocations)
     }
 
-    /// Returns the newest of the directory's bundles with all that the others add.
+    /// Merges the directory's other bundles, the `returned` bundle and the `added` revocations into the newest bundle.
     fn amendment(&self, returned: Option<Bundle>, added: &Revocations) -> Result<Amendment, ChangeError> {
         let signed = read_bundle(&self.path(BUNDLE))?;
         let trusted_from = signed.head().version;
@@ -127,8 +135,8 @@ impl Directory {
         Ok(Amendment::new(&base, &others, trusted_from, added).map_err(ApplyError::from)?)
     }
 
-    /// Decodes a bundle file, unless a key that the fabric does not trust has signed it. A thief may have had an
-    /// earlier one.
+    /// Decodes a bundle file. Returns `None` unless a currently trusted key has signed it, because the key of an
+    /// earlier epoch may have been stolen.
     fn verify_returned(&self, file: &[u8]) -> Result<Option<Bundle>, ChangeError> {
         let own = read_bundle(&self.path(BUNDLE))?;
         let overlap = u64::from(self.rekey()?.is_some_and(|last| last.is_open()));
@@ -152,7 +160,7 @@ pub(crate) fn envelope_of(holding: &HeldBundle, is_chosen: impl Fn(&EncodedSecti
     Envelope::new(signed.certificate.to_vec(), signed.bytes.to_vec(), signed.signature.to_vec(), sections)
 }
 
-/// Returns the name by which a broker and its controller compare a file, in hex digits.
+/// Returns the digest by which a broker and its controller compare a file: the first half of its SHA-256, in hex.
 pub(crate) fn digest_of(bytes: &[u8]) -> String {
     glocal_core::text::hex(glocal_pki::sha256(bytes).first_chunk::<16>().map_or(&[], |half| half))
 }

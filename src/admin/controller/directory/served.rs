@@ -1,8 +1,8 @@
-//! Remembers which tenants each broker has served. The controller takes a broker's usage only for these, so that a
-//! stolen broker cannot bill others.
+//! Records which tenants each broker has served. The controller accepts a broker's usage records only for these
+//! tenants, so that a stolen broker cannot bill other tenants.
 //!
-//! A broker that is cut off serves a tenant until it learns of the removal. So the time counts until it confirms a
-//! bundle without it.
+//! A partitioned broker keeps serving a removed tenant until the new bundle reaches it. The tenant therefore counts as
+//! served until the broker confirms a bundle without that tenant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,8 +22,8 @@ use super::Directory;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Served(BTreeMap<String, Option<Day>>);
 
-/// Returns the tenants whose sections a broker gets now. After a restore, the bundle can know more of them than the
-/// plan.
+/// Returns the tenants whose sections a broker currently gets. After a restore, the bundle can list more tenants than
+/// the plan.
 pub(crate) fn given(plan: &Plan, bundle: &Bundle, node: &NodeId) -> BTreeSet<String> {
     let edges: Vec<_> = bundle.edges_of(node).map(|edge| &edge.name).collect();
     let carried = bundle.sections().filter(|section| section.edges.iter().any(|edge| edges.contains(&edge)));
@@ -36,12 +36,15 @@ impl Served {
         self.0.get(tenant).is_some_and(|last| last.is_none_or(|last| day <= last))
     }
 
-    /// Adds the tenants that the broker is given. With `confirmed`, it has taken this bundle at that time, and all
-    /// others end.
+    /// Adds the tenants that the broker currently gets. `confirmed` is the time at which the broker confirmed the
+    /// current bundle. If it is set, all other tenants get a last day.
     fn renew(&mut self, given: BTreeSet<String>, confirmed: Option<UnixTime>) {
-        // The clock of the broker may be in the next day already.
-        let last_day = confirmed.map(|now| Day::of(UnixTime(now.0.saturating_add(86_400))));
-        self.0.values_mut().for_each(|last| *last = last.or(last_day));
+        /// One day, because the broker's clock may already be in the next day.
+        const CLOCK_MARGIN_SECONDS: i64 = 86_400;
+        let last_day = confirmed.map(|now| Day::of(UnixTime(now.0.saturating_add(CLOCK_MARGIN_SECONDS))));
+        for last in self.0.values_mut() {
+            *last = last.or(last_day);
+        }
         self.0.extend(given.into_iter().map(|tenant| (tenant, None)));
     }
 
@@ -54,8 +57,9 @@ impl Served {
     }
 
     fn text(&self) -> String {
-        let line = |(tenant, last): (&String, &Option<Day>)| {
-            last.map_or_else(|| format!("{tenant}\n"), |last| format!("{tenant} {last}\n"))
+        let line = |(tenant, last): (&String, &Option<Day>)| match last {
+            Some(last) => format!("{tenant} {last}\n"),
+            None => format!("{tenant}\n"),
         };
         self.0.iter().map(line).collect()
     }

@@ -1,7 +1,7 @@
-//! Makes a revocation cover the known certificates that begin after its date.
+//! Extends a revocation to the known certificates whose validity starts after the revocation's date.
 //!
-//! A revocation covers the certificates that *begin* before its date. One that was issued while the controller's clock
-//! was ahead begins later, and so does a recent one if the revoker's clock is behind.
+//! A revocation covers the certificates whose validity *starts* before its date. A certificate starts later than that
+//! date if the controller's clock was ahead when it was issued, or if it is recent and the revoker's clock is behind.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,27 @@ use glocal_fabric::removed::Removed;
 use super::agents::{self, GAIN_SECONDS};
 use super::{Directory, reports};
 
-/// Returns the revocation of all certificates that a name has so far, up to the end of this second.
+/// Returns a revocation of all certificates that were issued to `place`, up to the end of the current second.
 pub(crate) fn revocation_of(place: &NodeId, latest_start: Option<UnixTime>, now: UnixTime) -> Revocation {
-    // Renewals within a minute of the known one were not noted.
-    let last = latest_start.filter(|start| *start > now).map_or(now.0, |start| start.0 + GAIN_SECONDS);
+    // Renewals within `GAIN_SECONDS` of the known certificate were not stored, and must be covered too.
+    let last = match latest_start {
+        Some(start) if start > now => start.0 + GAIN_SECONDS,
+        _ => now.0,
+    };
     let (region, agent) = (place.region().clone(), Some(place.agent().clone()));
     Revocation::IssuedBefore { region, agent, before: UnixTime(last + 1) }
 }
 
 impl Directory {
-    /// Returns the start of an agent's known certificate that begins last.
+    /// Returns the latest start of validity among an agent's known certificates.
     pub(crate) fn latest_start(&self, tenant: &TenantId, agent: &NodeId) -> Option<UnixTime> {
         // A damaged file must not prevent a revocation.
         let leaves = agents::leaves(self, tenant, agent).unwrap_or_default();
         leaves.iter().map(|leaf| leaf.name().not_before).max()
     }
 
-    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It
-    /// reads the files of each agent once.
+    /// Returns an additional revocation for each agent that `revocations` name, if they do not cover all of its known
+    /// certificates. The files of each agent are read once.
     pub fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation> {
         let mut region_ends = BTreeMap::new();
         let mut agent_ends = BTreeMap::new();
@@ -54,16 +57,17 @@ impl Directory {
         named.iter().filter_map(further).collect()
     }
 
-    /// Returns revocations for the tenants and brokers that `new` adds again, as far as the date of their removal
-    /// misses certificates. Only now is it certain that all known certificates are from before the removal.
+    /// Returns revocations for the tenants and brokers that `new` adds again, if the date of their removal does not
+    /// cover all of their certificates. Only at this point is it certain that all known certificates predate the
+    /// removal.
     pub(super) fn missed_by_removals(&self, removed: &Removed, old: &Plan, new: &Plan, now: UnixTime) -> Revocations {
         let mut missed = Revocations::default();
         for tenant in new.tenants.iter().filter(|tenant| old.tenant(tenant.id.as_str()).is_none()) {
             let Some(&before) = removed.times().get(tenant.id.as_str()) else { continue };
             // The tenant may get its other regions back later.
-            let whole = |region| Revocation::IssuedBefore { region, agent: None, before };
-            let wholes: Vec<_> = new.regions.iter().cloned().map(whole).collect();
-            missed.of_agents.insert(tenant.id.clone(), self.missed_by(&tenant.id, &wholes, now));
+            let revoke_region = |region| Revocation::IssuedBefore { region, agent: None, before };
+            let of_regions: Vec<_> = new.regions.iter().cloned().map(revoke_region).collect();
+            missed.of_agents.insert(tenant.id.clone(), self.missed_by(&tenant.id, &of_regions, now));
         }
         for node in new.nodes.iter().filter(|node| old.node(&node.id).is_none()) {
             let Some(before) = removed.times().get(&node.id.to_string()) else { continue };

@@ -1,18 +1,19 @@
 //! Stores enrolment tokens and their uses on disk, in `tokens/<SHA-256 of the secret>/`. The secret itself is never
 //! stored.
 //!
-//! `token.json` has the terms. Each use is one file, `<key id>.use`, with its certificate. It appears atomically, so a
-//! token is used exactly if its certificate exists. `issued/<key id>.pem` then makes all other tokens refuse the key.
-//! If the token sets the certificate's lifetime, `issued/<key id>.days` keeps it for renewals, also after the token is
-//! deleted. The empty `issued/<key id>.exposed` marks a key that has lain on the controller's machine.
+//! `token.json` has the token's settings. Each use is one file, `<key id>.use`, with its certificate. The file is
+//! written atomically, so a use counts if and only if its certificate exists. `issued/<key id>.pem` then makes all
+//! other tokens refuse the key. If the token sets the certificate's lifetime, `issued/<key id>.days` keeps that
+//! lifetime for renewals, even after the token is deleted. The empty `issued/<key id>.exposed` marks a private key that
+//! has been stored on the controller's machine.
 //!
-//! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. So the
-//! enroller is known for as long as the key, while the record of its token is deleted. Readers of PEM skip the line,
-//! and files of 0.8.0 lack it.
+//! The first line of `issued/<key id>.pem` is `enrolled by <region>/<name>`, or `enrolled by the operator`. The
+//! enroller therefore stays on record after the token is deleted. PEM parsers skip the line, and files from release
+//! 0.8.0 lack it.
 //!
-//! Two empty files mark the end of a token. `used` saves counting the uses, and may be missing. `ended` says that a
-//! rekey has ended the token, or that its administrator has lost its rights. The token stays ended if the administrator
-//! gets them back.
+//! Two empty files mark a token as invalid. `used` avoids counting the uses, and may be missing. `ended` means that a
+//! rekey has invalidated the token, or that its administrator has lost its permissions. The token stays invalid even if
+//! the administrator regains them.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -45,7 +46,7 @@ const ENDED: &str = "ended";
 const ENROLLED_BY: &str = "enrolled by ";
 const OPERATOR: &str = "the operator";
 
-/// The maker of the token with which a key has joined.
+/// The creator of the token with which a key was enrolled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Enroller {
     Operator,
@@ -56,32 +57,32 @@ pub(crate) enum Enroller {
 /// The record of a key that a token has certified.
 #[derive(Debug)]
 pub(crate) struct Issued {
-    /// Its first certificate.
+    /// The key's first certificate.
     pub(crate) chain: Chain,
-    /// `None` if an earlier release has enrolled it.
+    /// `None` if the key was enrolled by a release that did not record the enroller.
     pub(crate) enroller: Option<Enroller>,
 }
 
-/// The terms of a token. Times are seconds since 1970.
+/// The settings of a token. Times are seconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenSettings {
     /// Kind and name of its certificates.
     #[serde(flatten)]
     pub purpose: Purpose,
-    /// Number of keys that it can enrol.
+    /// Number of keys that the token can enrol.
     pub uses: u32,
-    /// Time of its creation. A later revocation of its name ends it.
+    /// Creation time. A later revocation of the identity in `purpose` invalidates the token.
     pub created: i64,
     /// End of validity.
     pub expires: i64,
-    /// Administrator that has made it; `None` for the operator.
+    /// Administrator that created the token; `None` for the operator.
     pub by: Option<Creator>,
-    /// Further terms. A release that does not know them gives the usual life and random names.
+    /// Optional settings. A release that does not support them uses the default lifetime and random names.
     #[serde(flatten)]
     pub extras: Extras,
 }
 
-/// The certificate with which an administrator has made a token. Its revocation ends the token.
+/// The certificate with which an administrator created a token. Revoking the certificate invalidates the token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Creator {
     /// `<region>/<name>`.
@@ -99,7 +100,10 @@ pub struct Creator {
 
 impl TokenSettings {
     pub(crate) fn enroller(&self) -> Enroller {
-        self.by.as_ref().map_or(Enroller::Operator, |by| Enroller::Administrator(by.name.clone()))
+        match &self.by {
+            Some(creator) => Enroller::Administrator(creator.name.clone()),
+            None => Enroller::Operator,
+        }
     }
 
     /// Returns the tenant of the agents, or the name of the broker.
@@ -108,8 +112,8 @@ impl TokenSettings {
         if self.purpose.broker { name } else { name.split('/').next().unwrap_or(name) }
     }
 
-    /// Returns true if the owner was removed after the token was made. A new one of the same name has nothing to do
-    /// with it.
+    /// Returns true if the owner was removed after the token was created. The token is not valid for a new owner of the
+    /// same name.
     pub(crate) fn is_removed(&self, removed: &Removed) -> bool {
         removed.is_since(self.owner(), UnixTime(self.created))
     }
@@ -122,7 +126,7 @@ pub struct Use {
     pub name: String,
     /// Time of the use, in seconds since 1970.
     pub at: i64,
-    /// Address from which it came.
+    /// Source address of the request.
     pub from: String,
     /// The certificate with its CA, in PEM form.
     pub certificate: String,
@@ -133,12 +137,12 @@ pub struct Use {
 pub struct Record {
     /// SHA-256 of the secret, in hex digits.
     pub digest: String,
-    /// Its terms.
+    /// The token's settings.
     pub terms: TokenSettings,
     path: PathBuf,
 }
 
-/// Waits until no other process or thread uses, makes or deletes a token.
+/// Takes the token lock. Waits until no other process or thread uses, creates or deletes a token.
 pub(crate) fn turn(directory: &Directory) -> Result<File, FileError> {
     lock(&directory.path(TOKENS), ".lock")
 }
@@ -166,8 +170,8 @@ pub fn list(directory: &Directory) -> Result<Vec<Record>, FileError> {
     Ok(records)
 }
 
-/// Lets all tokens with uses left expire at `end`, and returns their number. A backup does not know which of them were
-/// used or deleted after it.
+/// Makes all tokens with remaining uses expire at `end`, and returns their number. This is needed after a restore,
+/// because tokens may have been used or deleted since the backup.
 ///
 /// # Errors
 /// [`FileError`].
@@ -207,12 +211,12 @@ pub fn issued_names(directory: &Directory) -> Result<Vec<String>, FileError> {
     Ok(entries(&directory.path("issued"))?.iter().filter_map(name).collect())
 }
 
-/// Returns the names and dates in the certificate that a token has given to a key.
+/// Returns the names and dates in the certificate that was issued to a key at its enrolment.
 pub(crate) fn first_leaf(directory: &Directory, key: KeyId) -> Option<LeafName> {
     leaf_name(read_certificates(&issued_path(directory, key)).ok()?.first()?).ok()
 }
 
-/// Returns the certificates that tokens have given, except to these keys.
+/// Returns the enrolment certificates of all keys that are not in `except`.
 pub(crate) fn first_leaves(directory: &Directory, except: &BTreeSet<KeyId>) -> Result<Vec<Chain>, FileError> {
     let known: BTreeSet<_> = except.iter().map(|key| issued_path(directory, *key)).collect();
     let mut paths = entries(&directory.path("issued"))?;
@@ -269,12 +273,12 @@ fn read_issued(path: &Path) -> Option<Issued> {
     Some(Issued { chain, enroller })
 }
 
-/// Stores the life that a token has given to the certificates of a key.
+/// Stores the certificate lifetime that a token has set for a key.
 pub(crate) fn set_days(directory: &Directory, key: KeyId, days: u32) -> Result<(), FileError> {
     store(&issued_path(directory, key).with_extension(DAYS), &days)
 }
 
-/// Returns the life of [`set_days`].
+/// Returns the lifetime that [`set_days`] has stored.
 pub(crate) fn days(directory: &Directory, key: KeyId) -> Result<Option<u32>, FileError> {
     read(&issued_path(directory, key).with_extension(DAYS))
 }
@@ -304,18 +308,19 @@ impl Record {
         self.path.join(USED).exists()
     }
 
-    /// Marks a token whose uses are all stored. The caller must have the [`turn`].
+    /// Marks the token as used up, once all its uses are stored. The caller must hold the lock from [`turn`].
     pub(crate) fn mark_used(&self) {
-        // Without the mark, the uses are counted again.
+        // The error is ignored: without the mark, the uses are counted again.
         let _ = write(&self.path.join(USED), &[]);
     }
 
-    /// Returns true if the token has ended for good: with the rights of its administrator, or in a rekey.
+    /// Returns true if the token is permanently invalid, because of a rekey or because its administrator lost its
+    /// permissions.
     pub(crate) fn is_marked_ended(&self) -> bool {
         self.path.join(ENDED).exists()
     }
 
-    /// Ends the token for good. The caller must have the [`turn`].
+    /// Invalidates the token permanently. The caller must hold the lock from [`turn`].
     pub(crate) fn mark_ended(&self) -> Result<(), FileError> {
         write(&self.path.join(ENDED), &[])
     }
@@ -333,7 +338,7 @@ impl Record {
         Ok(uses)
     }
 
-    /// Returns the keys that it has enrolled, each with its certificate.
+    /// Returns the certificates of the keys that the token has enrolled.
     pub(crate) fn chains(&self) -> Result<Vec<Chain>, FileError> {
         let chain = |used: Use| Chain::new(glocal_fabric::pki::certificates(used.certificate.as_bytes()).ok()?);
         Ok(self.uses()?.into_iter().filter_map(chain).collect())
@@ -341,24 +346,27 @@ impl Record {
 
     /// Returns one of the uses.
     pub(crate) fn any_use(&self) -> Result<Option<Use>, FileError> {
-        self.use_paths()?.first().map_or(Ok(None), |path| read(path))
+        match self.use_paths()?.first() {
+            Some(path) => read(path),
+            None => Ok(None),
+        }
     }
 
-    /// Stores a use. The caller must have the [`turn`].
+    /// Stores a use. The caller must hold the lock from [`turn`].
     pub(crate) fn add_use(&self, key: KeyId, used: &Use) -> Result<(), FileError> {
         store(&self.use_path(key), used)
     }
 
-    /// Replaces the terms. The caller must have the [`turn`].
+    /// Replaces the settings. The caller must hold the lock from [`turn`].
     pub(crate) fn set_terms(&mut self, terms: TokenSettings) -> Result<(), FileError> {
         store(&self.path.join(TERMS), &terms)?;
         self.terms = terms;
         Ok(())
     }
 
-    /// Deletes the token with its uses. The caller must have the [`turn`].
+    /// Deletes the token with its uses. The caller must hold the lock from [`turn`].
     pub(crate) fn delete(&self) -> Result<(), FileError> {
-        // Without its terms the token is gone. With its terms and without its uses, it would be new.
+        // Delete the settings first. If a crash left the settings without the uses, the token would be usable again.
         let terms = self.path.join(TERMS);
         glocal_files::remove(&terms).map_err(FileError::at(&terms))?;
         std::fs::remove_dir_all(&self.path).map_err(FileError::at(&self.path))

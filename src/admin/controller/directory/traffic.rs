@@ -16,26 +16,29 @@ pub(super) fn check(directory: &Directory, old: &Plan, new: &Plan) -> Result<(),
     if !brokers.is_empty() {
         return Err(ChangeError::OldEnds(brokers));
     }
-    // Only the broker behind a line must know it. Its status names the peers that ignore the line.
+    // Only the broker behind a line must support lines. Its status names the peers that ignore the line.
     let brokers = ignoring(directory, new, brokers_with_new_lines(&old.lines(), &new.lines()), LINES);
     if brokers.is_empty() { Ok(()) } else { Err(ChangeError::OldLines(brokers)) }
 }
 
-/// Returns a warning if a broker ignores its settings. It has then joined with an earlier release, or gone back to one.
+/// Returns a warning if a broker ignores its traffic settings, because it joined with an earlier release or was
+/// downgraded.
 pub(super) fn warning(directory: &Directory, plan: &Plan) -> Option<String> {
     let mut brokers = too_old(directory, &TrafficByEnd::new(), plan);
     // Brokers with copied files never report, and the operator has vouched for them.
     brokers.retain(|broker| reports::read(directory, broker).is_some());
+    if brokers.is_empty() {
+        return None;
+    }
     let names = join(brokers.iter());
-    (!brokers.is_empty())
-        .then(|| format!("releases before 0.10.0 ignore the rates and metrics of the plan's edges; upgrade {names}"))
+    Some(format!("releases before 0.10.0 ignore the rates and metrics of the plan's edges; upgrade {names}"))
 }
 
 fn too_old(directory: &Directory, before: &TrafficByEnd, plan: &Plan) -> Vec<NodeId> {
     ignoring(directory, plan, brokers_with_new_traffic(before, &plan.edge_traffic()), EDGE_TRAFFIC)
 }
 
-/// Returns those of the brokers that have not reported that they know an extension.
+/// Returns the `brokers` that have not reported support for an extension.
 fn ignoring(directory: &Directory, plan: &Plan, brokers: BTreeSet<&NodeId>, extension: u16) -> Vec<NodeId> {
     brokers
         .into_iter()

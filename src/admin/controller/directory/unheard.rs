@@ -1,8 +1,8 @@
-//! Remembers which brokers the controller has not heard since it was restored. Each of them may hold revocations that
-//! the backup lacks.
+//! Records which brokers have not contacted the controller since its directory was restored. Each of these brokers may
+//! hold revocations that the backup lacks.
 //!
-//! The empty file `brokers/<region>/<name>.unheard` marks such a broker. No clock ends a mark: only the broker's call,
-//! its revocation or its removal does.
+//! The empty file `brokers/<region>/<name>.unheard` marks each of them. A mark never expires. It is removed only when
+//! the broker contacts the controller, is revoked or is removed.
 
 use std::path::PathBuf;
 
@@ -18,7 +18,7 @@ use super::{Directory, reports, write};
 const RESTORED: &str = "restored";
 
 impl Directory {
-    /// Marks all brokers that can call, if the directory was restored and has not been checked since.
+    /// Marks all brokers that can contact the controller, if the directory was restored and has not been checked since.
     pub(crate) fn note_restore(&self, plan: &Plan) -> Result<(), FileError> {
         if !self.is_restored() {
             return Ok(());
@@ -42,7 +42,7 @@ impl Directory {
         plan.nodes.iter().filter(|node| self.unheard_path(&node.id).exists())
     }
 
-    /// Returns true if other brokers may know changes that the directory lacks.
+    /// Returns true if other brokers may have changes that the directory lacks.
     pub(super) fn is_in_doubt(&self, plan: &Plan) -> bool {
         self.is_copy(plan) || self.unheard(plan).next().is_some()
     }
@@ -51,9 +51,9 @@ impl Directory {
         write(&self.unheard_path(node), &[])
     }
 
-    /// Ends the mark of a broker.
+    /// Removes the mark of a broker.
     pub(crate) fn note_heard(&self, node: &NodeId) {
-        // A mark that stays only keeps renewals careful.
+        // The error is ignored: a leftover mark only keeps the directory in doubt, which is the safe state.
         let _ = std::fs::remove_file(self.unheard_path(node));
     }
 

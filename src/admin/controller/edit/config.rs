@@ -9,8 +9,8 @@ use toml_edit::{DocumentMut, value};
 
 use super::EditError;
 
-/// Returns the configuration with `enroll_port`, and with the files in the fabric's directory, which every change keeps
-/// up to date.
+/// Returns the configuration with `enroll_port` set. Its bundle and certificate paths point into the fabric's
+/// directory, where every change updates the files.
 ///
 /// # Errors
 /// [`EditError`] if the text is not TOML.
@@ -25,16 +25,16 @@ pub fn controller_config(
         |_| EditError("a controller needs a configuration in TOML, as 'glocal fabric apply' writes it".to_owned());
     let mut document: DocumentMut = text.parse().map_err(not_toml)?;
     let path = |path: &Path| value(path.display().to_string());
-    let own = fabric.join("nodes").join(node.directory());
-    document.insert("bundle", path(&own.join("bundle.glocal")));
-    document.insert("node_certificate", path(&own.join("node.pem")));
-    document.insert("bundle_signing_certificate", path(&own.join("bundle-signing.pem")));
+    let node_directory = fabric.join("nodes").join(node.directory());
+    document.insert("bundle", path(&node_directory.join("bundle.glocal")));
+    document.insert("node_certificate", path(&node_directory.join("node.pem")));
+    document.insert("bundle_signing_certificate", path(&node_directory.join("bundle-signing.pem")));
     if !document.contains_key("bundle_signing_key") && !document.contains_key("bundle_signing_key_file") {
-        document.insert("bundle_signing_key_file", path(&own.join("bundle-signing.key")));
+        document.insert("bundle_signing_key_file", path(&node_directory.join("bundle-signing.key")));
     }
     document.insert("fabric_dir", path(fabric));
     document.insert(Listener::Enroll.key(), value(i64::from(enroll_port)));
-    // Without a list, the broker takes every new edge from the bundle.
+    // Without an `edges` list, the broker accepts every new edge from the bundle.
     if !keeps_edges {
         document.remove("edges");
     }

@@ -10,7 +10,7 @@ use super::{Draft, EditError, set_value};
 impl Draft {
     /// Sets the fabric's grace period. A period of 0 is the default, and needs no setting.
     pub fn set_grace_period(&mut self, seconds: u32) {
-        set_period(&mut self.document, Some(seconds).filter(|seconds| *seconds > 0));
+        set_period(&mut self.document, if seconds > 0 { Some(seconds) } else { None });
     }
 
     /// Sets or removes a broker's own grace period.
@@ -23,7 +23,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Takes the periods that have changed between the bundle of a backup and the newest one.
+    /// Copies the grace periods that differ between the backup's bundle (`signed`) and the newest bundle into the plan.
     pub(super) fn recover_grace_periods(&mut self, signed: &Bundle, newest: &Bundle) {
         let (old, new) = (signed.grace_periods(), newest.grace_periods());
         // A restored controller may lack sections, and with them their periods.
@@ -34,7 +34,12 @@ impl Draft {
         if old.fabric_s != new.fabric_s {
             self.set_grace_period(new.fabric_s);
         }
-        for broker in new.brokers_s.keys().chain(old.brokers_s.keys().filter(|_| is_complete)) {
+        // A period that is missing from the newest bundle counts as removed only if all sections have arrived.
+        let mut brokers: Vec<_> = new.brokers_s.keys().collect();
+        if is_complete {
+            brokers.extend(old.brokers_s.keys());
+        }
+        for broker in brokers {
             let period = new.brokers_s.get(broker);
             if period != old.brokers_s.get(broker)
                 && let Some(table) = self.find("node", "name", broker)

@@ -12,7 +12,7 @@ use toml_edit::{DocumentMut, Item};
 
 use super::{EditError, tables};
 
-/// The certificates of a CA, on their way into the controller's directory.
+/// The certificates of a CA, ready to be written to the controller's directory.
 #[derive(Clone, Debug)]
 pub struct CaFile {
     /// Path below the directory. It depends on the contents, so a refused change cannot replace a file that is in use.
@@ -43,14 +43,15 @@ impl CaFile {
     }
 }
 
-/// Reads the CAs beside a plan from elsewhere. Returns the plan's text with the paths of their copies, and the copies.
-/// A file that is not there keeps its path: the plan may be a copy of the controller's own.
+/// Reads the CA files that a plan outside the controller's directory refers to. Returns the plan's text with the paths
+/// of the copies, and the copies. A missing file keeps its path, because the plan may be a copy of the controller's own
+/// plan.
 ///
 /// # Errors
 /// [`EditError`] if a file has no certificates.
 pub fn with_own_cas(text: &str, plan_file: &Path) -> Result<(String, Vec<CaFile>), EditError> {
     let mut files = Vec::new();
-    // The parser of plans has better words for a text that is not TOML.
+    // The plan parser later reports invalid TOML with a better error message.
     let Ok(mut document) = text.parse::<DocumentMut>() else { return Ok((text.to_owned(), files)) };
     let lists = tables(&mut document, "tenant").filter_map(|table| table.get_mut("ca").and_then(Item::as_array_mut));
     for entry in lists.flat_map(|list| list.iter_mut()) {

@@ -1,7 +1,8 @@
-//! Writes into a restored *plan* what the newest bundle has beyond it.
+//! Updates a *plan* that was restored from a backup, so that it matches the newest bundle.
 //!
-//! Only what differs is written, so comments and patterns stay. A bundle lacks the roles, ports and hosts of brokers,
-//! the direction of edges, and the real names of tenants. [`Recovered::to_check`] lists each guess.
+//! Only the settings that differ are written, so comments and patterns are preserved. A bundle lacks the roles, ports
+//! and hosts of brokers, the direction of edges, and the real names of tenants. [`Recovered::to_check`] lists each
+//! guess.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +21,13 @@ mod settings;
 pub struct Recovered {
     /// Certificates of tenants' own CAs, which the plan now names.
     pub own_cas: Vec<CaFile>,
-    /// Settings that no bundle has, in words.
+    /// Descriptions of the settings that no bundle contains, which the operator must check.
     pub to_check: Vec<String>,
 }
 
 impl Draft {
-    /// Repeats the changes from the `signed` bundle of the plan's last apply to the `newest` one. `removed` names the
-    /// tenants and brokers that have gone meanwhile.
+    /// Replays the changes between the `signed` bundle of the plan's last apply and the `newest` bundle. `removed`
+    /// names the tenants and brokers that have been removed since that apply.
     pub fn recover(&mut self, signed: &Bundle, newest: &Bundle, removed: &[String]) -> Recovered {
         let mut recovered = Recovered::default();
         for name in removed {
@@ -58,13 +59,14 @@ impl Draft {
     }
 
     fn recover_head(&mut self, signed: &Head, newest: &Head, recovered: &mut Recovered) {
+        const SECONDS_PER_DAY: i64 = 86_400;
         if signed.max_payload_bytes != newest.max_payload_bytes {
             set_value(&mut self.document, "max_payload", i64::from(newest.max_payload_bytes));
         }
         if signed.superusers != newest.superusers {
             set_value(&mut self.document, "superusers", texts(&newest.superusers));
         }
-        let [old_days, days] = [signed, newest].map(|head| (head.expires.0 - head.issued.0) / 86_400);
+        let [old_days, days] = [signed, newest].map(|head| (head.expires.0 - head.issued.0) / SECONDS_PER_DAY);
         if old_days != days {
             recovered.to_check.push(format!("the rules now last {days} days: set away_days or bundle_days again"));
         }
@@ -99,6 +101,7 @@ impl Draft {
             known.is_some_and(|(tenant, node)| node.is_site_of(tenant) || self.before.serves(node, tenant))
         };
         let serves_all = planned.as_ref().is_some_and(|node| node.tenants.is_none());
+        // The broker's `tenants` list must be rewritten if the bundle and the plan disagree about any tenant.
         let needs_list = |section: &Section| match is_served(section) {
             true => !serves_all && !was_served(&section.tenant),
             false => is_local(section) && (serves_all || was_served(&section.tenant)),
@@ -155,7 +158,7 @@ impl Draft {
         }
         recovered.own_cas.extend(own_ca_file(section));
 
-        // An apply keeps the rules of administrators by itself.
+        // An apply preserves the rules that administrators have set, so the plan does not need them.
         let has_same_rules = signed.is_some_and(|signed| signed.rules_part() == section.rules_part());
         if !has_same_rules && section.administrators.revision == 0 {
             self.recover_rules(section);
@@ -207,16 +210,16 @@ impl Draft {
         }
     }
 
-    /// Returns the end that probably dials, and the other one. A broker that joins dials one that was there, usually
-    /// the controller.
+    /// Returns the end that probably dials, followed by the end that accepts. A joining broker dials an existing
+    /// broker, usually the controller.
     fn direction<'e>(&self, entry: &'e EdgeEntry) -> [&'e NodeId; 2] {
         let mut ends = [&entry.a, &entry.b];
         ends.sort_by_key(|end| self.before.node(end).map(|node| node.is_controller()));
         ends
     }
 
-    /// Returns the tenants whose sections have a property. For a tenant whose section has not arrived, the plan decides
-    /// by `had_it`.
+    /// Returns the tenants whose sections satisfy `has_it`. If a tenant's section has not arrived, `had_it` decides
+    /// from the plan.
     fn tenants_with(
         &self,
         newest: &Bundle,
@@ -226,7 +229,10 @@ impl Draft {
         let tables = self.document.get("tenant").and_then(Item::as_array_of_tables).into_iter().flatten();
         let ids = tables.filter_map(|table| TenantId::parse_namespace(table.get("id")?.as_str()?).ok());
         let mut all: BTreeSet<_> = ids.chain(newest.sections().map(|section| section.tenant.clone())).collect();
-        all.retain(|id| newest.section(id.as_str()).map_or_else(|| had_it(id), &has_it));
+        all.retain(|id| match newest.section(id.as_str()) {
+            Some(section) => has_it(section),
+            None => had_it(id),
+        });
         all
     }
 

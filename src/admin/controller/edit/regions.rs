@@ -7,7 +7,7 @@ use toml_edit::Item;
 use super::{Draft, EditError, tables};
 
 impl Draft {
-    /// Removes a region with its brokers and sites, its clients, administrators and rules, and takes it from all
+    /// Removes a region with its brokers, sites, clients, administrators and rules. Also removes the region from all
     /// tenants.
     ///
     /// # Errors
@@ -19,8 +19,11 @@ impl Draft {
         }
         let brokers = self.before.nodes.iter().map(|node| node.id.clone()).filter(|id| id.region() == region);
         for broker in brokers.collect::<Vec<NodeId>>() {
-            let sites =
-                self.before.tenants.iter().filter_map(|one| Some((one.id.clone(), one.site_at(&broker)?.name.clone())));
+            let sites = self
+                .before
+                .tenants
+                .iter()
+                .filter_map(|tenant| Some((tenant.id.clone(), tenant.site_at(&broker)?.name.clone())));
             for (tenant, site) in sites.collect::<Vec<_>>() {
                 self.remove_site(&tenant, &site)?;
             }

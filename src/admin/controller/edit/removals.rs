@@ -10,7 +10,7 @@ use glocal_fabric::plan::{CaPlan, TenantPlan};
 use glocal_fabric::words::some;
 use glocal_fabric::{Plan, own_ca};
 
-/// Returns what the `old` plan has and the `new` one lacks, in words.
+/// Returns a description of each item that the `old` plan has and the `new` plan lacks.
 #[must_use]
 pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     let mut lost = Vec::new();
@@ -19,7 +19,9 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         let id = &tenant.id;
         let Some(next) = tenants.get(id) else {
             lost.push(format!("tenant {id}"));
-            lost.extend(old.superusers.contains(id).then(|| format!("superuser {id}")));
+            if old.superusers.contains(id) {
+                lost.push(format!("superuser {id}"));
+            }
             continue;
         };
         for region in tenant.regions.iter().filter(|region| !next.regions.contains(region)) {
@@ -28,7 +30,7 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
         if tenant.has_region_cas() && !next.has_region_cas() {
             lost.push(format!("the region CAs of tenant {id}, with their clients and all tokens"));
         }
-        for administrator in tenant.administrators.iter().filter(|one| !next.administrators.contains(one)) {
+        for administrator in tenant.administrators.iter().filter(|name| !next.administrators.contains(name)) {
             lost.push(format!("administrator {administrator} of tenant {id}, with its tokens"));
         }
         if let Some(terms) = &tenant.streams
@@ -84,8 +86,8 @@ pub fn removals(old: &Plan, new: &Plan) -> Vec<String> {
     lost
 }
 
-/// Returns the grants that other tenants have given to those which the `new` plan removes, in words. Only the `bundle`
-/// has the grants of administrators.
+/// Describes the grants from remaining tenants to the tenants that the `new` plan removes. The grants are read from the
+/// `bundle`, because the plan lacks the grants that administrators have made.
 #[must_use]
 pub fn dropped_grants(bundle: &Bundle, new: &Plan) -> Vec<String> {
     let staying: BTreeSet<_> = new.tenants.iter().map(|tenant| &tenant.id).collect();
@@ -98,8 +100,8 @@ pub fn dropped_grants(bundle: &Bundle, new: &Plan) -> Vec<String> {
     lost
 }
 
-/// Returns the own CAs that the `bundle` has and the `new` plan lacks, in words. It compares keys, because a CA's file
-/// can be renamed or overwritten.
+/// Describes the tenants' own CAs that the `bundle` has and the `new` plan lacks. CAs are compared by key, because a
+/// CA's file can be renamed or overwritten.
 #[must_use]
 pub fn dropped_cas(bundle: &Bundle, new: &Plan) -> Vec<String> {
     let mut lost = Vec::new();

@@ -1,5 +1,5 @@
-//! Edits the key `tenants` of brokers in the *plan*, the file that describes a fabric. The key limits a broker to the
-//! tenants that the operator has named for it.
+//! Edits the `tenants` setting of brokers in the *plan*, the file that describes a fabric. The setting limits a broker
+//! to the tenants that the operator has listed for it.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ impl Draft {
         }
     }
 
-    /// Keeps a tenant that gets a region away from the region's brokers, except the `chosen` ones and the controller.
-    /// Each broker without a list gets one, with the tenants that it has.
+    /// Prevents a region's brokers from serving a tenant that is being added to the region, except for the `chosen`
+    /// brokers and the controller. Each affected broker without a `tenants` list gets a list of its current tenants.
     pub(super) fn keep_away(&mut self, region: &Label, chosen: &BTreeSet<NodeId>) {
         let is_open = |node: &&NodePlan| node.id.region() == region && node.tenants.is_none() && !node.is_controller();
         let open = self.before.nodes.iter().filter(is_open).filter(|node| !chosen.contains(&node.id));
@@ -34,27 +34,27 @@ impl Draft {
         }
     }
 
-    /// Gives a tenant to the brokers that it names, or otherwise to all brokers of its new regions, and to its `home`.
-    /// Returns all brokers that serve it afterwards.
+    /// Assigns a tenant to the brokers that it names, or to all brokers of its new regions if it names none, and to its
+    /// `home`. Returns all brokers that serve the tenant afterwards.
     pub(super) fn choose_brokers(
         &mut self,
         tenant: &NewTenant,
         home: &[NodeId],
     ) -> Result<BTreeSet<NodeId>, EditError> {
         let known = self.before.tenant(tenant.id.as_str()).cloned();
-        let had = |region: &Label| known.as_ref().is_some_and(|known| known.regions.contains(region));
-        let has = |region: &Label| had(region) || tenant.regions.contains(region);
+        let had_region = |region: &Label| known.as_ref().is_some_and(|known| known.regions.contains(region));
+        let has_region = |region: &Label| had_region(region) || tenant.regions.contains(region);
         for broker in &tenant.brokers {
             self.known_broker(broker)?;
-            if !has(broker.region()) {
+            if !has_region(broker.region()) {
                 let text = format!("{broker} is in no region of '{}'; add {} to --regions", tenant.id, broker.region());
                 return Err(EditError(text));
             }
         }
         let is_chosen = |node: &&NodePlan| {
-            let is_default = tenant.brokers.is_empty() && !had(node.id.region());
+            let is_default = tenant.brokers.is_empty() && !had_region(node.id.region());
             let is_named = tenant.brokers.contains(&node.id) || home.contains(&node.id);
-            has(node.id.region()) && (is_default || is_named || node.is_controller())
+            has_region(node.id.region()) && (is_default || is_named || node.is_controller())
         };
         let mut chosen: BTreeSet<_> = self.before.nodes.iter().filter(is_chosen).map(|node| node.id.clone()).collect();
         for broker in &chosen {
@@ -62,7 +62,7 @@ impl Draft {
         }
         let served = |node: &&NodePlan| known.as_ref().is_some_and(|known| self.before.serves(node, known));
         chosen.extend(self.before.nodes.iter().filter(served).map(|node| node.id.clone()));
-        for region in tenant.regions.iter().filter(|region| !had(region)) {
+        for region in tenant.regions.iter().filter(|region| !had_region(region)) {
             self.keep_away(region, &chosen);
         }
         Ok(chosen)

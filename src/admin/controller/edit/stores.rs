@@ -1,5 +1,5 @@
-//! Adds, changes and removes a tenant's *sites*, its further stream stores. They are the tables `[[tenant.site]]` of
-//! the *plan*, the file that describes a fabric.
+//! Adds, changes and removes a tenant's *sites*, its additional stream stores. Each site is a `[[tenant.site]]` table
+//! in the *plan*, the file that describes a fabric.
 
 use glocal_core::name::{NodeId, SiteName, TenantId};
 use glocal_fabric::plan::TenantPlan;
@@ -75,7 +75,7 @@ impl Draft {
         Ok(())
     }
 
-    /// Refuses to remove a broker with a site, whose messages may not have been copied yet.
+    /// Refuses to remove a broker with a site, whose messages may not have been replicated yet.
     pub(super) fn check_has_no_site(&self, broker: &NodeId) -> Result<(), EditError> {
         let mut sites = self.before.tenants.iter().filter_map(|tenant| Some((&tenant.id, tenant.site_at(broker)?)));
         let Some((tenant, site)) = sites.next() else { return Ok(()) };
@@ -90,7 +90,7 @@ impl Draft {
         self.before.tenant(tenant.as_str()).ok_or_else(|| EditError(format!("there is no tenant '{tenant}'")))
     }
 
-    /// Returns the tables of a tenant's sites. A list in one line becomes such tables.
+    /// Returns the tables of a tenant's sites. An inline array is first converted to an array of tables.
     fn sites_of(&mut self, tenant: &TenantId) -> Option<&mut ArrayOfTables> {
         let table = self.find("tenant", "id", tenant.as_str())?;
         if !table.get(KEY).is_some_and(Item::is_array_of_tables) {

@@ -44,7 +44,7 @@ impl Draft {
         }
     }
 
-    /// Repeats the changes of the drains from the `signed` bundle to the `newest` one.
+    /// Replays the changes to drained brokers between the `signed` bundle and the `newest` bundle.
     pub(super) fn recover_drains(&mut self, signed: &TrafficByEnd, newest: &TrafficByEnd) {
         let [before, after] = [signed, newest].map(|all| {
             let drained = all.iter().filter(|(_, traffic)| traffic.is_drained);
@@ -52,12 +52,12 @@ impl Draft {
         });
         for broker in before.symmetric_difference(&after) {
             if let Some(table) = self.find("node", "name", broker) {
-                set_or_remove(table, "drain", after.contains(broker).then(|| Value::from(true)));
+                set_or_remove(table, "drain", if after.contains(broker) { Some(Value::from(true)) } else { None });
             }
         }
     }
 
-    /// Repeats the changes of the lines from the `signed` bundle to the `newest` one.
+    /// Replays the changes to lines between the `signed` bundle and the `newest` bundle.
     pub(crate) fn recover_lines(&mut self, signed: &StatedLines, newest: &StatedLines) {
         for broker in signed.rates.keys().chain(newest.rates.keys()) {
             let rate = newest.rates.get(broker);
@@ -70,7 +70,8 @@ impl Draft {
         }
         for edge in signed.own_edges.symmetric_difference(&newest.own_edges) {
             if let Some(table) = self.find("edge", "name", edge.as_str()) {
-                set_or_remove(table, "own_line", newest.own_edges.contains(edge).then(|| Value::from(true)));
+                let has_own_line = newest.own_edges.contains(edge);
+                set_or_remove(table, "own_line", if has_own_line { Some(Value::from(true)) } else { None });
             }
         }
     }
@@ -79,12 +80,17 @@ impl Draft {
 /// Writes the settings in their shortest form.
 fn write(table: &mut Table, traffic: TrafficPlan) {
     let is_symmetric = traffic.dial_rate_bits_per_s == traffic.accept_rate_bits_per_s;
+    let (rate, dial_rate, accept_rate) = if is_symmetric {
+        (traffic.dial_rate_bits_per_s, None, None)
+    } else {
+        (None, traffic.dial_rate_bits_per_s, traffic.accept_rate_bits_per_s)
+    };
     let settings = [
-        ("rate", rate_value(traffic.dial_rate_bits_per_s).filter(|_| is_symmetric)),
-        ("dial_rate", rate_value(traffic.dial_rate_bits_per_s).filter(|_| !is_symmetric)),
-        ("accept_rate", rate_value(traffic.accept_rate_bits_per_s).filter(|_| !is_symmetric)),
+        ("rate", rate_value(rate)),
+        ("dial_rate", rate_value(dial_rate)),
+        ("accept_rate", rate_value(accept_rate)),
         ("tenant_rate", rate_value(traffic.tenant_rate_bits_per_s)),
-        ("metric", (traffic.metric > 0).then(|| Value::from(i64::from(traffic.metric)))),
+        ("metric", if traffic.metric > 0 { Some(Value::from(i64::from(traffic.metric))) } else { None }),
     ];
     for (key, value) in settings {
         set_or_remove(table, key, value);

@@ -1,5 +1,5 @@
-//! The calls that a broker makes before it starts: it replaces a certificate or a bundle that expired while it was off,
-//! and asks whether it has run before.
+//! The calls that a broker makes to its controller before it starts. The broker replaces a certificate or a bundle that
+//! expired while it was off, and queries whether it has run before.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -21,7 +21,7 @@ use super::credentials::{self, credentials, first_roots, new_certificate, of_fil
 use super::{PAUSE_MAX, POLL_INTERVAL, bundle_of, store_files};
 use crate::directory::write;
 
-/// Longest wait of a first start for the controller.
+/// Timeout of the controller call at a broker's first start.
 const FIRST_CALL: Duration = Duration::from_secs(5);
 
 /// Reason why a broker waits for its controller before its start.
@@ -55,16 +55,19 @@ impl Wait {
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "it has not started, and waits for its controller, because {}", self.cause)?;
-        self.failure.as_ref().map_or(Ok(()), |failure| write!(f, "; the last call has failed: {failure}"))
+        match &self.failure {
+            Some(failure) => write!(f, "; the last call has failed: {failure}"),
+            None => Ok(()),
+        }
     }
 }
 
-/// Renews and fetches while the certificate is not valid or all bundles have expired. Returns true if that was so.
+/// Renews the certificate and fetches the bundle, until both are valid. Returns true if either was invalid at first.
 pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bool, EnrollError> {
     let mut pause = POLL_INTERVAL;
     let mut has_waited = false;
     loop {
-        // Each attempt reads the clock again. The files may be right, and the clock not yet set.
+        // Each attempt reads the clock again, because the files may be valid while the clock is not set yet.
         let failure = match replace_invalid_files(config, wait).await {
             Ok(Files::Valid) => return Ok(has_waited),
             Ok(Files::Replaced) => return Ok(true),
@@ -85,8 +88,8 @@ pub(crate) async fn catch_up(config: &Config, wait: &RefCell<Wait>) -> Result<bo
     }
 }
 
-/// Asks the controller if a home or site with an unused `state_dir` has run before. Its files may have come from a
-/// backup, without a join. A site must start in a cut, so there is only one attempt before the start.
+/// Queries the controller whether a home or site with an unused `state_dir` has run before. Its files may have been
+/// restored from a backup, without a join. A site must be able to start during an outage, so only one attempt is made.
 pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     if !missing_streams::is_unused(&config.state_dir) {
         return;
@@ -109,8 +112,8 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     }
 }
 
-/// Returns the controller of a broker that its bundle file names as a home or a site. The start itself reports bad
-/// files.
+/// Returns the controller if the bundle file names this broker as a home or a site. Invalid files yield `None`, because
+/// the start reports them later.
 fn controller_of_store(config: &Config) -> Option<Controller> {
     let now = unix_now();
     let roots = first_roots(config)?;
@@ -119,18 +122,19 @@ fn controller_of_store(config: &Config) -> Option<Controller> {
     credentials::controller(config, &credentials(config, &roots).ok()?).ok()
 }
 
-/// Returns true for further errors that may end by themselves: the controller may renew its own certificate, somebody
-/// may set a clock, or stop a duplicate of this broker.
+/// Returns true for other errors that may resolve themselves: the controller may renew its own certificate, or an
+/// operator may set a clock or stop a duplicate of this broker.
 const fn may_pass(error: &EnrollError) -> bool {
     matches!(error, EnrollError::Untrusted { .. } | EnrollError::NotValidYet { .. } | EnrollError::Duplicate(_))
 }
 
 /// State of a broker's certificate and bundle after [`replace_invalid_files`].
 enum Files {
-    /// They needed no call, or the start will report their defect.
+    /// The files needed no call, or the start will report their defect.
     Valid,
+    /// The files were replaced by valid ones.
     Replaced,
-    /// The new ones have expired, too.
+    /// The new files have also expired.
     Expired,
 }
 
@@ -186,7 +190,10 @@ fn certificate_defect(chain: &Chain, roots: &Roots) -> Option<String> {
     if ends < now {
         return Some(format!("the certificate is valid only from {begins} to {ends}"));
     }
-    roots.dates().all(|(_, ends)| ends < now).then(|| "the root has expired".to_owned())
+    if roots.dates().all(|(_, ends)| ends < now) {
+        return Some("the root has expired".to_owned());
+    }
+    None
 }
 
 fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String> {
@@ -196,8 +203,11 @@ fn bundle_defect(config: &Config, roots: &Roots, chain: &Chain) -> Option<String
     // After a rekey, the broker may have stopped between its new certificate and its new bundle.
     let head = newest_head(config, roots)?;
     let entry = head.nodes.iter().find(|entry| entry.node == config.node)?;
-    let is_ours = glocal_pki::verify(roots, &chain.certificates(), glocal_pki::Usage::Client, unix_now()).is_ok();
-    (is_ours && !entry.issuers.contains(&chain.issuer()?)).then(|| "the bundle lacks the certificate's CA".to_owned())
+    let is_trusted = glocal_pki::verify(roots, &chain.certificates(), glocal_pki::Usage::Client, unix_now()).is_ok();
+    if is_trusted && !entry.issuers.contains(&chain.issuer()?) {
+        return Some("the bundle lacks the certificate's CA".to_owned());
+    }
+    None
 }
 
 async fn replace_bundle(config: &Config, roots: &Roots, controller: &Controller) -> Result<(), EnrollError> {

@@ -18,8 +18,8 @@ use glocal_pki::succession::is_self_signed;
 
 use crate::directory::write;
 
-/// Returns the options for calls that trust only `roots`. A further root in `fabric_root` could otherwise play the
-/// controller.
+/// Returns connection options that trust only `roots`. The owner of another root in `fabric_root` could otherwise
+/// impersonate the controller.
 pub(super) fn credentials(config: &Config, roots: &Roots) -> Result<ConnectOptions, EnrollError> {
     let key = config.node_key.read().map_err(|error| EnrollError::Key(error.to_string()))?;
     let mut trusted = read_certificates(&config.fabric_root).map_err(of_file)?;
@@ -38,12 +38,15 @@ pub(super) fn running(context: &Context) -> Result<ConnectOptions, EnrollError> 
 
 /// Returns the controller at the configured address, or else at the one in the broker's certificate.
 pub(super) fn controller(config: &Config, options: &ConnectOptions) -> Result<Controller, EnrollError> {
-    config.hub_address.clone().map_or_else(|| Controller::of(options), |address| Controller::at(address, options))
+    match config.hub_address.clone() {
+        Some(address) => Controller::at(address, options),
+        None => Controller::of(options),
+    }
 }
 
-/// Returns the controller at an address, which accepts only the bundle's re-signer. Other calls accept any broker whose
-/// certificate names the host, because their responses prove themselves. That is too little for a new address, or for
-/// the broker's log.
+/// Returns a client for the controller at `address` that accepts only the bundle's re-signer as its peer. Other calls
+/// accept any broker whose certificate names the host, because their responses are signed. That is not enough for a new
+/// address, or for sending the broker's log.
 pub(super) fn resigner_at(context: &Context, address: HostPort) -> Result<Controller, EnrollError> {
     let resigner = context.trust().bundle().head().resigner.clone();
     let resigner = resigner.ok_or_else(|| EnrollError::BadAnswer("the bundle names no controller".to_owned()))?;
@@ -66,7 +69,7 @@ pub(super) fn first_roots(config: &Config) -> Option<Roots> {
     Some(signers(config, &configured, unix_now()))
 }
 
-/// Takes the controller's new roots, and renews a certificate whose CA has changed.
+/// Stores the controller's new roots, and renews the broker's certificate if its CA has changed.
 pub(super) async fn follow_rekey(context: &Context) -> Result<(), EnrollError> {
     let options = running(context)?;
     let authorities = Authorities::fetch(&controller(&context.config(), &options)?, &options).await?;
@@ -76,7 +79,7 @@ pub(super) async fn follow_rekey(context: &Context) -> Result<(), EnrollError> {
     if authorities.are_those_of(&Chain::of(&options)?) { Ok(()) } else { renew(context).await }
 }
 
-/// Stores the links and roots that continue those of `options`. Returns true if there are new ones.
+/// Stores the link certificates and roots that succeed the roots of `options`. Returns true if any of them is new.
 pub(super) fn store_successors(
     config: &Config,
     options: &ConnectOptions,
@@ -105,7 +108,7 @@ pub(super) async fn renew_at(context: &Context, controller: &Controller) -> Resu
     Ok(())
 }
 
-/// Puts a certificate into force that has waited for its start, if that has come.
+/// Puts a pending certificate into force, if its validity has started.
 pub(super) async fn follow_waiting(context: &Context, current: &Chain) -> Result<(), EnrollError> {
     if let Some(chain) = take_waiting(&context.config(), current)? {
         put_into_force(context, &chain).await;
@@ -118,7 +121,7 @@ async fn put_into_force(context: &Context, chain: &Chain) {
     tracing::info!("the certificate was renewed until {}", chain.ends());
 }
 
-/// Replaces `current` by a certificate that has waited for its start, if that has come. It needs no controller.
+/// Replaces `current` with a pending certificate, if its validity has started. This needs no call to the controller.
 pub(super) fn take_waiting(config: &Config, current: &Chain) -> Result<Option<Chain>, EnrollError> {
     let now = unix_now();
     let Some(next) = waiting(config).successor_of(current, now).filter(|next| next.name().not_before <= now) else {
@@ -132,8 +135,8 @@ fn waiting(config: &Config) -> Waiting {
     Waiting::beside(&config.state_dir.join(RENEWED_CERTIFICATE))
 }
 
-/// Fetches and stores a certificate. One that has not begun is an error, because the broker could not start with it. It
-/// waits for [`take_waiting`].
+/// Fetches and stores a certificate. A certificate that is not valid yet is an error, because the broker could not
+/// start with it. That certificate is kept as pending for [`take_waiting`].
 pub(super) async fn new_certificate(
     config: &Config,
     controller: &Controller,

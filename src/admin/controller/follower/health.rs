@@ -1,5 +1,5 @@
-//! A broker's reports of its problems to its controller. It sends one only if the controller's copy is out of date, so
-//! a broker without news causes no traffic. Its open request for the bundle shows that it still runs.
+//! Reports a broker's problems to its controller. The broker sends a report only if the controller's copy is out of
+//! date, so an unchanged broker causes no traffic. Its long poll for the bundle shows that it is still running.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use glocal_node::context::Context;
 use glocal_node::ops::problems::{self, Report};
 use glocal_protocol::health::{Health, Problem, Reason};
 
-/// Shortest time between two looks of a broker at its own problems, and so between two reports, in milliseconds.
+/// Minimum interval between two health checks, and therefore between two reports, in milliseconds.
 const HEALTH_CHECK_MS_MIN: u64 = 5_000;
 /// Shortest time before a report in which only texts have changed, in milliseconds. Some texts have counts that keep
 /// growing.
 const HEALTH_REWORDING_MS_MIN: u64 = 300_000;
-/// The same for a report that names other clients, in milliseconds. The controller must know of a refused client within
-/// two minutes.
+/// Minimum time before a report that only names other clients, in milliseconds. The controller must learn of a refused
+/// client within two minutes.
 const HEALTH_RENAMING_MS_MIN: u64 = 60_000;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(HEALTH_CHECK_MS_MIN);
@@ -27,7 +27,7 @@ const BACKOFF: Backoff<Duration> = Backoff { first: super::POLL_INTERVAL, longes
 /// Ratio of the pause to the time that a health check takes. So a broker with many tenants checks less often.
 const PAUSE_FACTOR: u32 = 50;
 
-/// A report with its circumstances.
+/// A report with its receiver and creation time.
 #[derive(Clone)]
 struct Draft {
     report: Report,
@@ -36,8 +36,8 @@ struct Draft {
     made: Time,
 }
 
-/// Notes the result of a request for the bundle. It tells whether the controller takes reports, and whether it has
-/// restarted.
+/// Records the result of a request for the bundle. The response shows whether the controller accepts reports, and
+/// whether it has restarted.
 pub(super) fn note_answer(context: &Context, answer: &Result<Option<NodeFiles>, EnrollError>) {
     let receiver = match answer {
         Ok(None) => return,
@@ -55,8 +55,8 @@ pub(super) async fn keep_reporting(context: &Context) {
         tokio::time::sleep(pause).await;
         let receiver = context.controller.enrolment.health_to.load(Ordering::Relaxed);
         let began = Instant::now();
-        let looked = if receiver == 0 { None } else { problems::report(context).await };
-        let Some(report) = looked else {
+        let report = if receiver == 0 { None } else { problems::report(context).await };
+        let Some(report) = report else {
             (sent, pause) = (None, super::POLL_INTERVAL);
             context.controller.enrolment.set_warning("health", None);
             continue;
@@ -68,7 +68,7 @@ pub(super) async fn keep_reporting(context: &Context) {
             continue;
         }
         let failure = send(context, &draft.report.health).await.err();
-        // A report without an answer may have arrived, so the next one is sent in any case.
+        // A report without a response may still have arrived, so the next report is sent unconditionally.
         (sent, pause) = if failure.is_none() { (Some(draft), usual) } else { (None, BACKOFF.after(pause)) };
         let warning = failure.map(|error| format!("the controller misses the reports of this broker: {error}"));
         context.controller.enrolment.set_warning("health", warning);
@@ -76,6 +76,7 @@ pub(super) async fn keep_reporting(context: &Context) {
 }
 
 impl Draft {
+    /// Returns true if this report differs enough from the `sent` one to be sent now.
     fn is_news_after(&self, sent: &Self) -> bool {
         let (new, old) = (&self.report, &sent.report);
         let has_waited = |millis| self.made >= sent.made.plus_millis(millis);
@@ -88,7 +89,8 @@ impl Draft {
     }
 }
 
-/// Returns the problems of a report without their words and their order.
+/// Returns the severity, reason and tenant of each problem, sorted, so that reports can be compared regardless of their
+/// texts.
 fn subjects(health: &Health) -> Vec<(bool, Reason, Option<&str>)> {
     let each =
         health.problems.iter().map(|Problem { critical, reason, tenant, .. }| (*critical, *reason, tenant.as_deref()));

@@ -1,5 +1,5 @@
-//! Keeps a connection to the controller between two of a broker's regular calls, as long as nothing changes on which
-//! its handshake rests.
+//! Reuses one connection for a broker's regular calls to the controller. The connection is dropped when the bundle,
+//! certificate or configuration changes, because its TLS handshake depends on them.
 
 use glocal_enroll::{Controller, KeptConnection};
 use glocal_node::context::Context;
@@ -16,8 +16,8 @@ impl Kept {
         Self { connection: KeptConnection::default(), changes: context.changes.subscribe() }
     }
 
-    /// Returns a controller whose calls share the connection. Behind a metered edge they do not, because a NAT forgets
-    /// an idle one.
+    /// Returns a controller client that reuses the connection. Behind a metered edge the connection is not reused,
+    /// because a NAT drops idle connections.
     pub(super) fn share(&mut self, context: &Context, controller: Controller) -> Controller {
         let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
         if self.changes.borrow_and_update().has_changed() || is_metered {

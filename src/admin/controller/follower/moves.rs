@@ -1,6 +1,6 @@
-//! Follows the controller to a new address. The broker renews its certificate there, which proves that the address
-//! works from here. Until then, its calls and its edges to the controller keep the previous address, so a mistyped one
-//! strands nobody.
+//! Follows the controller to a new address. The broker renews its certificate at the new address, which proves that the
+//! address is reachable. Until then, its calls and its edges to the controller keep the previous address, so a mistyped
+//! address disconnects no broker.
 
 use glocal_core::backoff::Backoff;
 use glocal_core::name::HostPort;
@@ -14,12 +14,13 @@ use super::{POLL_INTERVAL, credentials, rest};
 /// The controller's new address, while the broker's certificate names another one.
 pub(super) type Move = watch::Sender<Option<HostPort>>;
 
-/// Records the new address that a response announces. While the move is unproved, the edges to the controller must not
-/// follow it, so their addresses in `files` are replaced by the ones in use.
+/// Records the new address that a response announces. Until that address is verified, the edges to the controller must
+/// not use it, so their addresses in `files` are replaced by the current ones.
 pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     let moved_to = files.moved_to.as_deref().and_then(|address| HostPort::parse(address).ok());
     let config = context.config();
-    // A broker that has missed a move calls at a configured address. Its edges have only the lost one.
+    // A broker that has missed a move calls the configured `hub_address`. The current address of its edges no longer
+    // works, so it is not kept.
     if moved_to.is_some() && config.hub_address.is_none() {
         let trust = context.trust();
         let controller = trust.bundle().head().resigner.as_ref();
@@ -36,7 +37,7 @@ pub(super) fn note(context: &Context, pending: &Move, files: &mut NodeFiles) {
     pending.send_if_modified(|known| std::mem::replace(known, moved_to.clone()) != moved_to);
 }
 
-/// Renews at each new address until the controller no longer announces it.
+/// Renews the certificate at each announced address, until the controller stops announcing that address.
 pub(super) async fn keep_following(context: &Context, pending: &Move) {
     let mut moves = pending.subscribe();
     let mut pause = POLL_INTERVAL;
@@ -65,8 +66,12 @@ async fn follow(context: &Context, address: HostPort) -> Result<(), EnrollError>
     Ok(())
 }
 
-/// Returns a warning if `hub_address` has done its job. It would keep the broker from following the next move.
+/// Returns a warning if `hub_address` is no longer needed. The setting would prevent the broker from following the next
+/// move.
 pub(super) fn setting_warning(context: &Context, named: Option<HostPort>) -> Option<String> {
-    let address = context.config().hub_address.clone().filter(|address| Some(address) == named.as_ref())?;
+    let address = context.config().hub_address.clone()?;
+    if Some(&address) != named.as_ref() {
+        return None;
+    }
     Some(format!("this broker's certificate names {address} now, so remove hub_address from its configuration"))
 }

@@ -1,4 +1,4 @@
-//! Answers the question of the controller's operator that a response has brought.
+//! Handles an operator's query that the controller has attached to a bundle response, and posts the result back.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -9,8 +9,8 @@ use glocal_node::ops::admin::consent;
 
 use super::credentials;
 
-/// Posts the answer to the controller at `address`. A failure is only logged, because the bundle in the same response
-/// matters more.
+/// Runs the query, and posts the result to the controller at `address`. A failure is only logged, so that the bundle in
+/// the same response is still processed.
 pub(super) async fn answer(context: &Context, address: HostPort, question: &str) {
     if let Err(error) = post(context, address, question).await {
         tracing::warn!("the controller has not got the answer to its operator's question: {error}");

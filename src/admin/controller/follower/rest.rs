@@ -1,9 +1,9 @@
 //! Suspends a broker's long polling of its controller while the broker is behind a *metered edge*, a link to another
 //! broker on which traffic is kept to a minimum.
 //!
-//! Each open request for the bundle costs a handshake, and a NAT forgets it. So such a broker *rests* while the mesh
-//! does the same work: bridges bring each new head, and show a controller that has restarted or is lost. The controller
-//! sees the broker there, too.
+//! Each long poll for the bundle costs a handshake, and a NAT drops the idle connection. A broker behind a metered edge
+//! therefore *rests*: it stops polling while the mesh does the same work. Bridges deliver each new head, and reveal
+//! that the controller has restarted or is unreachable. The controller also sees the broker through the mesh.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,13 +19,13 @@ const SECTIONS_WAIT: Duration = Duration::from_secs(3);
 /// Result of [`retry_max`] without a metered edge.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Returns true if the broker has all that its controller has told it, and bridges lead to that same run of the
-/// controller.
+/// Returns true if the broker may rest: the last fetched bundle is in force, and the mesh reaches the same incarnation
+/// of the controller.
 pub(super) async fn is_possible(context: &Context, fetched: &Fetched) -> bool {
     fetched.version == context.trust().bundle().head().version && has_way(context, fetched).await
 }
 
-/// Returns true if a metered edge is up, and bridges lead to the run of the controller that has answered last.
+/// Returns true if a metered edge is up, and the mesh reaches the incarnation of the controller that responded last.
 pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_up() && status.edge().is_metered());
     let controller = context.controller.enrolment.health_to.load(Ordering::Relaxed);
@@ -35,8 +35,8 @@ pub(super) async fn has_way(context: &Context, fetched: &Fetched) -> bool {
     context.control.reached().await.values().any(|incarnation| *incarnation == controller)
 }
 
-/// Returns the longest pause after a failed call. It is long while no bridge is up, and the broker dials a metered
-/// edge.
+/// Returns the maximum backoff after a failed call. The backoff is longer if the broker dials a metered edge and no
+/// bridge is up.
 pub(super) fn pause_max(context: &Context) -> Duration {
     let is_cut_off = !context.edges.list().iter().any(|status| status.edge().is_up());
     let trust = context.trust();
@@ -45,8 +45,7 @@ pub(super) fn pause_max(context: &Context) -> Duration {
     if is_cut_off && is_metered { Duration::from_millis(METERED_RETRY_MS_MAX) } else { PAUSE_MAX }
 }
 
-/// Returns the longest pause between attempts that nothing depends on yet. It is long at any broker with a metered
-/// edge.
+/// Returns the maximum backoff for calls that are not urgent. The backoff is longer at a broker with a metered edge.
 pub(super) fn retry_max(context: &Context) -> Duration {
     let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
     if is_metered { Duration::from_secs(METERED_CALL_SECONDS) } else { RETRY_MAX }
@@ -59,8 +58,8 @@ pub(super) async fn until(context: &Context, fetched: &Fetched, wanted: bool) {
     }
 }
 
-/// Waits for a reason to call: a change of bundle, certificate or configuration, a loss of the controller, its request
-/// for a call, or the end of the pause.
+/// Rests until the broker has a reason to call the controller: the bundle, certificate or configuration changes, the
+/// controller becomes unreachable or requests a call, or the polling interval elapses.
 pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut watch::Receiver<u64>) {
     tokio::select! {
         _ = changes.changed() => {}
@@ -68,7 +67,7 @@ pub(super) async fn take(context: &Context, fetched: &Fetched, changes: &mut wat
         () = until(context, fetched, false) => {}
         () = tokio::time::sleep(Duration::from_secs(METERED_CALL_SECONDS)) => {}
     }
-    // The bridge brings the sections after their head. Without them, the controller would send its whole file.
+    // The bridge delivers the sections after their head. Without them, the controller would send the whole bundle file.
     let is_whole = || context.reloader.holding().awaited().next().is_none();
     let sections = async { while !is_whole() && changes.changed().await.is_ok() {} };
     let _ = tokio::time::timeout(SECTIONS_WAIT, sections).await;

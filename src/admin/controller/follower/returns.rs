@@ -1,8 +1,8 @@
-//! Gives a restored controller back what it has lost: revocations, and the newest rules of tenants.
+//! Returns to a restored controller the data that it has lost: revocations, and the newest rules of tenants.
 //!
-//! A controller never lifts a revocation on purpose. But it can sign a newer bundle without one, and bridges spread
-//! that before this broker calls. So the broker keeps a *witness* in `state_dir`: the last bundle that had all
-//! revocations it has seen.
+//! A controller never lifts a revocation on purpose. After a restore, however, it can sign a newer bundle that lacks a
+//! revocation, and bridges spread that bundle before this broker calls. The broker therefore keeps a *witness* in
+//! `state_dir`: the last bundle that contained all revocations that the broker has seen.
 
 use std::path::PathBuf;
 
@@ -24,14 +24,16 @@ pub(super) fn keep_witness(context: &Context) {
         Some((_, witness)) => in_force.revokes_more_than(&witness) && !witness.revokes_more_than(in_force),
         None => in_force.has_revocations(),
     };
-    let file = is_better.then(|| envelope_of(&holding, |_| true).encode().ok()).flatten();
-    if let Some(Err(error)) = file.map(|bytes| write(&witness_path(context), &bytes)) {
+    if is_better
+        && let Ok(bytes) = envelope_of(&holding, |_| true).encode()
+        && let Err(error) = write(&witness_path(context), &bytes)
+    {
         tracing::warn!("this broker could not give its revocations back to a restored controller: {error}");
     }
 }
 
-/// Sends the controller those bundles of this broker that have more than its `answer`. Returns true if the controller
-/// has a better answer now.
+/// Sends the witness and the bundle in force to the controller, if they contain data that the bundle in `answer` lacks.
+/// Returns true if the controller has gained data, so that the bundle must be fetched again.
 pub(super) async fn give_back(context: &Context, controller: &Controller, answer: &[u8]) -> Result<bool, EnrollError> {
     let Ok(envelope) = Envelope::decode(answer) else { return Ok(false) };
     let Ok(offered) = bundle::unverified(&envelope) else { return Ok(false) };
@@ -40,7 +42,7 @@ pub(super) async fn give_back(context: &Context, controller: &Controller, answer
         && let Some(is_news) = send(controller, &file).await?
     {
         has_learnt = is_news;
-        // A witness that stays is only sent again.
+        // The error is ignored: a leftover witness is only sent again.
         let _ = std::fs::remove_file(witness_path(context));
     }
     let holding = context.reloader.holding();
@@ -50,15 +52,16 @@ pub(super) async fn give_back(context: &Context, controller: &Controller, answer
     Ok(has_learnt)
 }
 
-/// Returns true if the bundle in force has anything that the controller lacks. An answer `is_complete` if it lacks no
-/// section.
+/// Returns true if the bundle in force has anything that the controller lacks. `is_complete` is true if the `offered`
+/// bundle has all its sections.
 fn is_ahead(in_force: &Bundle, offered: &Bundle, is_complete: bool) -> bool {
     let [own, other] = [in_force, offered].map(Bundle::head);
     let is_as_new = (own.epoch, own.version) >= (other.epoch, other.version);
     (is_as_new && (own != other || !is_complete)) || in_force.revokes_more_than(offered)
 }
 
-/// Returns true if the bundle was news. Returns `None` if the controller does not take bundles back, as that of 0.7.0.
+/// Uploads a bundle, and returns true if the controller has gained data from it. Returns `None` if the controller does
+/// not accept uploads, as in release 0.7.0.
 async fn send(controller: &Controller, file: &Envelope) -> Result<Option<bool>, EnrollError> {
     match controller.post_bytes(api::RETURNS, file.encode().unwrap_or_default()).await {
         Ok(answer) => Ok(serde_json::from_slice(&answer).ok()),

@@ -1,8 +1,8 @@
-//! Sends a broker's records of usage to its controller: each finished one once, and the present one when it has
-//! changed. Behind a metered edge, there is one call a day.
+//! Sends a broker's usage records to its controller. Each finished record is sent once, and the open record is sent
+//! when it has changed. Behind a metered edge, there is one call a day.
 //!
-//! After the clients of a whole region were revoked, the present record is sent in any case. The removal of the region
-//! waits for it.
+//! After the clients of a whole region are revoked, the open record is sent unconditionally, because the removal of the
+//! region waits for that record.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -18,21 +18,21 @@ use glocal_node::usage::RecordDirectory;
 use super::kept::Kept;
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 
-/// Average rate at which a broker repeats the record of the present day, in bytes per second.
+/// Average rate at which a broker resends the record of the current day, in bytes per second.
 const USAGE_UPLOAD_BYTES_PER_SECOND: u64 = 500;
 
-/// Interval at which the broker looks at its files.
+/// Interval at which the broker checks its record files.
 const POLL_INTERVAL: Duration = Duration::from_millis(USAGE_SAMPLE_MS / 6);
 const PAUSE_MAX: Duration = Duration::from_secs(crate::limits::USAGE_RETRY_SECONDS_MAX);
 
-/// What the controller has.
+/// The records that the controller has already received.
 #[derive(Default)]
 struct Sent {
-    /// Names of its finished records; `None` if it must be asked.
+    /// Names of the finished records; `None` if the list must be requested from the controller.
     finished: Option<BTreeSet<String>>,
-    /// The open record, and the time before which a change of it is not sent.
+    /// Heading of the open record that was last sent, and the earliest time for sending an update.
     open: Option<(Heading, Instant)>,
-    /// Version of the last revocation of a region after which it has got the open record.
+    /// Bundle version of the last region revocation after which the controller has received the open record.
     settled: u64,
 }
 
@@ -52,15 +52,17 @@ pub(super) async fn keep_sending(context: &Context) {
     let (mut last_receiver, mut pause, mut due) = (0, POLL_INTERVAL, Instant::now());
     loop {
         tokio::time::sleep(super::POLL_INTERVAL).await;
-        let present = receiver();
+        let current_receiver = receiver();
         let is_metered = context.edges.list().iter().any(|status| status.edge().is_metered());
-        if present != 0 && present != last_receiver {
-            // The controller may be from a backup, or have a new release.
-            last_receiver = present;
+        if current_receiver != 0 && current_receiver != last_receiver {
+            // The controller has restarted. It may have been restored from a backup, or upgraded.
+            last_receiver = current_receiver;
             due = Instant::now();
-            sent.open = sent.open.filter(|_| is_metered);
+            if !is_metered {
+                sent.open = None;
+            }
         }
-        if present == 0 || Instant::now() < due {
+        if current_receiver == 0 || Instant::now() < due {
             continue;
         }
         let failure = send(context, &mut sent, &mut kept, is_metered).await.err();
@@ -84,21 +86,21 @@ async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: b
         let options = super::credentials(&context.config(), context.trust().roots())?;
         super::credentials::controller(&context.config(), &options).map(|controller| kept.share(context, controller))
     };
-    let own = shelf.finished(Day::default()).map_err(of_files)?;
-    let from = own.first().and_then(|name| name.split('.').next()).unwrap_or("9999-12-31").to_owned();
+    let local = shelf.finished(Day::default()).map_err(of_files)?;
+    let from = local.first().and_then(|name| name.split('.').next()).unwrap_or("9999-12-31").to_owned();
     let path = format!("{}?from={from}", api::BROKER_USAGE);
     let mut known = match sent.finished.take() {
         Some(known) => known,
-        None if own.is_empty() => BTreeSet::new(),
+        None if local.is_empty() => BTreeSet::new(),
         None => controller()?.get(&path).await?,
     };
     known.retain(|name| *name >= from);
 
-    let lacking = Vec::from_iter(own.difference(&known).cloned());
-    // This is read before the record, which so has at least the counts up to that version.
+    let lacking = Vec::from_iter(local.difference(&known).cloned());
+    // The version is read before the record, so the record has at least the counts up to that version.
     let settled = context.controller.enrolment.usage_settled.load(Ordering::Relaxed);
     let is_awaited = settled != sent.settled;
-    let open = sent.open.filter(|_| !is_awaited);
+    let open = if is_awaited { None } else { sent.open };
     let collect = tokio::task::spawn_blocking(move || collect(&shelf, lacking, open, is_metered));
     let upload = collect.await.map_err(std::io::Error::other).flatten().map_err(of_files)?;
     if upload.text.is_empty() {
@@ -113,13 +115,14 @@ async fn send(context: &Context, sent: &mut Sent, kept: &mut Kept, is_metered: b
         sent.settled = settled;
     }
     known.extend(upload.finished);
-    // Another number means that the controller was restored.
+    // The controller responds with its number of records. A different number means that it was restored.
     let held = serde_json::from_slice::<usize>(&answer).ok();
-    sent.finished = (held == Some(known.len())).then_some(known);
+    sent.finished = if held == Some(known.len()) { Some(known) } else { None };
     sent.open = upload.open.map(|heading| (heading, Instant::now() + pause)).or(open);
     Ok(())
 }
 
+/// Builds one upload from the finished records in `lacking`, plus the open record if it is due and has changed.
 fn collect(
     shelf: &RecordDirectory,
     lacking: Vec<String>,
@@ -132,7 +135,7 @@ fn collect(
         if upload.finished.len() + 1 == USAGE_UPLOAD_RECORDS_MAX
             || upload.text.len() + text.len() > USAGE_RECORD_BYTES_MAX
         {
-            // The open record waits, so that the controller never takes its predecessor for abandoned.
+            // The open record is held back, so that the controller never considers its predecessor abandoned.
             return Ok(upload);
         }
         // A damaged file would make the controller refuse the others, too.

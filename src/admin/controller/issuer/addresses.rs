@@ -1,8 +1,8 @@
-//! Decides which address of the controller a renewed certificate names, and lists the holders that still name an
-//! earlier one.
+//! Chooses the controller address that a renewed certificate names, and lists the holders whose certificates still name
+//! an earlier address.
 //!
-//! A certificate gets a new address only in a renewal that did not come through the old one. The holder has then proved
-//! that it reaches the controller without the old address, so a mistyped host or port strands nobody.
+//! A certificate gets a new address only if the renewal did not arrive through the old address. The holder has then
+//! proved that it reaches the controller without the old address, so a mistyped host or port locks no holder out.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub struct Dependant {
     pub is_agent: bool,
     /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of a client.
     pub name: String,
-    /// Address at which it renews.
+    /// Address at which the holder renews its certificate.
     pub address: HostPort,
 }
 
@@ -38,15 +38,15 @@ impl Issuer<'_> {
         named.filter(|named| is_dialled(named) && self.plan.has_controller_host(named)).or(present)
     }
 
-    /// Returns the holders that name another address than the controller's present one, brokers first. It reads every
-    /// client's file.
+    /// Returns the holders whose certificates do not name the controller's current address, brokers first. Reads the
+    /// file of every client.
     ///
     /// # Errors
     /// [`Refusal::File`].
     pub fn left_behind(&self) -> Result<Vec<Dependant>, Refusal> {
         let is_behind = |named: &HostPort| {
             let Some(present) = self.plan.moved_controller_address(named) else { return false };
-            // A client on the hub's own machine needs none of its addresses in the network.
+            // A client on the hub's own machine uses loopback, and needs none of the hub's network addresses.
             let is_local = loopback(named.host()).is_some() && loopback(present.host()).is_none();
             !(is_local && self.plan.has_controller_host(named))
         };
@@ -60,14 +60,18 @@ impl Issuer<'_> {
     pub fn dependants(&self, is_wanted: impl Fn(&HostPort) -> bool) -> Result<Vec<Dependant>, Refusal> {
         let address_in = |leaf: &Chain| {
             let can_renew = self.now.0 - leaf.name().not_after.0 <= RENEWAL_GRACE_SECONDS;
-            leaf.controller().filter(|address| can_renew && is_wanted(address))
+            if !can_renew {
+                return None;
+            }
+            leaf.controller().filter(|address| is_wanted(address))
         };
         let mut found = Vec::new();
         for node in self.plan.nodes.iter().filter(|node| !node.is_controller()) {
             let may_run = reports::standing(self.directory, self.plan, self.bundle, node).may_lack(u64::MAX);
             let shown = read_certificates(&self.directory.path(shown_certificate(&node.id))).ok().and_then(Chain::new);
-            let address = shown.as_ref().filter(|_| may_run).and_then(address_in);
-            found.extend(address.map(|address| Dependant { is_agent: false, name: node.id.to_string(), address }));
+            if may_run && let Some(address) = shown.as_ref().and_then(address_in) {
+                found.push(Dependant { is_agent: false, name: node.id.to_string(), address });
+            }
         }
         let mut seen = BTreeSet::new();
         for leaf in self.leaves_of_agents()? {
@@ -78,7 +82,8 @@ impl Issuer<'_> {
             };
             let revoked_before = self.bundle.revoked_before(&name.tenant, place.region(), place.agent(), false);
             let full_name = format!("{}/{place}", name.tenant);
-            // The first leaf of a name is its newest. A client that has joined again no longer needs the earlier key.
+            // The first leaf of an identity is its newest. A client that has joined again no longer needs the earlier
+            // key.
             if seen.insert(full_name.clone()) && Some(name.not_before) >= revoked_before {
                 found.extend(address_in(&leaf).map(|address| Dependant { is_agent: true, name: full_name, address }));
             }
@@ -88,16 +93,20 @@ impl Issuer<'_> {
 }
 
 impl Dependant {
-    /// Describes holders in words, with their numbers and their first names.
+    /// Describes holders for a message: the number of brokers and of clients, and the first few names of each.
     #[must_use]
     pub fn describe(all: &[Self]) -> String {
         use glocal_fabric::words::{counted, some};
         let group = |is_agent: bool, noun: &str| {
-            let names = Vec::from_iter(all.iter().filter(|one| one.is_agent == is_agent).map(|one| &one.name));
-            (!names.is_empty()).then(|| format!("{} ({})", counted(names.len(), noun), some(names.iter())))
+            let names =
+                Vec::from_iter(all.iter().filter(|holder| holder.is_agent == is_agent).map(|holder| &holder.name));
+            if names.is_empty() {
+                return None;
+            }
+            Some(format!("{} ({})", counted(names.len(), noun), some(names.iter())))
         };
         let groups = Vec::from_iter(group(false, "broker").into_iter().chain(group(true, "client")));
-        let addresses: BTreeSet<_> = all.iter().map(|one| one.address.to_string()).collect();
+        let addresses: BTreeSet<_> = all.iter().map(|holder| holder.address.to_string()).collect();
         format!("{} is still named in the certificates of {}", some(addresses.iter()), groups.join(" and "))
     }
 }

@@ -1,4 +1,4 @@
-//! Lists the clients that have got a certificate from the controller, for one tenant or for all.
+//! Lists the clients to which the controller has issued a certificate, for one tenant or for all tenants.
 
 use glocal_core::access::identity::{LeafName, ends_soon};
 use glocal_core::name::{Label, TenantId};
@@ -15,8 +15,8 @@ use super::{Issuer, Refusal};
 use crate::directory::agents;
 
 impl Issuer<'_> {
-    /// Returns the clients of one tenant or of all, in the order of their names. A tenant does not get those of a
-    /// removed one with its name, or those of a region that it has lost.
+    /// Returns the clients of one tenant or of all tenants, sorted by name. Omits the clients of a removed tenant with
+    /// the same name, and the clients in regions that the tenant no longer has.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -24,12 +24,12 @@ impl Issuer<'_> {
         let removed = self.directory.removed()?;
         let mut clients = Vec::new();
         for tenant in self.plan.tenants.iter().filter(|tenant| only.is_none_or(|only| *only == tenant.id)) {
-            let mut own = Vec::new();
+            let mut of_tenant = Vec::new();
             for region in &tenant.regions {
-                own.extend(self.clients_in(&tenant.id, region, &removed)?);
+                of_tenant.extend(self.clients_in(&tenant.id, region, &removed)?);
             }
-            self.note_confinement(&tenant.id, &mut own);
-            clients.append(&mut own);
+            self.note_confinement(&tenant.id, &mut of_tenant);
+            clients.append(&mut of_tenant);
         }
         clients.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(clients)
@@ -77,10 +77,13 @@ impl Issuer<'_> {
             };
             let earlier = agents::earlier_leaves(self.directory, tenant, &agent);
             let earlier = earlier.iter().filter(|leaf| !removed.is_since(tenant.as_str(), leaf.name().not_before));
-            let earlier_keys =
-                earlier.filter(|_| is_trusted == Some(true)).filter_map(|leaf| self.earlier_key(leaf, &cas));
+            let earlier_keys = if is_trusted == Some(true) {
+                earlier.filter_map(|leaf| self.earlier_key(leaf, &cas)).collect()
+            } else {
+                Vec::new()
+            };
             clients.push(ClientInfo {
-                earlier_keys: earlier_keys.collect(),
+                earlier_keys,
                 name: format!("{tenant}/{agent}"),
                 state: state.to_owned(),
                 expires: leaf.not_after.to_string(),
@@ -92,9 +95,12 @@ impl Issuer<'_> {
         Ok(clients)
     }
 
-    /// Returns `None` for a key that is revoked.
+    /// Describes an earlier key of a client. Returns `None` if the key is revoked.
     fn earlier_key(&self, leaf: &Chain, cas: &[Certificate]) -> Option<EarlierKey> {
-        let state = Some(self.state_of(leaf.name(), cas)).filter(|state| *state != "revoked")?;
+        let state = self.state_of(leaf.name(), cas);
+        if state == "revoked" {
+            return None;
+        }
         Some(EarlierKey {
             key: short(&leaf.key()?),
             state: state.to_owned(),
@@ -102,9 +108,10 @@ impl Issuer<'_> {
         })
     }
 
-    /// `cas` are the region's CA and those that rekeys have retired. Their holders can still renew.
+    /// Returns the state of a leaf. `cas` are the region's CA and the CAs that rekeys have retired, whose holders can
+    /// still renew.
     fn state_of(&self, leaf: &LeafName, cas: &[Certificate]) -> &'static str {
-        // A renewed CA keeps its start, so an older leaf is from one that was replaced by hand.
+        // A renewed CA keeps its start of validity, so an older leaf was issued by a CA that was replaced manually.
         let is_replaced = cas.iter().all(|ca| leaf.not_before < ca.not_before);
         if is_replaced || cas.iter().any(|ca| self.bundle.revokes(leaf, ca.key_id)) {
             "revoked"

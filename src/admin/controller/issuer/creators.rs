@@ -1,4 +1,5 @@
-//! Checks that the administrator who has made an enrolment token still has its rights. The token ends when they end.
+//! Checks that the administrator who created an enrolment token still has its permissions. The token becomes invalid
+//! when the administrator loses them.
 
 use glocal_core::access::identity::{KeyId, LeafName};
 use glocal_core::name::{NodeId, TenantId};
@@ -11,8 +12,8 @@ use crate::directory::tokens::{self, Creator};
 use crate::names::{Holder, holder_of};
 
 impl Issuer<'_> {
-    /// Ends the tokens whose administrators have lost their rights, for good. Returns those that were open or have
-    /// enrolled somebody, unless an earlier call has returned them.
+    /// Permanently invalidates the tokens whose administrators have lost their permissions. Returns the newly
+    /// invalidated tokens that had not expired or had enrolled a client.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -23,7 +24,7 @@ impl Issuer<'_> {
             let (Some(by), Ok(Holder::Agent(tenant, _))) = (&record.terms.by, holder_of(&record.terms.purpose)) else {
                 continue;
             };
-            // A missing section may still arrive. If the tenant was removed, all of its agents have ended, too.
+            // A missing section may still arrive. If the tenant was removed, all of its agents are already revoked.
             let is_known = self.bundle.section(tenant.as_str()).is_some() && !record.terms.is_removed(&removed);
             if !is_known || record.is_marked_ended() || self.has_permissions(&tenant, by) {
                 continue;
@@ -42,8 +43,8 @@ impl Issuer<'_> {
         Ok(ended)
     }
 
-    /// Returns true if the bundle lists the creator as an administrator, trusts its CA in its region, and does not
-    /// revoke it.
+    /// Returns true if the bundle lists the creator as an administrator, trusts the creator's CA in the creator's
+    /// region, and does not revoke the creator's certificate.
     pub(super) fn has_permissions(&self, tenant: &TenantId, by: &Creator) -> bool {
         let Ok(creator) = NodeId::parse(&by.name) else { return false };
         let issuers = self.bundle.section(tenant.as_str()).map_or(&[][..], |section| &section.issuers);

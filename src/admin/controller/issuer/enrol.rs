@@ -16,7 +16,7 @@ use crate::names::{Holder, holder_of};
 const UNUSUAL_ENCODING: &str = "the key of the request has no standard encoding; make the request with another program";
 
 impl Issuer<'_> {
-    /// Returns the purpose of a token, even if it is used up: its key may ask again.
+    /// Returns the purpose of a token, even if it is used up, because the enrolled key may repeat its request.
     ///
     /// # Errors
     /// [`Refusal::UnknownToken`].
@@ -24,8 +24,8 @@ impl Issuer<'_> {
         Ok(self.record(secret)?.terms.purpose)
     }
 
-    /// Refuses a token that has ended, unless this key has used it. Takes no lock, and counts the uses only of a
-    /// single-use token. Returns the token's tenant, or the name of its broker.
+    /// Refuses a token that is no longer valid, unless this key has already used it. Takes no lock, and counts the uses
+    /// only for a single-use token. Returns the token's tenant, or the name of its broker.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -36,7 +36,7 @@ impl Issuer<'_> {
             1 => record.count()?,
             _ => 0,
         };
-        // The use is read after the count, because another request with this key may be storing the last one.
+        // The use is read after the count, because a concurrent request with this key may be storing the last use.
         if record.use_by(key.id())?.is_none() {
             self.require_open(&record, count)?;
         }
@@ -46,7 +46,7 @@ impl Issuer<'_> {
     /// Uses a token for a key. The same token with the same key returns the same certificate.
     ///
     /// # Errors
-    /// [`Refusal`]. The token is then as before, or used by this key.
+    /// [`Refusal`]. The token is then either unchanged, or used by this key.
     pub fn enrol(
         &self,
         secret: &Secret,
@@ -57,8 +57,7 @@ impl Issuer<'_> {
         self.enrol_as(secret, region, key, from, None)
     }
 
-    /// Works as [`Self::enrol`]. `chosen` is the name that the sender wants, which only a token with chosen names
-    /// allows.
+    /// Works like [`Self::enrol`]. `chosen` is the name that the sender requests. The token must allow chosen names.
     pub(crate) fn enrol_as(
         &self,
         secret: &Secret,
@@ -89,8 +88,8 @@ impl Issuer<'_> {
         Ok((used.name, chain))
     }
 
-    /// Renews the certificate of a key that stays in its device. The sender has a token with which it could choose this
-    /// name.
+    /// Renews the certificate of a key that never leaves its device. The sender must present a token that allows it to
+    /// choose this name.
     pub(crate) fn renew_for(
         &self,
         secret: &Secret,
@@ -124,7 +123,7 @@ impl Issuer<'_> {
             record.mark_used();
         }
         self.require_open(record, count)?;
-        // A stolen key would otherwise come back with its owner's next token.
+        // A key is certified only once. A stolen key would otherwise become valid again with its owner's next token.
         let ids = key.ids_of_all_encodings().ok_or_else(|| Refusal::Invalid(UNUSUAL_ENCODING.to_owned()))?;
         if ids.into_iter().any(|id| tokens::is_issued(self.directory, id)) {
             return forbidden(
@@ -165,8 +164,8 @@ impl Issuer<'_> {
                 return forbidden(format!("{holder} is an administrator, and needs a token of its own"));
             }
             let revoked = self.bundle.revoked_before(tenant, place.region(), name, false);
-            // A new token would not help, and the check says until when. A usual revocation ends with the present
-            // second.
+            // A normal revocation covers certificates up to the end of the current second. If this one reaches further,
+            // a new token would not help, and `check` reports how long to wait.
             if revoked.is_some_and(|before| before.0 > self.now.0 + 1) {
                 self.check(&holder)?;
             }

@@ -1,7 +1,7 @@
-//! Finds the clients that one administrator has enrolled, and says where the controller's records end.
+//! Finds the clients that one administrator has enrolled, and reports the gaps in the controller's records.
 //!
-//! The enroller belongs to a key, and not to a name. A renewal keeps the key, so it keeps the enroller. A name that has
-//! joined again counts for its earlier enroller until the earlier key is revoked.
+//! The enroller is recorded for each key, not for each client identity. A renewal keeps the key, so it keeps the
+//! enroller. An identity that has joined again also counts for its earlier enroller, until the earlier key is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,21 +19,21 @@ use crate::directory::agents;
 use crate::directory::tokens::{self, Enroller, Record};
 use crate::limits::RENEWAL_GRACE_SECONDS;
 
-/// The controller's knowledge about one key of a client.
+/// The controller's records about one key of a client.
 #[derive(Default)]
 struct Key {
     enroller: Option<Enroller>,
-    /// The certificate that a token has given.
+    /// The certificate that was issued at enrolment.
     first: Option<LeafName>,
-    /// Its newest certificates.
+    /// The key's newest certificates.
     noted: Vec<LeafName>,
 }
 
 type Keys = BTreeMap<(NodeId, KeyId), Key>;
 
 impl Issuer<'_> {
-    /// Returns the clients that an administrator has enrolled. Without one, it only says which clients the controller
-    /// cannot know.
+    /// Returns the clients that the administrator `by` has enrolled. If `by` is `None`, only reports the gaps in the
+    /// controller's records.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -60,8 +60,8 @@ impl Issuer<'_> {
         Ok(enrolled)
     }
 
-    /// Writes a token's maker into the records of its keys, before the token is deleted. Those of release 0.8.0 lack
-    /// it.
+    /// Writes a token's creator into the records of its keys, before the token is deleted. Records from release 0.8.0
+    /// lack the creator.
     pub(super) fn keep_enroller(&self, record: &Record) -> Result<(), Refusal> {
         let enroller = record.terms.enroller();
         for chain in record.chains()? {
@@ -74,7 +74,10 @@ impl Issuer<'_> {
     /// Returns all known keys of a tenant's clients, except those that the plan has made.
     fn keys(&self, tenant: &TenantId) -> Result<Keys, Refusal> {
         let id_of = |chain: &Chain| {
-            let name = Some(chain.name()).filter(|name| name.tenant == *tenant && name.node.is_none())?;
+            let name = chain.name();
+            if name.tenant != *tenant || name.node.is_some() {
+                return None;
+            }
             place_of(name).zip(chain.key())
         };
         let mut keys = Keys::new();
@@ -88,7 +91,7 @@ impl Issuer<'_> {
             record.chains()?.iter().for_each(|chain| add_first(chain, Some(record.terms.enroller())));
         }
 
-        // A key that has joined after a restored backup appears here with its next renewal.
+        // A key that joined between a backup and its restore appears here only after its next renewal.
         for region in self.plan.tenant(tenant.as_str()).into_iter().flat_map(|tenant| &tenant.regions) {
             for place in agents::noted(self.directory, tenant, region) {
                 let planned = agents::planned_key(self.directory, tenant, &place);
@@ -117,16 +120,18 @@ impl Issuer<'_> {
         key.first.iter().chain(&key.noted).any(|leaf| is_unrevoked(leaf) && has_region(leaf))
     }
 
-    /// Returns true if the key's newest certificate has ended too long ago for a renewal.
+    /// Returns true if the key's newest certificate expired too long ago for a renewal.
     fn has_lapsed(&self, key: &Key) -> bool {
         let end = key.noted.iter().map(|leaf| leaf.not_after).max();
         end.is_some_and(|end| self.now.0 - end.0 > RENEWAL_GRACE_SECONDS)
     }
 
-    /// Returns the time until which a client that has joined between a backup and its restore can work or renew unseen.
+    /// Returns the time until which a client that joined between a backup and its restore may be active without a
+    /// record. Returns `None` if that time has passed, or if there was no restore.
     fn end_of_unrecorded(&self) -> Option<UnixTime> {
-        let life = i64::from(self.plan.leaf_days_max.max(self.plan.leaf_days)) * DAY_SECONDS;
+        let lifetime_s = i64::from(self.plan.leaf_days_max.max(self.plan.leaf_days)) * DAY_SECONDS;
         let restored = self.directory.restored_at(self.now)?;
-        Some(UnixTime(restored.0.saturating_add(life + RENEWAL_GRACE_SECONDS))).filter(|end| self.now < *end)
+        let end = UnixTime(restored.0.saturating_add(lifetime_s + RENEWAL_GRACE_SECONDS));
+        if self.now < end { Some(end) } else { None }
     }
 }

@@ -1,5 +1,5 @@
-//! Warns of client names and enrolment tokens that a tenant's *fleet rules* do not confine, or do not tell apart. Such
-//! an access rule gives each device its own subjects, derived from its name.
+//! Warns about client names and enrolment tokens that a tenant's *fleet rules* do not confine, or cannot distinguish. A
+//! fleet rule is an access rule that gives each device its own subjects, derived from the device's name.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +13,27 @@ use super::{Issuer, Refusal};
 use crate::directory::agents;
 
 impl Issuer<'_> {
-    /// Returns the warnings about a token's name, which may end with `*`. `place` is one of the names that it gives.
+    /// Returns the warnings about a token's name, which may end with `*`. `place` is one of the names that the token
+    /// can issue.
     pub(super) fn fleet_warnings(&self, tenant: &TenantId, place: &NodeId, name: &str) -> Result<Vec<String>, Refusal> {
         let section = self.bundle.section(tenant.as_str());
         let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else {
             return Ok(Vec::new());
         };
-        // The random letters in `place` could fit a prefix by chance.
+        // Use `name`, because the random letters in `place` could match a rule's prefix by chance.
         let agent = name.rsplit('/').next().unwrap_or(name);
         let selects = |rule: &&AgentRule| rule.selects(Some(place.region().as_str()), Some(agent));
-        let own: Vec<_> = section.rules.iter().filter(selects).collect();
-
+        let client_rules: Vec<_> = section.rules.iter().filter(selects).collect();
         let mut warnings = Vec::new();
-        if let Some(accesses) = open_accesses(section, &own).filter(|_| !self.is_administrator(tenant, place)) {
+        if let Some(accesses) = open_accesses(section, &client_rules)
+            && !self.is_administrator(tenant, place)
+        {
             warnings.push(format!(
                 "no rule for a fleet confines {name}, so it may {accesses} all names that no deny rule covers; if it is a \
                  device, give it a name that these rules select"
             ));
         }
-        if own.iter().any(|rule| rule.ignores_region()) && !agent.ends_with('*') {
+        if client_rules.iter().any(|rule| rule.ignores_region()) && !agent.ends_with('*') {
             let regions = some(self.other_regions(tenant, place)?.into_iter());
             if !regions.is_empty() {
                 warnings.push(format!(
@@ -50,8 +52,8 @@ impl Issuer<'_> {
         Exposure::of(self.bundle.head(), section, |broker| broker.region() == place.region()).warning()
     }
 
-    /// Marks those among all clients of a tenant that its rules for fleets leave free, or do not tell apart. An
-    /// administrator is meant to be free.
+    /// Marks the clients that the tenant's fleet rules do not confine, or cannot distinguish. `clients` must be all
+    /// clients of the tenant. Administrators are unconfined on purpose, and are not marked as such.
     pub(super) fn note_confinement(&self, tenant: &TenantId, clients: &mut [ClientInfo]) {
         let section = self.bundle.section(tenant.as_str());
         let Some(section) = section.filter(|section| section.rules.iter().any(AgentRule::is_for_fleet)) else { return };
@@ -60,14 +62,15 @@ impl Issuer<'_> {
         for (position, client) in clients.iter_mut().enumerate().filter(|(_, client)| client.state != "revoked") {
             let mut parts = client.name.rsplit('/');
             let (agent, region) = (parts.next(), parts.next());
-            let own: Vec<_> = section.rules.iter().filter(|rule| rule.selects(region, agent)).collect();
-            if own.iter().any(|rule| rule.ignores_region()) {
+            let client_rules: Vec<_> = section.rules.iter().filter(|rule| rule.selects(region, agent)).collect();
+            if client_rules.iter().any(|rule| rule.ignores_region()) {
                 namesakes.entry(agent.unwrap_or_default().to_owned()).or_default().push(position);
             }
             if !administrators.contains(&client.name) {
-                client.unconfined = open_accesses(section, &own).map(str::to_owned);
+                client.unconfined = open_accesses(section, &client_rules).map(str::to_owned);
             }
         }
+        // Each client that shares its name with others points to the next one of its group.
         for positions in namesakes.values().filter(|positions| positions.len() > 1) {
             for (position, other) in positions.iter().zip(positions.iter().cycle().skip(1)) {
                 let twin = clients.get(*other).map(|other| other.name.clone());
@@ -98,7 +101,8 @@ impl Issuer<'_> {
     }
 }
 
-/// Returns the accesses in which a client with the rules `own` is free, although the tenant confines its fleets.
+/// Returns the kinds of access that are unrestricted for a client with the rules `own`, although the tenant confines
+/// its fleets.
 fn open_accesses(section: &Section, own: &[&AgentRule]) -> Option<&'static str> {
     let is_member = own.iter().any(|rule| rule.is_for_fleet());
     let is_open = |write: bool| {

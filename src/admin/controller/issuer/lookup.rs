@@ -46,8 +46,7 @@ impl Issuer<'_> {
         Ok(valid)
     }
 
-    /// Notes an agent's certificate for lookups. A full disk must not keep an agent from its renewal, so a failure is
-    /// only logged.
+    /// Stores an agent's certificate for lookups. A full disk must not prevent a renewal, so a failure is only logged.
     pub(super) fn note(&self, chain: &Chain, is_renewal: bool) {
         let name = chain.name();
         let (Some(region), Some(agent), None) = (&name.region, &name.agent, &name.node) else { return };

@@ -5,7 +5,7 @@ use glocal_core::deny::Deny;
 use glocal_fabric::FileError;
 use glocal_fabric::pki::PkiError;
 
-/// Reason to refuse a request. All texts except those of the controller's own failures are for the sender.
+/// Reason to refuse a request. The error text is sent to the requester, except for the controller's internal failures.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     /// The request is malformed.
@@ -17,10 +17,10 @@ pub enum Refusal {
     /// The request has no known token.
     #[error("the token is unknown; it may have been deleted, or belong to another fabric")]
     UnknownToken,
-    /// The sender may not have what it asks for.
+    /// The sender has no permission for the request.
     #[error("{0}")]
     Forbidden(String),
-    /// The route or the thing does not exist.
+    /// The route or the requested resource does not exist.
     #[error("{0}")]
     NotFound(String),
     /// The request may succeed later.

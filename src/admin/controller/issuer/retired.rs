@@ -1,10 +1,10 @@
 //! Decides whether a certificate may be renewed although its CA was retired by a *rekey*, a replacement of the fabric's
 //! CAs.
 //!
-//! The thief of that CA can make any certificate, so its signature proves nothing. A holder crosses over to the new CA
-//! only if the controller has recorded its key with its name, when a token was used or in a file of the plan. The
-//! record decides about revocations, too, because a thief can give a stolen key new dates. No key that has lain on the
-//! controller's machine crosses over.
+//! An attacker who has stolen the retired CA can issue any certificate, so its signature proves nothing. A holder moves
+//! to the new CA only if the controller has recorded its key together with its name, either at enrolment or in a file
+//! generated from the plan. Revocations are also checked against that record, because the attacker can certify a stolen
+//! key with new dates. A key that has been stored on the controller's machine never moves to the new CA.
 
 use std::path::PathBuf;
 
@@ -21,19 +21,21 @@ use super::{Issuer, Refusal};
 use crate::directory::{agents, tokens};
 use crate::names::Holder;
 
-/// Time after the root's making within which `glocal init` has enrolled its administrator, in seconds.
+/// Maximum time between the creation of the root and the enrolment of the administrator in `glocal init`, in seconds.
 const FIRST_CONTEXT_SECONDS: i64 = 10;
 
-/// The controller's knowledge about the key in a certificate.
+/// The controller's record of the origin of a certificate's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Provenance {
-    /// It belongs to this name, and was made elsewhere.
+    /// The key is recorded for this name, and was generated on another machine.
     Recorded,
+    /// A known certificate of the key is revoked.
     Revoked,
-    /// It has lain on the controller's machine.
+    /// The key has been stored on the controller's machine.
     Exposed,
     /// The plan has a file for this name, and the controller has made its key.
     Copied,
+    /// The controller has no record of the key.
     Unknown,
 }
 
@@ -47,7 +49,7 @@ impl Issuer<'_> {
         Ok(rekey::retired_cas(&self.directory.path(""), &region)?.iter().any(|ca| pki::is_signed_by(leaf, ca)))
     }
 
-    /// Refuses a leaf of a retired CA that may not cross over. Passes all other leaves.
+    /// Refuses a leaf of a retired CA that may not move to the new CA. Accepts all other leaves.
     pub(crate) fn check_provenance(&self, leaf: &CertificateDer<'_>) -> Result<(), Refusal> {
         if !self.is_by_retired_ca(leaf)? {
             return Ok(());
@@ -62,7 +64,7 @@ impl Issuer<'_> {
         Err(Refusal::Forbidden(format!("a rekey has retired the CA of this certificate, and {cause}")))
     }
 
-    /// Notes that a key lies on the controller's machine. It is not renewed after a rekey.
+    /// Records that a key is stored on the controller's machine. Its certificate is not renewed after a rekey.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -77,7 +79,10 @@ impl Issuer<'_> {
     /// [`Refusal`].
     pub fn replace_key(&self, old: &CertificateDer<'_>, key: &PublicKey) -> Result<Option<Chain>, Refusal> {
         let name = leaf_name(old).map_err(Refusal::of_certificate)?;
-        let Some(place) = place_of(&name).filter(|_| name.node.is_none()) else { return Ok(None) };
+        if name.node.is_some() {
+            return Ok(None);
+        }
+        let Some(place) = place_of(&name) else { return Ok(None) };
         let Some(old_key) = glocal_pki::key_of(old) else { return Ok(None) };
         self.mark_exposed(old_key)?;
         if self.provenance(old)? == Provenance::Revoked {
@@ -107,7 +112,7 @@ impl Issuer<'_> {
 
         let mut known = vec![name.clone()];
         known.extend(of_plan.iter().chain(&of_token).cloned());
-        // A damaged list is no reason to refuse: the record has the dates that count.
+        // A damaged file of renewals is no reason to refuse, because the enrolment record has the decisive dates.
         let renewed = agents::leaves(self.directory, &name.tenant, &place).unwrap_or_default();
         known.extend(renewed.iter().filter(|leaf| leaf.key() == Some(key)).map(|leaf| leaf.name().clone()));
         let cas = self.all_cas(&place)?;

@@ -1,7 +1,8 @@
-//! Makes the revocation of a name cover all its keys for good, also across a restore and with a wrong clock.
+//! Ensures that revoking an identity permanently covers all its keys, even across a restore or with a wrong clock.
 //!
-//! A revocation covers the certificates that *begin* before its time. So a renewal must not begin after one that the
-//! controller does not know yet, and a new revocation must not end before a certificate that the controller knows.
+//! A revocation covers the certificates whose validity *starts* before its time. A renewed certificate must therefore
+//! not start after a revocation that the controller has not received yet. Likewise, a new revocation must cover every
+//! certificate that the controller has recorded.
 
 use glocal_core::access::bundle::Revocation;
 use glocal_core::access::identity::{KeyId, LeafName};
@@ -26,20 +27,21 @@ impl Issuer<'_> {
         starts::revocation_of(place, latest_start, self.now)
     }
 
-    /// Refuses a key that its name had when that was revoked, whatever the dates of its present certificate are.
+    /// Refuses a key that was enrolled before its identity was revoked, regardless of the dates of its current
+    /// certificate.
     pub(super) fn check_key(&self, leaf: &LeafName, key: KeyId) -> Result<(), Refusal> {
         let Some(before) = self.bundle.revoked_by_name_before(leaf) else { return Ok(()) };
         let was_revoked = tokens::first_leaf(self.directory, key).is_some_and(|first| first.not_before < before);
         if was_revoked { Err(Refusal::of_certificate(Deny::CertRevoked)) } else { Ok(()) }
     }
 
-    /// Returns the start of validity for the successor of a certificate that was `issued` at this time, or at an
-    /// unknown time 0.
+    /// Returns the start of validity for a renewed certificate. `issued` is the start of the old certificate, or 0 if
+    /// its issue time is unknown.
     pub(super) fn start_of_renewal(&self, holder: &Holder, issued: UnixTime) -> UnixTime {
         if issued > UnixTime(0) && self.may_lack_revocation(holder) {
             return issued;
         }
-        // A revocation that is still on its way to the controller is less than five minutes old.
+        // A revocation that is still in transit to the controller is less than five minutes old.
         issued.max(UnixTime(self.now.0 - BACKDATE_SECONDS))
     }
 
@@ -47,7 +49,9 @@ impl Issuer<'_> {
     fn may_lack_revocation(&self, holder: &Holder) -> bool {
         let may_hold = |node: &NodePlan| match holder {
             Holder::Broker(_) => true,
-            Holder::Agent(tenant, _) => self.plan.tenant(tenant.as_str()).is_none_or(|one| self.plan.serves(node, one)),
+            Holder::Agent(tenant, _) => {
+                self.plan.tenant(tenant.as_str()).is_none_or(|planned| self.plan.serves(node, planned))
+            }
         };
         let has_unplanned = self.bundle.head().nodes.iter().any(|entry| self.plan.node(&entry.node).is_none());
         has_unplanned || self.directory.unheard(self.plan).any(may_hold)

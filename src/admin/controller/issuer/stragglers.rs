@@ -21,26 +21,26 @@ use crate::directory::{agents, reports, tokens};
 /// The step that a holder lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MissingStep {
-    /// It has not renewed its certificate.
+    /// The holder has not renewed its certificate.
     Renewal,
-    /// It has renewed, but has not said that it has the new root.
+    /// The holder has renewed, but has not reported the new root.
     Root,
-    /// The controller has made its key, and it has not called with the new files.
+    /// The controller generated the holder's key, and the holder has not connected with the new files.
     Files,
-    /// Its key cannot cross over to the new CA.
+    /// The holder's key cannot move to the new CA, so the holder must join with a new token.
     Token,
 }
 
-/// A broker or agent that the end of the overlap locks out, at least until it has caught up.
+/// A broker or agent that will be locked out when the overlap ends, at least until it completes the missing step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Straggler {
     /// False for a broker.
     pub is_agent: bool,
     /// `<region>/<name>` of a broker, or `<tenant>/<region>/<name>` of an agent.
     pub name: String,
-    /// Its next step.
+    /// The holder's next step.
     pub lack: MissingStep,
-    /// Time of the last call that the controller has noted.
+    /// Time of the last call that the controller has recorded.
     pub last_seen: Option<UnixTime>,
 }
 
@@ -77,12 +77,12 @@ impl Issuer<'_> {
             });
         }
         // A client that has joined again no longer needs its unrecorded key.
-        found.retain(|one| one.lack != MissingStep::Token || !followers.contains(&one.name));
+        found.retain(|straggler| straggler.lack != MissingStep::Token || !followers.contains(&straggler.name));
         Ok(found.into_iter().collect())
     }
 
-    /// Notes that a holder has a leaf of the present CA. `roots` is its list of the roots that it trusts. A failure
-    /// only keeps it among the stragglers.
+    /// Records that a holder has a leaf from the current CA. `roots` lists the roots that the holder trusts. After a
+    /// failure, the holder merely stays listed as a straggler.
     pub(crate) fn note_follower(&self, leaf: &CertificateDer<'_>, roots: Option<&str>) {
         let note = || {
             let (Some(rekey), Some(key)) = (self.directory.rekey()?, glocal_pki::key_of(leaf)) else { return Ok(()) };
@@ -127,7 +127,8 @@ impl Issuer<'_> {
             _ if followed == RekeyProgress::Certificate => Some(MissingStep::Root),
             Provenance::Recorded => Some(MissingStep::Renewal),
             Provenance::Copied => Some(MissingStep::Files),
-            // `rekey` lists the contexts of the controller's machine itself, and their old keys are meant to end.
+            // The `rekey` command lists the contexts on the controller's machine itself, and their old keys must stop
+            // working.
             Provenance::Exposed => None,
             Provenance::Unknown => Some(MissingStep::Token),
         })
@@ -144,7 +145,7 @@ impl Issuer<'_> {
         names.extend(planned.map(|agent| (&agent.tenant, NodeId::new(agent.region.clone(), agent.name.clone()))));
         let mut leaves = Vec::new();
         for (tenant, place) in names {
-            // The first certificate stands in for a damaged list.
+            // If the file is damaged, the enrolment certificate is added below instead.
             leaves.extend(agents::leaves(self.directory, tenant, &place).unwrap_or_default());
         }
         let known: BTreeSet<KeyId> = leaves.iter().filter_map(Chain::key).collect();

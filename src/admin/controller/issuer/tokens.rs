@@ -1,7 +1,7 @@
-//! Creation, state and expiry of enrolment tokens.
+//! Creates, lists and deletes enrolment tokens, and determines their state.
 //!
-//! A revocation does not touch tokens. Each use compares the token with the bundle instead, so it does not matter who
-//! has revoked.
+//! A revocation does not change stored tokens. Instead, each use checks the token against the bundle, so every
+//! revocation takes effect regardless of its author.
 
 use glocal_core::limits::TOKEN_SECONDS_MAX;
 use glocal_core::name::{NodeId, TenantId};
@@ -19,14 +19,15 @@ use super::{Issuer, Refusal};
 use crate::directory::tokens::{self, Creator, Record, TokenSettings};
 use crate::names::{Holder, holder_of};
 
-/// Time for which the record of an expired token is kept, in seconds. It lists the agents that the token has enrolled.
+/// Retention time for the record of an expired token, in seconds. The record lists the agents that the token has
+/// enrolled.
 const TOKEN_RECORD_SECONDS: i64 = 90 * 86_400;
-/// Maximum number of uses of one token. Each use counts the earlier ones.
+/// Maximum number of uses of one token. The limit keeps enrolment fast, because each use counts all earlier uses.
 const TOKEN_USES_MAX: u32 = 10_000;
-/// Maximum number of recorded tokens by the administrators of one tenant. It bounds their part of the controller's
-/// disk.
+/// Maximum number of stored tokens that the administrators of one tenant have created. This limits their use of the
+/// controller's disk.
 const TENANT_TOKENS_MAX: usize = 5_000;
-/// Maximum number of uses of all these tokens together.
+/// Maximum total number of uses of the tokens that the administrators of one tenant have created.
 const TENANT_TOKEN_USES_MAX: u64 = 20_000;
 
 /// State of a token.
@@ -35,12 +36,13 @@ pub(super) enum TokenState {
     Open,
     Used,
     Expired,
-    /// Its name was revoked or removed after its creation, its creator has lost its rights, or a rekey has ended it.
+    /// The token's identity was revoked or removed after the token was created, its creator has lost its permissions,
+    /// or a rekey has invalidated it.
     Revoked,
 }
 
 impl Issuer<'_> {
-    /// Checks the limits of a token's terms.
+    /// Checks a token's settings against the limits.
     ///
     /// # Errors
     /// [`Refusal::Invalid`].
@@ -60,8 +62,8 @@ impl Issuer<'_> {
         Ok(())
     }
 
-    /// Makes a token. If an administrator asks, the caller has checked that the name is of its tenant. The token then
-    /// ends with the administrator's certificate at the latest.
+    /// Creates a token. If `by` names an administrator, the caller must have checked that the token is for that
+    /// administrator's tenant. The token then expires no later than the administrator's certificate.
     ///
     /// # Errors
     /// [`Refusal`], also if the bundle would refuse the token's certificates.
@@ -99,12 +101,13 @@ impl Issuer<'_> {
         let token = self.token(&holder, secret)?;
         let terms = TokenSettings { purpose, uses, created: self.now.0, expires, by, extras };
         let record = tokens::create(self.directory, secret.digest(), terms)?;
-        // After a failure nobody learns the secret, so no token works without an entry in the audit log.
+        // If logging fails, the secret is never returned. Every usable token therefore has an entry in the audit log.
         self.directory.record(&creation(&record))?;
         Ok(CreatedToken { token: token.to_string(), info: self.info(&record, &removed)?, warnings })
     }
 
-    /// Returns the tokens of one tenant's agents, or all. A tenant does not see those of a removed one with its name.
+    /// Returns the tokens of one tenant's agents, or all tokens. A tenant does not see the tokens of a removed tenant
+    /// with the same name.
     ///
     /// # Errors
     /// [`Refusal::File`].
@@ -125,7 +128,8 @@ impl Issuer<'_> {
         Ok(names)
     }
 
-    /// Ends a token of one tenant's agents, or any. If it has enrolled somebody, its record stays as an expired one.
+    /// Deletes a token. If `tenant` is set, the token must belong to that tenant. A token that has been used is kept on
+    /// record as expired.
     ///
     /// # Errors
     /// [`Refusal::NotFound`] also for a token of another tenant.
@@ -134,7 +138,7 @@ impl Issuer<'_> {
         let record = self.records(tenant, &removed)?.into_iter().find(|record| record.id() == id);
         let mut record = record.ok_or_else(|| Refusal::NotFound("there is no token with this id".to_owned()))?;
         let turn = tokens::turn(self.directory)?;
-        // A thief of an administrator's key must not be able to hide the agents that it has enrolled.
+        // An attacker with an administrator's key must not be able to hide the agents that the token has enrolled.
         record.set_terms(TokenSettings { expires: record.terms.expires.min(self.now.0), ..record.terms.clone() })?;
         if record.count()? == 0 {
             record.delete()?;
@@ -282,7 +286,7 @@ impl Issuer<'_> {
     }
 }
 
-/// Returns the creation of a token in words, without its secret.
+/// Describes the creation of a token for the audit log, without the secret.
 fn creation(record: &Record) -> String {
     let TokenSettings { purpose, uses, expires, extras, .. } = &record.terms;
     let kind = if purpose.broker { "broker" } else { "client" };

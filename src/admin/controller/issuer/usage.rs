@@ -13,8 +13,8 @@ use super::{Issuer, Refusal};
 use crate::directory::reports;
 
 impl Issuer<'_> {
-    /// Returns the usage from one day to another. `state_dir` is the controller's. `is_silent` tells if another broker
-    /// is out of reach.
+    /// Returns the usage in a range of days. `state_dir` is the controller's state directory. `is_silent` returns true
+    /// for a broker that is unreachable.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -29,7 +29,8 @@ impl Issuer<'_> {
         if !usize::try_from(to.0 - from.0).is_ok_and(|days| days < USAGE_DAYS_MAX) {
             return Err(Refusal::Invalid(format!("a report has 1 to {USAGE_DAYS_MAX} days")));
         }
-        let own = self.plan.controller().ok_or_else(|| Refusal::NotReady("the plan has no controller".to_owned()))?;
+        let controller =
+            self.plan.controller().ok_or_else(|| Refusal::NotReady("the plan has no controller".to_owned()))?;
         let serves = |node: &&NodePlan| {
             only.is_none_or(|id| self.plan.tenant(id.as_str()).is_some_and(|tenant| self.plan.serves(node, tenant)))
         };
@@ -45,8 +46,9 @@ impl Issuer<'_> {
             planned: Some(self.plan.nodes.iter().map(|node| node.id.clone()).collect()),
         };
         let has_today = (from..=to).contains(&question.today);
-        let silent = question.expected.iter().filter(|broker| has_today && **broker != own.id && is_silent(broker));
+        let silent =
+            question.expected.iter().filter(|broker| has_today && **broker != controller.id && is_silent(broker));
         let silent = silent.map(ToString::to_string).collect();
-        Ok(Report { silent, ..report(state_dir, &own.id, question).map_err(FileError::at(state_dir))? })
+        Ok(Report { silent, ..report(state_dir, &controller.id, question).map_err(FileError::at(state_dir))? })
     }
 }

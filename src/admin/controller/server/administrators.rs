@@ -1,8 +1,9 @@
 //! Handles the HTTP requests of a tenant's administrators, such as those to create enrolment tokens or list clients.
 //! The tenant comes from the caller's certificate.
 //!
-//! Each administrator has one request at a time, and the administrators of a tenant take turns. Nothing that they share
-//! waits for a peer, so one that sends or reads slowly cannot keep another from revoking it.
+//! Each administrator has one request in progress at a time, and the requests of a tenant's administrators are
+//! serialised. No shared queue is held while waiting for a peer, so an administrator that sends or reads slowly cannot
+//! prevent another one from revoking it.
 
 use std::time::Duration;
 
@@ -33,19 +34,19 @@ struct Administrator {
 }
 
 impl Administrator {
-    /// Returns the sender when it is its turn. The caller has read the body.
+    /// Authenticates the sender, and waits until its request may run. The caller must have read the body.
     async fn of(call: &Call) -> Result<Self, Refusal> {
         let Self { tenant, place, .. } = Self::identify(call)?;
         let queues = &call.controller.queues;
-        // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the
-        // same network.
+        // A waiting request keeps its slot in the pool of handshakes, so a flood of requests only evicts connections
+        // from the same network.
         let own_turn = queues.turn(Queue::Administrator(tenant.clone(), place)).await?;
         call.peer.turn.get_or_init(|| own_turn);
         call.peer.known.cancel();
-        // A request can cost a list of all tokens, so each takes some time.
+        // A request may list all tokens, so each tenant's requests are rate-limited.
         let _turn = queues.turn(Queue::Pauses(tenant)).await?;
         tokio::time::sleep(Duration::from_millis(TENANT_REQUEST_PAUSE_MS)).await;
-        // It may have lost its rights while it waited.
+        // The administrator may have lost its permissions while it waited.
         Self::identify(call)
     }
 
@@ -87,7 +88,7 @@ pub(super) async fn list_tokens(call: Call) -> Result<Response, Refusal> {
 
 pub(super) async fn list_clients(call: Call) -> Result<Response, Refusal> {
     let tenant = Administrator::of(&call).await?.tenant;
-    // The answer can have megabytes, so the thread of the port must not encode it.
+    // The response can be megabytes long, so it is encoded on a blocking thread, not on the server's thread.
     let queue = Queue::Tokens(tenant.clone());
     call.controller.decide_in(queue, move |issuer| Ok(json(&issuer.clients(Some(&tenant))?))).await
 }
@@ -113,7 +114,7 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let Administrator { tenant, creator, .. } = administrator;
     let NewToken { agent, uses, ttl_s, days, chosen_names } =
         serde_json::from_slice(&body).map_err(|error| Refusal::Invalid(error.to_string()))?;
-    // This comes before any other check, so that the answer says nothing about other tenants.
+    // This check comes first, so that the response reveals nothing about other tenants.
     if !agent.starts_with(&format!("{tenant}/")) {
         return Err(Refusal::Forbidden(format!("you can make tokens only for clients of '{tenant}'")));
     }
@@ -123,8 +124,10 @@ pub(super) async fn create_token(mut call: Call) -> Result<Response, Refusal> {
     let queue = Queue::Tokens(tenant);
     let leaf = call.peer.chain.first().cloned();
     let create = call.controller.decide_in(queue, move |issuer| {
-        // The thief of a retired CA could otherwise enrol keys under the new one.
-        leaf.map_or(Ok(()), |leaf| issuer.check_provenance(&leaf))?;
+        // An attacker with a retired CA could otherwise enrol keys under the new CA.
+        if let Some(leaf) = leaf {
+            issuer.check_provenance(&leaf)?;
+        }
         Issuer { directory: &directory, ..issuer }.create_token(purpose, uses, ttl_s, extras, Some(creator))
     });
     Ok(json(&create.await?))
@@ -140,7 +143,7 @@ pub(super) async fn delete_token(call: Call, id: String) -> Result<Response, Ref
     Ok(json(&delete.await?))
 }
 
-/// Answers with the tenant's regions, and with those of its brokers that may lack the request's `version` of the
+/// Responds with the tenant's regions, and with the tenant's brokers that may lack the requested `version` of the
 /// bundle.
 pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
     let id = Administrator::of(&call).await?.tenant;
@@ -174,7 +177,7 @@ pub(super) async fn reach(call: Call) -> Result<Response, Refusal> {
     Ok(json(&reach.await?))
 }
 
-/// Answers with the effects that `confine_sites` has, or would have, on the tenant's brokers.
+/// Responds with the effects that `confine_sites` has, or would have, on the tenant's brokers.
 pub(super) async fn confinement(call: Call) -> Result<Response, Refusal> {
     let id = Administrator::of(&call).await?.tenant;
     let effects = call.controller.decide_in(Queue::Tokens(id.clone()), move |issuer| {
@@ -187,7 +190,7 @@ pub(super) async fn confinement(call: Call) -> Result<Response, Refusal> {
 
 /// Serves `glocal tenant`, also for tenants whose edges do not reach the controller.
 pub(super) async fn tenant_request(mut call: Call) -> Result<Response, Refusal> {
-    // The controller keeps no large body of a stranger.
+    // Authenticate first, so that the controller buffers no large body from an unknown peer.
     Administrator::identify(&call)?;
     let body = call.body(TENANT_REQUEST_BYTES_MAX).await?;
     let tenant = Administrator::of(&call).await?.tenant;

@@ -1,9 +1,9 @@
 //! Handles the HTTP requests with which a broker fetches its bundle and its peers' addresses, and a client fetches the
 //! addresses of its brokers.
 //!
-//! Brokers also pass bundles on, but a section crosses only the edges of its tenant. So each broker keeps one request
-//! open here, which is answered when its files change. A broker with a metered edge asks for an answer at once, and
-//! then *rests*: it stops polling for a while.
+//! Brokers also forward bundles, but a section crosses only the edges of its tenant. Each broker therefore keeps a long
+//! poll open here, which completes when the broker's files change. A broker with a metered edge requests an immediate
+//! response, and then *rests*: it stops polling for a while.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,13 +28,13 @@ use crate::directory::reports::{self, Report};
 use crate::directory::served;
 use crate::issuer::Refusal;
 
-/// Pause before each answer. A newer request of the same broker ends an older one meanwhile, so one broker can cause at
-/// most ten answers and reports in a second.
+/// Delay before each response. A newer request of the same broker cancels an older one during the delay, so one broker
+/// can cause at most ten responses and reports per second.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Interval at which a waiting request looks for a new plan. A plan can change addresses without changing the bundle.
+/// Interval at which a waiting request checks for a new plan. A plan can change addresses without changing the bundle.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Answers with a broker's files as soon as they differ from those with the request's `tag`.
+/// Responds with a broker's files as soon as their tag differs from the request's `tag`.
 pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
     let open = Open::new(&call.controller, &node, &call.peer);
@@ -57,7 +57,7 @@ pub(super) async fn node_files(call: Call) -> Result<Response, Refusal> {
         }
         changed = tokio::time::timeout(Duration::from_secs(FETCH_WAIT_SECONDS), changed_files(&call, &node)) => changed,
     };
-    // A request with a version comes from a broker that runs.
+    // Only a running broker sends a version.
     let is_running = call.parameter("version").is_some();
     let mut response = Response::default();
     if let Some(files) = changed.unwrap_or(Ok(None))? {
@@ -80,8 +80,8 @@ async fn may_have_run(call: &Call, node: NodeId) -> Result<bool, Refusal> {
     asked.await
 }
 
-/// Waits for files with another tag. Returns `None` instead if the broker wants to rest, or if the operator has a
-/// question for it.
+/// Waits until the broker's files have a different tag than the request. Returns `None` instead if the broker wants to
+/// rest, or if the operator has a query for it.
 async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, Refusal> {
     let controller = &call.controller;
     let mut changes = controller.context.changes.subscribe();
@@ -96,10 +96,10 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     let mut present = source();
     let mut offer = offer_of(&present)?;
     let held = offer.as_ref().filter(|offer| offer.is_held(call.parameter("holds")));
-    let base = held.map(|_| present.clone());
+    let base = if held.is_some() { Some(present.clone()) } else { None };
     let is_confirmed = held.is_some_and(|offer| offer.has_settings_of(call.parameter("tag")));
-    let confirmed = is_confirmed.then(|| present.holding.signed().head.version);
-    // A full disk must not keep a revocation from a broker.
+    let confirmed = if is_confirmed { Some(present.holding.signed().head.version) } else { None };
+    // Only log the error, because a full disk must not prevent a broker from receiving a revocation.
     if let Err(error) = note(call, node.clone(), confirmed).await
         && controller.context.logs_unknown_peer()
     {
@@ -133,8 +133,8 @@ async fn changed_files(call: &Call, node: &NodeId) -> Result<Option<NodeFiles>, 
     }
 }
 
-/// Stores the certificate of a broker, and then its report. So a broker that has reported can become a member of a
-/// sealed tenant. `confirmed` is the version that the request has proved, in place of the one that it names.
+/// Stores a broker's certificate, and then its report. In this order, any broker that has reported can become a member
+/// of a sealed tenant. `confirmed` is the version that the request's digest proves, and overrides the reported version.
 async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), Refusal> {
     let report = report(call).map(|report| Report { version: confirmed.unwrap_or(report.version), ..report });
     let leaf = call.peer.chain.first().cloned();
@@ -150,11 +150,8 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
             controller.has_new_leaf.store(true, Ordering::Release);
         }
         let is_current = report.as_ref().is_some_and(|report| report.version == issuer.bundle.head().version);
-        issuer.directory.served(
-            &node,
-            served::given(issuer.plan, issuer.bundle, &node),
-            is_current.then_some(issuer.now),
-        )?;
+        let confirmed_at = if is_current { Some(issuer.now) } else { None };
+        issuer.directory.served(&node, served::given(issuer.plan, issuer.bundle, &node), confirmed_at)?;
         let stored = reports::read(issuer.directory, &node);
         let Some(report) = report.filter(|report| stored.as_ref() != Some(report)) else { return Ok(()) };
         // Commands wait for the report of the newest version, so it is exempt from the rate limit. It can repeat only
@@ -169,8 +166,9 @@ async fn note(call: &Call, node: NodeId, confirmed: Option<u64>) -> Result<(), R
     stored.await
 }
 
-/// Notes that a broker has no revocation that a restored controller lacks. It has seen the controller's present bundle,
-/// and has given back what it had beyond it. One of 0.7.0 does that only over a bridge.
+/// Records that a broker has no revocation that a restored controller lacks. The broker has seen the controller's
+/// current bundle, and has uploaded any data that this bundle lacked. A broker of release 0.7.0 does so only over a
+/// bridge.
 async fn note_heard(call: &Call, node: &NodeId) {
     let controller = &call.controller;
     if !controller.directory.unheard_path(node).exists() {
@@ -187,8 +185,8 @@ fn report(call: &Call) -> Option<Report> {
     Some(Report { version, extensions: extensions.take(EXTENSIONS_MAX).collect() })
 }
 
-/// Answers with the brokers of the agent's region that serve its tenant. If there are none, answers with those of the
-/// tenant's other regions. A sealed tenant has only its members.
+/// Responds with the brokers in the agent's region that serve its tenant. If there are none, responds with the brokers
+/// in the tenant's other regions. For a sealed tenant, only its members are listed.
 pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let agent = call.controller.context.trust().identify_client(&call.peer.chain, unix_now());
     let agent = agent.map_err(Refusal::of_certificate)?;
@@ -205,29 +203,41 @@ pub(super) fn addresses(call: &Call) -> Result<Response, Refusal> {
     let is_shared = needs_shared_ports(call, &plan);
     let named = call.named_controller();
     let text = |node: &NodePlan, address: HostPort| {
-        let earlier =
-            named.as_ref().filter(|_| node.is_controller()).and_then(|named| before_move(&plan, named, &address));
-        earlier.unwrap_or(address).to_string()
+        if node.is_controller()
+            && let Some(named) = &named
+            && let Some(earlier) = before_move(&plan, named, &address)
+        {
+            return earlier.to_string();
+        }
+        address.to_string()
     };
-    let native =
-        |node: &NodePlan| node.shared_address().filter(|_| is_shared).or(node.client_address(Listener::Native));
+    let native = |node: &NodePlan| {
+        let shared = if is_shared { node.shared_address() } else { None };
+        shared.or(node.client_address(Listener::Native))
+    };
     let servers = nodes.iter().filter_map(|node| Some(text(node, native(node)?))).collect();
     let of = |listener| nodes.iter().filter_map(|node| Some(text(node, node.client_address(listener)?))).collect();
     Ok(json(&Brokers { servers, nats: of(Listener::Nats), mqtt: of(Listener::Mqtt) }))
 }
 
-/// Returns an address of the controller's broker as it was before a move that the caller has not followed. The new one
-/// may be mistyped.
+/// Returns the form that an address of the controller's broker had before a move that the caller has not followed yet.
+/// The earlier address is safer, because the new one may be mistyped.
 fn before_move(plan: &Plan, named: &HostPort, address: &HostPort) -> Option<HostPort> {
-    let present = plan.moved_controller_address(named).filter(|_| plan.has_controller_host(named))?;
+    let present = plan.moved_controller_address(named)?;
+    if !plan.has_controller_host(named) {
+        return None;
+    }
     if *address == present {
         return Some(named.clone());
     }
-    HostPort::new(named.host(), address.port()).ok().filter(|_| address.host() == present.host())
+    if address.host() != present.host() {
+        return None;
+    }
+    HostPort::new(named.host(), address.port()).ok()
 }
 
-/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. Its site may allow no
-/// other port.
+/// Returns true if an agent is behind a proxy, or has joined a controller with a single port. The agent's firewall may
+/// allow no other port.
 fn needs_shared_ports(call: &Call, plan: &Plan) -> bool {
     let has_single_port = plan.controller().is_some_and(|node| node.client_address(Listener::Single).is_some());
     let present = call.named_controller().and_then(|named| plan.renewed_controller_address(Some(&named)));

@@ -33,13 +33,15 @@ pub(super) struct Caller {
     pub(super) remote: SocketAddr,
     /// Presented certificates, **not verified**. The peer has the key of the first one.
     pub(super) chain: Vec<CertificateDer<'static>>,
-    /// Cancelled when the peer is known, and has limits of its own.
+    /// Cancelled once the peer is authenticated. From then on, the peer's own limits replace those of the handshake
+    /// pool.
     pub(super) known: CancellationToken,
-    /// Cancelled to close the connection of a known peer.
+    /// Cancelled to close the connection of an authenticated peer.
     pub(super) replaced: CancellationToken,
-    /// Notified after each answer that leaves the connection open. The next request has its whole time.
+    /// Notified after each response that leaves the connection open. This restarts the timeout for the next request.
     pub(super) kept: Notify,
-    /// The turn of an administrator. It lasts until the answer is read, so unread answers do not pile up.
+    /// An administrator's position at the front of its queue. It is held until the response is read, so unread
+    /// responses do not accumulate.
     pub(super) turn: OnceLock<QueueHead>,
 }
 
@@ -74,7 +76,8 @@ impl Call {
         trust.bundle().admit_node(&verified.leaf, verified.issuer, Connection::New, now)
     }
 
-    /// Returns the queue of a renewal. The holder of an expired or revoked certificate waits as a stranger.
+    /// Returns the queue of a renewal. The holder of an expired or revoked certificate waits in the queue of unverified
+    /// clients.
     pub(super) fn queue_of_renewal(&self) -> Queue {
         match self.controller.context.trust().identify_client(&self.peer.chain, unix_now()) {
             Ok(agent) => Queue::Renewals(agent.tenant().clone()),
@@ -115,13 +118,15 @@ impl Call {
 
 fn password(authorization: &[u8]) -> Option<Secret> {
     let (scheme, credentials) = str::from_utf8(authorization).ok()?.split_once(' ')?;
-    let credentials =
-        BASE64_STANDARD.decode(credentials.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let credentials = BASE64_STANDARD.decode(credentials.trim()).ok()?;
     let (_, password) = str::from_utf8(&credentials).ok()?.split_once(':')?;
     Secret::parse(password)
 }
 
-/// Returns a successful answer.
+/// Returns a successful response.
 pub(super) fn respond(content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Full::new(body.into()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -135,19 +140,19 @@ pub(super) fn add_header(response: &mut Response, name: &'static str, value: &st
     }
 }
 
-/// Returns a successful answer with a JSON document.
+/// Returns a successful response with a JSON document.
 pub(super) fn json(document: &impl serde::Serialize) -> Response {
     respond("application/json", serde_json::to_vec(document).unwrap_or_default())
 }
 
-/// Returns the answer for a request whose head is refused.
+/// Returns the response to a request whose head is refused.
 pub(super) fn malformed(error: HeadError) -> Response {
     let mut response = respond("text/plain; charset=utf-8", format!("{error}\n"));
     *response.status_mut() = error.status();
     response
 }
 
-/// Returns the answer for a refusal.
+/// Returns the response for a refusal.
 pub(super) fn refused(refusal: &Refusal) -> Response {
     let status = match refusal {
         Refusal::Invalid(_) => StatusCode::BAD_REQUEST,

@@ -1,5 +1,5 @@
-//! Handles the HTTP requests of EST (Enrollment over Secure Transport, RFC 7030), and the request that tells what an
-//! enrolment token is for.
+//! Handles the HTTP requests of EST (Enrollment over Secure Transport, RFC 7030), and the request for the purpose of an
+//! enrolment token.
 
 use bytes::Bytes;
 use glocal_core::name::Label;
@@ -16,10 +16,11 @@ use super::queues::Queue;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::ENROLL_REQUEST_BYTES_MAX;
 
-/// Time for which the answer with all CAs is used again, in milliseconds.
+/// Time for which the response with all CAs is cached, in milliseconds.
 const AUTHORITIES_MS: u64 = 2_000;
 
-/// The last answer with all CAs. Anybody may ask for it, and must not cause a read for each region every time.
+/// Cache of the response with all CAs. The request needs no authentication, so it must not read each region's file
+/// every time.
 #[derive(Debug, Default)]
 pub(super) struct Authorities(tokio::sync::Mutex<Option<KnownAuthorities>>);
 
@@ -30,13 +31,13 @@ struct KnownAuthorities {
     body: Bytes,
 }
 
-/// Says what a token is for.
+/// Responds with the purpose of a token.
 pub(super) async fn purpose(call: Call) -> Result<Response, Refusal> {
     let secret = call.secret()?;
     Ok(json(&call.controller.decide_in(Queue::UnverifiedClients, move |issuer| issuer.purpose(&secret)).await?))
 }
 
-/// Answers a request below `/.well-known/est/`.
+/// Handles a request below `/.well-known/est/`.
 pub(super) async fn operation(call: Call) -> Result<Response, Refusal> {
     let path = call.request.uri().path().to_owned();
     let route = path.strip_prefix(est::PREFIX).ok_or_else(unknown_route)?;
@@ -52,7 +53,8 @@ fn unknown_route() -> Refusal {
     Refusal::NotFound(format!("no such route; EST is at {}", est::PREFIX))
 }
 
-/// Answers with whole chains, because `glocal join` of earlier releases saves the answer unchanged.
+/// Handles an operation whose path names a region. Responds with whole chains, because `glocal join` of earlier
+/// releases saves the response unchanged.
 async fn of_region(call: Call, region: Label, operation: &str) -> Result<Response, Refusal> {
     let chosen = operation.strip_prefix(est::ENROL).and_then(|rest| rest.strip_prefix('/'));
     let renewed = operation.strip_prefix(est::RENEW).and_then(|rest| rest.strip_prefix('/'));
@@ -75,7 +77,8 @@ async fn of_region(call: Call, region: Label, operation: &str) -> Result<Respons
     Ok(response)
 }
 
-/// Answers as RFC 7030 requires: with all CAs (section 4.1.3), or with the issued certificate alone (section 4.2.3).
+/// Handles an operation without a region. Responds as RFC 7030 requires: with all CAs (section 4.1.3), or with the
+/// issued certificate alone (section 4.2.3).
 async fn of_fabric(call: Call, operation: &str) -> Result<Response, Refusal> {
     let leaf =
         |chain: Vec<CertificateDer<'static>>| Bytes::from(est::encode_certificates(chain.get(..1).unwrap_or_default()));
@@ -105,7 +108,7 @@ async fn all_authorities(call: &Call) -> Result<Bytes, Refusal> {
     Ok(body)
 }
 
-/// Without a region, that of the token counts. `chosen` is the name that the sender wants.
+/// Enrols a key with a token. `region` defaults to the token's region. `chosen` is the name that the sender requests.
 async fn enrol(
     mut call: Call,
     region: Option<Label>,
@@ -125,14 +128,18 @@ async fn enrol(
     let (name, chain) = call
         .controller
         .decide_in(Queue::Enrolments(owner), move |issuer| {
-            let region = region.map_or_else(|| region_of(&issuer.purpose(&secret)?), Ok)?;
+            let region = match region {
+                Some(region) => region,
+                None => region_of(&issuer.purpose(&secret)?)?,
+            };
             let (name, chain) = issuer.enrol_as(&secret, &region, &key, &from, chosen.as_ref())?;
             issuer.note_follower(chain.leaf(), roots.as_deref());
             Ok((name, chain))
         })
         .await?;
     call.controller.context.controller.enrolment.enrolled.add(1);
-    // A line for each certificate is the operator's record. Only holders of a token can cause one.
+    // The operator needs a log line for each certificate. It is not rate-limited, because only token holders can cause
+    // it.
     tracing::info!(parent: None, %remote, token = secret.id(), "enrolled {name} until {}", chain.name().not_after);
     Ok(chain.certificates())
 }
@@ -141,7 +148,8 @@ fn region_of(purpose: &api::Purpose) -> Result<Label, Refusal> {
     Ok(crate::names::holder_of(purpose)?.place().region().clone())
 }
 
-/// Without a region, that of the old certificate counts. Its CA then verifies the certificate.
+/// Renews the caller's certificate. `region` defaults to the region in that certificate, and its CA verifies the
+/// certificate.
 async fn renew(mut call: Call, region: Option<Label>) -> Result<Vec<CertificateDer<'static>>, Refusal> {
     let key = requested_key(&mut call).await?;
     let old = call.peer.chain.first().cloned();
@@ -190,7 +198,8 @@ async fn renew_for(mut call: Call, name: &str) -> Result<Vec<CertificateDer<'sta
     Ok(chain.certificates())
 }
 
-/// Reads the whole body. An answer before that could be lost when the connection is reset.
+/// Reads the whole body, and returns the key in its certificate request. A response that is sent before the body is
+/// read could be lost in a connection reset.
 async fn requested_key(call: &mut Call) -> Result<PublicKey, Refusal> {
     key_of(&call.body(ENROLL_REQUEST_BYTES_MAX).await?)
 }

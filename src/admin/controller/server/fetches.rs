@@ -1,8 +1,7 @@
 //! Tracks each broker's long poll for its bundle, and diagnoses duplicate broker names and blocked UDP from it.
 //!
-//! A broker has one request open at a time. So a request that is replaced while its sender still listens shows two
-//! brokers with one name. And a broker that keeps calling over TCP while its edge stays silent shows that UDP does not
-//! pass.
+//! A broker has one request open at a time. If a request is replaced while its sender is still connected, two brokers
+//! share one name. If a broker keeps calling over TCP while its edge receives no packets, UDP is blocked.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,8 +16,8 @@ use super::call::Caller;
 
 /// Longest gap between two requests of a broker that keeps calling, in milliseconds.
 const GAP_MS: u64 = 2_000;
-/// Time in which a running broker brings its edge up, in milliseconds: a dial without an answer, the longest pause, and
-/// a dial.
+/// Time within which a running broker brings its edge up, in milliseconds: one dial that times out, the longest
+/// backoff, and another dial.
 const DIALLED_MS: u64 = 2 * glocal_core::limits::DIAL_MS_MAX + glocal_core::limits::REDIAL_MS_MAX;
 /// Rate limit for storing a broker's changed reports: the burst, and the interval between further ones in milliseconds.
 const STORED_BURST: u64 = 20;
@@ -34,7 +33,7 @@ struct Fetch {
     caller: Weak<Caller>,
     began: Time,
     ended: Option<Time>,
-    /// Start of the first of the requests that have followed each other without a gap.
+    /// Start time of the current series of requests without a gap.
     calling_since: Time,
     /// Time at which the rate limit of the broker's stored reports has its full burst again, see
     /// [`Fetches::may_store`].
@@ -42,7 +41,7 @@ struct Fetch {
 }
 
 impl Fetches {
-    /// Returns true if a changed report of a broker may be written now. One that keeps changing its report must not
+    /// Returns true if a broker's changed report may be written now. A broker that keeps changing its report must not
     /// keep the disk busy.
     pub(super) fn may_store(&self, node: &NodeId, now: Time) -> bool {
         let mut fetches = self.0.lock();
@@ -61,7 +60,7 @@ impl Fetch {
     }
 }
 
-/// A request that waits for its answer. Dropping it notes the end.
+/// A request that is waiting for its response. Dropping this value records the end of the request.
 pub(super) struct Open<'c> {
     controller: &'c Controller,
     node: &'c NodeId,
@@ -69,12 +68,14 @@ pub(super) struct Open<'c> {
 }
 
 impl<'c> Open<'c> {
-    /// Notes a request, and cancels the broker's earlier one, so unread bundles do not pile up.
+    /// Records a request, and cancels the broker's earlier request, so that unread bundles do not accumulate.
     pub(super) fn new(controller: &'c Controller, node: &'c NodeId, caller: &'c Arc<Caller>) -> Self {
         let now = controller.context.clock.now();
         let mut fetches = controller.fetches.0.lock();
-        let calling_since =
-            fetches.get(node).filter(|older| older.is_recent(now)).map_or(now, |older| older.calling_since);
+        let calling_since = match fetches.get(node) {
+            Some(older) if older.is_recent(now) => older.calling_since,
+            _ => now,
+        };
         let paid_at = fetches.get(node).map_or(now, |older| older.paid_at);
         let fetch = Fetch {
             remote: caller.remote,
@@ -90,7 +91,7 @@ impl<'c> Open<'c> {
         Self { controller, node, caller }
     }
 
-    /// Waits until a newer request of the broker arrives, and returns the text for this one.
+    /// Waits until a newer request of the broker arrives, and returns the error text for this request.
     pub(super) async fn replaced(&self) -> String {
         self.caller.replaced.cancelled().await;
         let newer = self.controller.fetches.0.lock().get(self.node).map(|newer| newer.remote.ip().to_string());
@@ -109,14 +110,14 @@ impl Drop for Open<'_> {
 }
 
 impl Controller {
-    /// Adds a hint about the blocked port to the status of each own edge whose peer keeps calling, but from which no
-    /// packet arrives.
+    /// Adds a hint about a blocked port to the status of each of the controller's edges whose peer keeps calling over
+    /// TCP, but sends no packet that arrives.
     pub(crate) fn explain_silent_edges(&self) {
         let now = self.context.clock.now();
         for status in self.context.edges.list() {
             let (edge, state) = (status.edge(), status.state());
-            // The request of a machine that has lost its power stays open, so only a later one shows that the peer
-            // runs.
+            // The request of a machine that has lost power stays open, so only a request that began after the edge's
+            // last state change proves that the peer is running.
             let runs = |fetch: &&Fetch| fetch.is_recent(now) && fetch.began >= state.since;
             let since =
                 self.fetches.0.lock().get(edge.peer()).filter(runs).map(|fetch| fetch.calling_since.max(state.since));

@@ -1,5 +1,5 @@
-//! Receives the health reports in which brokers tell the controller their problems. They stay in memory, and only the
-//! operator's tools show them.
+//! Receives the health reports in which brokers send their problems to the controller. The reports stay in memory, and
+//! only the operator's tools show them.
 
 use std::time::Duration;
 
@@ -11,23 +11,24 @@ use super::queues::Queue;
 use crate::directory::served;
 use crate::issuer::Refusal;
 
-/// Pause before each report is read. The reports of one broker take turns, so it can cause at most two in a second.
+/// Delay before each report is read. The reports of one broker are serialised, so it can send at most two per second.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Takes the report of the broker that the certificate names.
+/// Receives the report of the broker that the certificate names.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    // A waiting request keeps its place in the pool of handshakes, so many of them evict only connections from the same
-    // network.
+    // A waiting request keeps its slot in the pool of handshakes, so a flood of requests only evicts connections from
+    // the same network.
     let _turn = call.controller.queues.turn(Queue::Health(node.clone())).await?;
     call.peer.known.cancel();
     tokio::time::sleep(PAUSE).await;
     let body = call.body(HEALTH_BYTES_MAX).await?;
-    // The parser's error would quote the sender's words in the log.
+    // The parser's error is dropped, because it would copy the sender's input into the log.
     let mut health: Health =
         serde_json::from_slice(&body).map_err(|_| Refusal::Invalid("the report is malformed".to_owned()))?;
     let context = &call.controller.context;
-    // The operator sees the problem all the same. A tenant must not hear of a broker that does not serve it.
+    // A tenant must not learn of a broker that does not serve it, so such problems lose their tenant. The operator
+    // still sees them.
     let given = served::given(&call.controller.plan(), context.trust().bundle(), &node);
     for problem in &mut health.problems {
         problem.tenant.take_if(|tenant| !given.contains(tenant));

@@ -1,8 +1,8 @@
-//! Makes the answer to a broker's request for its bundle and its settings.
+//! Builds the response to a broker's request for its bundle and its settings.
 //!
-//! Bridges bring most bundles first. So a request names the digest of the file that its broker holds, and the answer
-//! has only a patch against that. The tag has one digest of the settings and one of the file. A request can thus show
-//! that it lacks nothing.
+//! Most bundles arrive over bridges first. A request therefore includes the digest of the file that the broker holds,
+//! and the response contains only a patch against that file. The tag consists of one digest of the settings and one of
+//! the file, so a request can prove that the broker is up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ pub(super) struct Source {
     pub(super) holding: Arc<HeldBundle>,
 }
 
-/// All that one broker should have.
+/// The settings and the bundle file for one broker.
 pub(super) struct Offer {
-    /// The answer, still without a bundle.
+    /// The response, still without a bundle.
     files: NodeFiles,
     bundle: Vec<u8>,
 }
@@ -39,8 +39,8 @@ impl Source {
         Arc::ptr_eq(&self.plan, &other.plan) && Arc::ptr_eq(&self.holding, &other.holding)
     }
 
-    /// Returns `None` while plan and bundle differ in the broker's edges, as during a change and after a restore. A
-    /// broker must not lose addresses then.
+    /// Builds the offer for a broker. Returns `None` while the plan and the bundle disagree about the broker's edges,
+    /// as during a change or after a restore. The broker must not lose its addresses in that state.
     pub(super) fn offer(
         &self,
         id: &NodeId,
@@ -81,8 +81,8 @@ impl Source {
         let holding = &self.holding;
         let tenants: BTreeSet<_> = tenants_of(&self.plan, id).into_iter().collect();
         let mut envelope = envelope_of(holding, |piece| tenants.contains(&piece.section.tenant));
-        // A file with a broker's name says that the broker needs no other section. A controller from a backup cannot
-        // say that.
+        // A broker's name in the file asserts that the broker needs no other section. A restored controller that lacks
+        // sections cannot assert that.
         if holding.pieces().count() == holding.signed().head.sections.len() {
             envelope.node = Some(id.to_string());
         }
@@ -107,17 +107,17 @@ impl Offer {
         &self.files.tag
     }
 
-    /// Returns true if this is the digest of its bundle file.
+    /// Returns true if `digest` is the digest of the offered bundle file.
     pub(super) fn is_held(&self, digest: Option<&str>) -> bool {
         digest.is_some() && self.tag().split('.').nth(1) == digest
     }
 
-    /// Returns true if it differs from the answer with this tag at most in its bundle.
+    /// Returns true if the response with this `tag` had the same settings as this offer.
     pub(super) fn has_settings_of(&self, tag: Option<&str>) -> bool {
         tag.is_some_and(|tag| tag.split('.').next() == self.tag().split('.').next())
     }
 
-    /// Returns the answer for a broker that holds the bundle file `base`.
+    /// Returns the response for a broker that holds the bundle file `base`.
     pub(super) fn into_files(self, base: Option<&[u8]>) -> NodeFiles {
         match base.and_then(|base| patch::make(base, &self.bundle)) {
             Some(patch) => NodeFiles { patch: Some(BASE64_STANDARD.encode(patch)), ..self.files },

@@ -1,4 +1,4 @@
-//! Sends the operator's question to a broker in the response to its poll, and receives the broker's answer.
+//! Sends an operator's query to a broker in the response to its poll, and receives the result from the broker.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -10,8 +10,8 @@ use super::call::{Call, Response, add_header, json};
 use super::queues::Queue;
 use crate::issuer::Refusal;
 
-/// Adds the broker's open question to a response. It is a header, so that a broker that refuses its bundle still
-/// answers.
+/// Adds the broker's pending query to a response. The query is sent in a header, so that a broker that refuses its
+/// bundle still runs the query.
 pub(super) fn attach(call: &Call, node: &NodeId, response: &mut Response) {
     let context = &call.controller.context;
     let Some((id, query)) = context.controller.questions.deliver(node, context.clock.now()) else { return };
@@ -19,11 +19,11 @@ pub(super) fn attach(call: &Call, node: &NodeId, response: &mut Response) {
     add_header(response, api::QUESTION_HEADER, &format!("{id} {query}"));
 }
 
-/// Takes the answer of the broker that the certificate names. The body is read only if that broker has an open
-/// question.
+/// Receives a query result from the broker that the certificate names. The body is read only if that broker has a
+/// pending query.
 pub(super) async fn take_answer(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    // The turn comes before the body, so the controller holds one body of each broker.
+    // Wait in the queue before reading the body, so that the controller buffers at most one body for each broker.
     let _turn = call.controller.queues.turn(Queue::Answers(node.clone())).await?;
     let questions = call.controller.context.controller.questions.clone();
     let id = call.parameter("id").and_then(|id| id.parse().ok()).filter(|id| questions.expects(&node, *id));

@@ -2,8 +2,9 @@
 //! and each broker has its own FIFO queues, and each queue runs one request at a time. So a flood in one queue takes at
 //! most one thread from the others.
 //!
-//! A request waits in its connection's task, and leaves the queue when the connection ends. A sender that has left
-//! therefore leaves no backlog. A sender is in a tenant's queue only after it has proved that it belongs there.
+//! A request waits in its connection's task, and leaves the queue when the connection closes. A disconnected sender
+//! therefore leaves no backlog. A sender enters a tenant's queue only after it has proved that it belongs to the
+//! tenant.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,15 +16,14 @@ use tokio::sync::OwnedMutexGuard;
 use crate::issuer::Refusal;
 use crate::limits::ENROLL_CONNECTIONS_MAX;
 
-/// Maximum number of requests in one queue of the controller: for example the enrolments of one tenant, or its
-/// renewals. A tenant thus holds only a part of the connections, and the last request is answered within its time
-/// limit.
+/// Maximum number of requests in one queue, such as the enrolments or the renewals of one tenant. A tenant therefore
+/// holds only a part of the connections, and the last request in a queue completes within its timeout.
 const ENROLL_QUEUE_REQUESTS_MAX: usize = 64;
 
 /// Name of a queue. A tenant has several, so that a leaked token stops neither its renewals nor its administrators.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
-    /// Senders that have proved nothing yet. Each decision here must cost about as little as the handshake before it.
+    /// Unauthenticated senders. Each decision in this queue must cost about as little as the TLS handshake before it.
     UnverifiedClients,
     /// Uses of the tokens of one tenant, or of one broker.
     Enrolments(String),
@@ -33,15 +33,15 @@ pub(super) enum Queue {
     Lookups(TenantId),
     /// Reports and renewals of a broker.
     Broker(NodeId),
-    /// Records of the usage at a broker.
+    /// Usage records of a broker.
     Usage(NodeId),
-    /// Reports of a broker about its problems.
+    /// Health reports of a broker.
     Health(NodeId),
-    /// Answers of a broker to the operator's questions.
+    /// A broker's results for the operator's queries.
     Answers(NodeId),
-    /// Bundles that a broker gives back.
+    /// Bundles that a broker uploads to a restored controller.
     Returns(NodeId),
-    /// Open requests of one administrator, each until its answer is read.
+    /// Open requests of one administrator. Each stays in the queue until its response is read.
     Administrator(TenantId, NodeId),
     /// The pauses that limit the rate of a tenant's administrators.
     Pauses(TenantId),
@@ -52,8 +52,8 @@ pub(super) enum Queue {
 impl Queue {
     const fn requests_max(&self) -> usize {
         match self {
-            // The pool of connections shares the places by network. A lower limit would let one stranger shut out all
-            // joiners.
+            // The connection pool already shares its slots between networks. A lower limit would let one
+            // unauthenticated peer block all enrolments.
             Self::UnverifiedClients => ENROLL_CONNECTIONS_MAX,
             _ => ENROLL_QUEUE_REQUESTS_MAX,
         }
@@ -67,11 +67,11 @@ pub(super) struct Queues(Arc<Mutex<BTreeMap<Queue, WaitQueue>>>);
 #[derive(Debug, Default)]
 struct WaitQueue {
     requests: usize,
-    /// This lock is granted in the order of the calls.
+    /// Lock of the request at the front. Tokio's mutex is granted in FIFO order.
     first: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The first place in a queue. The next request gets it when this value is dropped.
+/// The front position of a queue. The next request gets it when this value is dropped.
 #[derive(Debug)]
 pub(super) struct QueueHead {
     _first: OwnedMutexGuard<()>,
@@ -85,7 +85,7 @@ struct QueueGuard {
 }
 
 impl Queues {
-    /// Waits for the first place in a queue. A full queue refuses at once.
+    /// Waits for the front position of a queue. Fails immediately if the queue is full.
     pub(super) async fn turn(&self, queue: Queue) -> Result<QueueHead, Refusal> {
         let first = self.enter(&queue)?;
         let place = QueueGuard { queues: self.clone(), queue };
@@ -93,23 +93,23 @@ impl Queues {
     }
 
     fn enter(&self, queue: &Queue) -> Result<Arc<tokio::sync::Mutex<()>>, Refusal> {
-        let mut lines = self.0.lock();
-        let line = lines.entry(queue.clone()).or_default();
-        if line.requests >= queue.requests_max() {
-            return Err(Refusal::NotReady(format!("{} such requests are waiting; try again", line.requests)));
+        let mut queues = self.0.lock();
+        let waiting = queues.entry(queue.clone()).or_default();
+        if waiting.requests >= queue.requests_max() {
+            return Err(Refusal::NotReady(format!("{} such requests are waiting; try again", waiting.requests)));
         }
-        line.requests += 1;
-        Ok(Arc::clone(&line.first))
+        waiting.requests += 1;
+        Ok(Arc::clone(&waiting.first))
     }
 }
 
 impl Drop for QueueGuard {
     fn drop(&mut self) {
-        let mut lines = self.queues.0.lock();
-        let Some(line) = lines.get_mut(&self.queue) else { return };
-        line.requests -= 1;
-        if line.requests == 0 {
-            lines.remove(&self.queue);
+        let mut queues = self.queues.0.lock();
+        let Some(waiting) = queues.get_mut(&self.queue) else { return };
+        waiting.requests -= 1;
+        if waiting.requests == 0 {
+            queues.remove(&self.queue);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Handles the HTTP request with which a broker gives a bundle back to a controller that was restored.
+//! Handles the HTTP request with which a broker uploads a bundle to a controller that was restored from a backup.
 //!
-//! The bundle proves itself by its signature. So a stolen broker can only remind the controller of what the fabric has
+//! The bundle is authenticated by its signature. A stolen broker can therefore only replay data that the fabric has
 //! signed.
 
 use std::time::Duration;
@@ -13,17 +13,16 @@ use super::queues::Queue;
 use crate::directory::ChangeError;
 use crate::issuer::Refusal;
 
-/// Largest bundle that a broker gives back to a restored controller, in bytes. The controller holds one of each broker
-/// in memory.
+/// Maximum size of an uploaded bundle, in bytes. The controller holds at most one for each broker in memory.
 const RETURNED_BUNDLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Pause before the controller reads such a bundle, in milliseconds. Each makes it read its own, so a broker must not
-/// send many.
+/// Delay before the controller reads an uploaded bundle, in milliseconds. This limits the rate of uploads, because each
+/// one makes the controller read its own bundles.
 const RETURNED_BUNDLE_PAUSE_MS: u64 = 500;
 
-/// Takes what a bundle has beyond the one in force. Answers with true if that was anything.
+/// Merges the data that an uploaded bundle has in addition to the bundle in force. Responds with true if there was any.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let node = call.broker().map_err(Refusal::of_certificate)?;
-    // The turn comes before the body, so the controller holds one body of each broker.
+    // Wait in the queue before reading the body, so that the controller buffers at most one body for each broker.
     let _turn = call.controller.queues.turn(Queue::Returns(node.clone())).await?;
     call.peer.known.cancel();
     tokio::time::sleep(Duration::from_millis(RETURNED_BUNDLE_PAUSE_MS)).await;
@@ -33,10 +32,10 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let trust = context.trust();
     let in_force = trust.bundle().head();
     let file = read_bundle(&body, trust.configured_roots(), in_force.version, unix_now());
-    let mut is_news = false;
+    let mut has_new_data = false;
     if let Ok(file) = file {
         let offered = context.reloader.offer(context, file.signed, file.pieces, false, &node.to_string()).await;
-        is_news = offered.unwrap_or(false);
+        has_new_data = offered.unwrap_or(false);
     }
 
     let kept = call.controller.decide(move |issuer| {
@@ -49,7 +48,7 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     });
     if kept.await? {
         context.reloader.reload(context).await;
-        is_news |= context.trust().bundle().head().version > in_force.version;
+        has_new_data |= context.trust().bundle().head().version > in_force.version;
     }
-    Ok(json(&is_news))
+    Ok(json(&has_new_data))
 }

@@ -1,4 +1,4 @@
-//! Takes the records of usage from brokers. Each broker writes only on its own shelf, within a limit.
+//! Receives usage records from brokers. Each broker can write only to its own record directory, whose size is limited.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,29 +18,28 @@ use crate::directory::served;
 use crate::issuer::{Issuer, Refusal};
 use crate::limits::{USAGE_RECORD_BYTES_MAX, USAGE_UPLOAD_RECORDS_MAX};
 
-/// Pause before each request. Those of one broker take turns, so it can cause at most two in a second.
+/// Delay before each request. The requests of one broker are serialised, so it can send at most two per second.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Answers with the names of the broker's finished records, from the day in the query on.
+/// Responds with the names of the broker's finished records, starting at the day in the query.
 pub(super) async fn list(call: Call) -> Result<Response, Refusal> {
     let (broker, from, _turn) = admit(&call).await?;
-    let shelf = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
-    call.controller.decide(move |_| Ok(json(&shelf.finished(from).map_err(of_shelf)?))).await
+    let directory = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
+    call.controller.decide(move |_| Ok(json(&directory.finished(from).map_err(of_shelf)?))).await
 }
 
-/// Stores records, and answers with the number of names in that list.
+/// Stores the uploaded records, and responds with the number of names that [`list`] would return.
 pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
     let (broker, from, turn) = admit(&call).await?;
     let body = call.body(USAGE_RECORD_BYTES_MAX).await?;
-    let shelf = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
+    let directory = RecordDirectory::of(&call.controller.context.config().state_dir, &broker);
     let settled = call.parameter("settled").and_then(|version| version.parse().ok());
     let controller = Arc::clone(&call.controller);
     let store = move |issuer: Issuer<'_>| {
         let _turn = turn;
         let malformed = || Refusal::Invalid("the records are malformed, too many, or of a later release".to_owned());
-        let texts = Vec::from_iter(
-            split_records(str::from_utf8(&body).map_err(|_| malformed())?).take(USAGE_UPLOAD_RECORDS_MAX + 1),
-        );
+        let text = str::from_utf8(&body).map_err(|_| malformed())?;
+        let texts = Vec::from_iter(split_records(text).take(USAGE_UPLOAD_RECORDS_MAX + 1));
         if texts.len() > USAGE_UPLOAD_RECORDS_MAX {
             return Err(malformed());
         }
@@ -48,14 +47,16 @@ pub(super) async fn take(mut call: Call) -> Result<Response, Refusal> {
             texts.into_iter().map(Record::parse).collect::<Result<Vec<_>, _>>().map_err(|_| malformed())?;
         let foreign = remove_foreign(&issuer, &broker, &mut records)?;
         controller.note_foreign_usage(&broker, &foreign);
-        records.into_iter().try_for_each(|record| shelf.put(record)).map_err(of_shelf)?;
-        settled.map_or(Ok(()), |version| shelf.set_settled(version)).map_err(of_shelf)?;
-        if let deleted @ 1.. = shelf.keep_within_limits().map_err(of_shelf)? {
+        records.into_iter().try_for_each(|record| directory.put(record)).map_err(of_shelf)?;
+        if let Some(version) = settled {
+            directory.set_settled(version).map_err(of_shelf)?;
+        }
+        if let deleted @ 1.. = directory.keep_within_limits().map_err(of_shelf)? {
             tracing::warn!(
                 "the {deleted} oldest records of the usage at {broker} are deleted, because they are above their limit"
             );
         }
-        Ok(json(&shelf.finished(from).map_err(of_shelf)?.len()))
+        Ok(json(&directory.finished(from).map_err(of_shelf)?.len()))
     };
     call.controller.decide(store).await
 }
@@ -74,7 +75,7 @@ fn remove_foreign(issuer: &Issuer<'_>, broker: &NodeId, records: &mut [Record]) 
 }
 
 impl Controller {
-    /// Warns of each broker whose last records have had the usage of a tenant that it does not serve.
+    /// Warns about each broker whose last records contained the usage of a tenant that it does not serve.
     fn note_foreign_usage(&self, broker: &NodeId, tenants: &BTreeSet<String>) {
         let mut brokers = self.foreign_usage.lock();
         if tenants.is_empty() {
@@ -88,14 +89,17 @@ impl Controller {
         let named = some(brokers.iter());
         let warning =
             format!("{named} has reported the usage of tenants that it does not serve; revoke it if it may be stolen");
-        self.context.controller.enrolment.set_warning("foreign usage", (!named.is_empty()).then_some(warning));
+        self.context
+            .controller
+            .enrolment
+            .set_warning("foreign usage", if named.is_empty() { None } else { Some(warning) });
     }
 }
 
 async fn admit(call: &Call) -> Result<(NodeId, Day, QueueHead), Refusal> {
     let broker = call.broker().map_err(Refusal::of_certificate)?;
     let from = call.parameter("from").and_then(Day::parse).unwrap_or_default();
-    // The turn comes before the body, so the controller holds one body of each broker.
+    // Wait in the queue before reading the body, so that the controller buffers at most one body for each broker.
     let turn = call.controller.queues.turn(Queue::Usage(broker.clone())).await?;
     call.peer.known.cancel();
     if let Some(older) = call.controller.usage_callers.lock().insert(broker.clone(), Arc::downgrade(&call.peer)) {

@@ -4,9 +4,10 @@ use csv_core::{ReadFieldResult, ReaderBuilder};
 
 use super::Mistake;
 
-/// Separators. Among those that split equally many rows, a later one wins, because it is rarer within a cell.
+/// Candidate separators. If several split equally many rows, the later one wins, because it is rarer within a cell.
 const SEPARATORS: [u8; 4] = *b",|;\t";
-/// A last row that the text itself cannot have. If it does not arrive, a quote has swallowed it.
+/// Sentinel row that is appended to the text, and cannot occur in it. If the parser does not return this row, a quote
+/// was never closed.
 const END: &str = "\0";
 
 /// A row that is not empty.
@@ -48,9 +49,9 @@ impl Row {
     }
 }
 
-/// Returns the rows of a text whose lines end with `\n`, and that has no zero.
+/// Returns the rows of a text. The text must use `\n` as its line ending, and must not contain a NUL character.
 pub(super) fn parse(text: &str) -> Result<Vec<Row>, Mistake> {
-    // Excel reads the separator from such a first line.
+    // Excel declares the separator in a first line such as `sep=;`.
     let (declared, text) = match text.strip_prefix("sep=").map(str::as_bytes) {
         Some(&[separator, b'\n', ..]) => (Some(separator), text.get("sep=;".len()..).unwrap_or_default()),
         _ => (None, text),
@@ -89,13 +90,16 @@ fn split(text: &str, separator: u8) -> Vec<Row> {
         cells.push(bare(&String::from_utf8_lossy(field)).to_owned());
         if record_end {
             let row = Row { line: first_line, cells: std::mem::take(&mut cells) };
-            rows.extend((row.filled() > 0).then_some(row));
+            if row.filled() > 0 {
+                rows.push(row);
+            }
             begins = None;
         }
     }
 }
 
-/// Removes spaces, the quotes of other programs, and the `="007"` and `'007` with which spreadsheets keep zeros.
+/// Trims whitespace, quotation marks, and the `="007"` and `'007` notations with which spreadsheets preserve leading
+/// zeros.
 fn bare(cell: &str) -> &str {
     let is_blank = |letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{feff}');
     let cell = cell.trim_matches(is_blank);

@@ -85,6 +85,7 @@ pub(super) fn prepare(
     }
 }
 
+/// State of one preparation: its inputs, and the files, conflicts and messages found so far.
 struct Work<'a> {
     plan: &'a Plan,
     history: &'a History,
@@ -100,8 +101,8 @@ struct Work<'a> {
     notes: Vec<String>,
     warnings: Vec<String>,
     leaves: Leaves,
-    /// New private keys by path. A member of a sealed tenant needs its key before the bundle, and its certificate after
-    /// it.
+    /// New private keys by path. The key of a sealed tenant's member is generated before the bundle, and its
+    /// certificate is issued after the bundle.
     early_keys: BTreeMap<PathBuf, KeyPair>,
 }
 
@@ -149,7 +150,7 @@ impl Authority {
         Roots::new(std::slice::from_ref(&self.der)).map_err(|_| PkiError::NotCa)
     }
 
-    /// Returns the CA with its key. Otherwise, returns why a certificate cannot be `made`.
+    /// Returns the CA with its private key, or an error if the key is missing. `made` is the verb for the error text.
     fn signer(&self, made: &str) -> Result<&Ca, MissingKey> {
         let name = &self.name;
         let path = self.key_path.display();
@@ -188,7 +189,10 @@ impl Work<'_> {
                 regions.push((region.clone(), authority));
             }
         }
-        Ok(self.conflicts.is_empty().then_some(Authorities { root, regions }))
+        if !self.conflicts.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Authorities { root, regions }))
     }
 
     /// Reads or makes the bundle, and the files of brokers and agents. Returns `None` after a conflict about the
@@ -247,7 +251,7 @@ impl Work<'_> {
         Ok(Issuers { epoch: self.history.epoch(), roots, regions, own })
     }
 
-    /// Warns from two thirds of the lifetime of a certificate that `--renew` does not cover.
+    /// Warns once two thirds of the lifetime have passed, for a certificate that `--renew` does not cover.
     fn warn_of_age(&mut self, path: &Path, der: &CertificateDer<'_>, remedy: &str) -> Result<(), ApplyError> {
         let certificate = inspect(der)?;
         self.warn_of_end_in_cut(&path.display().to_string(), certificate.not_after);
@@ -335,7 +339,10 @@ impl Work<'_> {
         let key = match key {
             Some(key) => key,
             None => {
-                let key = self.early_keys.remove(&key_path).map_or_else(new_key, Ok)?;
+                let key = match self.early_keys.remove(&key_path) {
+                    Some(key) => key,
+                    None => new_key()?,
+                };
                 self.put(key_path, key_what, None, key.serialize_pem().into_bytes(), SECRET);
                 key
             }
@@ -363,7 +370,7 @@ impl Work<'_> {
             let files = [node_config::SIGNING_CERTIFICATE, node_config::SIGNING_KEY].map(|name| directory.join(name));
             self.bundle_key(root, files, &format!("key of {node} for the renewal of bundles", node = node.id))?;
         }
-        // The controller's configuration is its own, as that of a broker that has joined.
+        // An apply never writes the configuration of the controller, or of a broker that has joined.
         if node.is_controller() {
             return Ok(());
         }
@@ -378,7 +385,7 @@ impl Work<'_> {
             self.put(path, what, None, text.into_bytes(), PUBLIC);
             return Ok(());
         };
-        // Another encoding or other line ends are no edit. A file that is no text counts as edited.
+        // A different encoding or line ending does not count as an edit. A file that is not text does.
         let old = glocal_core::text::decode(bytes).map(|decoded| decoded.text).unwrap_or_default();
         if let Err(newer) = node_config::check_format(&old) {
             self.conflict(&path, files::too_new(newer));
@@ -455,14 +462,16 @@ impl Work<'_> {
     }
 
     fn key(&mut self, path: &Path) -> Option<KeyPair> {
-        // While the root is replaced, the key is that of the next one.
+        // While the root is being replaced, the key file belongs to the next root.
         if !self.found || (path == Path::new(ROOT_KEY) && self.history.next_root.is_some()) {
             return None;
         }
         let given = self.options.running.as_ref().and_then(|running| running.root_key.as_ref());
-        let read = match given.filter(|_| path == Path::new(ROOT_KEY)) {
-            Some(pem) => pki::key_from_pem(pem).map(Some).map_err(FileError::at(Path::new("--root-key"))),
-            None => key_files::read_private_key(&self.out.join(path)),
+        let read = match given {
+            Some(pem) if path == Path::new(ROOT_KEY) => {
+                pki::key_from_pem(pem).map(Some).map_err(FileError::at(Path::new("--root-key")))
+            }
+            _ => key_files::read_private_key(&self.out.join(path)),
         };
         match read {
             Ok(key) => key,
@@ -495,10 +504,10 @@ impl Work<'_> {
         self.items.push(Item { path, what, write: None });
     }
 
-    /// Keeps a file with these contents, otherwise writes them.
+    /// Schedules a file to be written, unless its `existing` contents already equal `bytes`.
     fn put(&mut self, path: PathBuf, what: String, existing: Option<Vec<u8>>, bytes: Vec<u8>, mode: u32) {
         let is_kept = existing.as_ref() == Some(&bytes);
-        let write = (!is_kept).then_some(Write { bytes, mode, replace: existing.is_some() });
+        let write = if is_kept { None } else { Some(Write { bytes, mode, replace: existing.is_some() }) };
         self.items.push(Item { path, what, write });
     }
 }

@@ -1,5 +1,5 @@
-//! Lists the encodings of one public key. The id of a key is the digest of its encoding, so a record of used keys must
-//! know all of them.
+//! Lists the encodings of one public key. A key's id is the digest of its encoding, so a check for a reused key must
+//! consider all encodings.
 
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::signature::{
@@ -8,7 +8,8 @@ use aws_lc_rs::signature::{
 };
 use rcgen::{PublicKeyData, SignatureAlgorithm, SubjectPublicKeyInfo};
 
-/// First bytes of a point on a curve (SEC 1 section 2.3.3, and ANSI X9.62). The last two add 1 if `y` is odd.
+/// Prefix bytes of an encoded curve point (SEC 1 section 2.3.3, and ANSI X9.62). `COMPRESSED` and `HYBRID` are
+/// increased by 1 if `y` is odd.
 const UNCOMPRESSED: u8 = 4;
 const COMPRESSED: u8 = 2;
 const HYBRID: u8 = 6;
@@ -40,10 +41,10 @@ pub(super) fn of(key: &impl PublicKeyData) -> Option<Vec<Vec<u8>>> {
     } else {
         (&RSA_PKCS1_2048_8192_SHA256, false)
     };
-    // The library that verifies signatures reads several encodings, and writes one.
-    let usual = ParsedPublicKey::new(kind, key.der_bytes()).ok()?.as_der().ok()?;
-    let usual = SubjectPublicKeyInfo::from_der(usual.as_ref()).ok()?.der_bytes().to_vec();
-    let all = if is_point { forms_of_point(usual)? } else { vec![usual] };
+    // The signature library accepts several encodings but writes only one, so a round trip normalises the key.
+    let canonical = ParsedPublicKey::new(kind, key.der_bytes()).ok()?.as_der().ok()?;
+    let canonical = SubjectPublicKeyInfo::from_der(canonical.as_ref()).ok()?.der_bytes().to_vec();
+    let all = if is_point { forms_of_point(canonical)? } else { vec![canonical] };
     Some(all.into_iter().map(|bytes| Encoded { bytes, algorithm }.subject_public_key_info()).collect())
 }
 

@@ -1,9 +1,9 @@
-//! Derives the minimum lifetimes of certificates and of the bundle from the plan's key `away_days`: the longest network
-//! partition (*cut*) that a broker and its clients must outlast.
+//! Derives the minimum lifetimes of certificates and of the bundle from the plan's `away_days` setting: the longest
+//! network partition that a broker and its clients must outlast.
 //!
-//! A cut can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its
+//! A partition can begin at the worst moment, just before a renewal. The re-signer renews the bundle when half of its
 //! validity is left. The holder of a certificate renews it when at least three tenths are left. In both cases, the
-//! remaining validity must be as long as the cut.
+//! remaining validity must be as long as the partition.
 
 use glocal_core::limits::{BUNDLE_GRACE_SECONDS, LONG_LIFE_DAYS_MAX, VALIDITY_DAYS_MAX};
 use glocal_core::time::UnixTime;
@@ -14,67 +14,71 @@ use super::{BUNDLE_DAYS_DEFAULT, LEAF_DAYS_DEFAULT, Plan};
 use crate::pki::DAY_SECONDS;
 
 const KEY: &str = "away_days";
-/// Time for renewals that are late, and for those after the cut, in days.
+/// Margin for late renewals, and for the renewals after the partition, in days.
 const MARGIN_DAYS: u32 = 1;
 
-/// Number of days for which a broker may be cut off.
+/// Number of days for which a broker may be partitioned from the fabric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Away(u32);
 
 const _: () = assert!(Away::LONGEST.leaf_days() <= VALIDITY_DAYS_MAX);
 
 impl Away {
-    /// The longest cut. Its certificates are close to the longest validity that a plan may set.
+    /// The longest supported partition. It needs certificates close to the longest validity that a plan may set.
     pub const LONGEST: Self = Self(240);
 
     /// Returns `None` for 0, and above [`Self::LONGEST`].
     #[must_use]
     pub fn new(days: u32) -> Option<Self> {
-        (1..=Self::LONGEST.0).contains(&days).then_some(Self(days))
+        if (1..=Self::LONGEST.0).contains(&days) { Some(Self(days)) } else { None }
     }
 
-    /// Returns the length of the cut.
+    /// Returns the length of the partition, in days.
     #[must_use]
     pub const fn days(self) -> u32 {
         self.0
     }
 
-    /// Returns the least validity of the bundle.
+    /// Returns the minimum validity of the bundle, in days.
     #[must_use]
     pub const fn bundle_days(self) -> u32 {
         (self.0 + MARGIN_DAYS) * 2
     }
 
-    /// Returns the least validity of a certificate.
+    /// Returns the minimum validity of a certificate, in days.
     #[must_use]
     pub const fn leaf_days(self) -> u32 {
         ((self.0 + MARGIN_DAYS) * 10).div_ceil(3)
     }
 
-    /// Returns true if a certificate with these dates can end in a cut, although its holder renews it in time.
+    /// Returns true if a certificate with these dates can expire during a partition, even though its holder renews it
+    /// on time.
     #[must_use]
     pub fn outlasts(self, not_before: UnixTime, not_after: UnixTime) -> bool {
-        // A certificate that follows a revocation begins a little after its issue.
+        // Round to the nearest day, because a certificate that follows a revocation starts slightly later than usual.
         let days = (not_after.0.saturating_sub(not_before.0) + DAY_SECONDS / 2) / DAY_SECONDS;
         days < i64::from(self.leaf_days())
     }
 }
 
 impl Plan {
-    /// Returns the longest cut that bundle and certificates outlast, in days, whether or not the plan has `away_days`.
+    /// Returns the longest partition that the bundle and certificates outlast, in days, with or without `away_days`.
     pub fn days_away(&self) -> u32 {
         let possible = (self.bundle_days / 2).min(self.leaf_days * 3 / 10);
-        self.away.map_or_else(|| possible.saturating_sub(MARGIN_DAYS), Away::days)
+        match self.away {
+            Some(away) => away.days(),
+            None => possible.saturating_sub(MARGIN_DAYS),
+        }
     }
 
-    /// Returns the longest time for which a broker that is cut off serves a revoked agent, in days. The cut can begin
-    /// just after a renewal of the bundle, and sessions outlast the bundle by its grace.
+    /// Returns the longest time for which a partitioned broker serves a revoked agent, in days. The partition can begin
+    /// just after a renewal of the bundle, and sessions outlast the bundle by its grace period.
     pub fn days_revoked(&self) -> u32 {
         let grace = u32::try_from(BUNDLE_GRACE_SECONDS / DAY_SECONDS).unwrap_or(1);
         (self.bundle_days + grace).min(self.leaf_days_max)
     }
 
-    /// Returns the length of the longest cut and its price, in words.
+    /// Describes the longest supported partition, and the delay of revocations that it causes.
     pub fn away_lines(&self) -> [String; 2] {
         let Self { bundle_days, leaf_days, .. } = self;
         [
@@ -90,7 +94,7 @@ impl Plan {
     }
 }
 
-/// The keys of a plan that set how long things last.
+/// The settings of a plan that determine the lifetimes of certificates and of the bundle.
 pub(super) struct Lifetimes {
     pub(super) away: Option<Away>,
     pub(super) leaf_days: u32,
@@ -117,11 +121,11 @@ pub(super) fn read_lifetimes(root: &Reader<'_>, has_resigner: bool) -> Lifetimes
         given.unwrap_or(default.max(least))
     };
     let leaf_days = read("leaf_days", LEAF_DAYS_DEFAULT, Away::leaf_days);
-    let bound = root.duration("leaf_days_max", DAY, 1..=LONG_LIFE_DAYS_MAX);
+    let leaf_days_max = root.duration("leaf_days_max", DAY, 1..=LONG_LIFE_DAYS_MAX);
     Lifetimes {
         away,
         leaf_days,
-        leaf_days_max: bound.unwrap_or(0).max(leaf_days),
+        leaf_days_max: leaf_days_max.unwrap_or(0).max(leaf_days),
         bundle_days: read("bundle_days", BUNDLE_DAYS_DEFAULT, Away::bundle_days),
     }
 }

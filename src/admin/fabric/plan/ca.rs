@@ -1,5 +1,5 @@
-//! Parses and checks the key `ca` of a tenant in a fabric's plan. It names the CAs that may issue certificates to the
-//! tenant's clients.
+//! Parses and checks a tenant's `ca` setting in a fabric's plan. The setting names the CAs that may issue certificates
+//! to the tenant's clients.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::plan::values::distinct;
 /// Entry that stands for the region CAs.
 const REGIONS: &str = "regions";
 
-/// Entry of a tenant's key `ca`.
+/// One entry of a tenant's `ca` setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CaPlan {
     /// The CAs of the tenant's regions.
@@ -27,7 +27,7 @@ impl TenantPlan {
         self.ca.is_empty() || self.ca.contains(&CaPlan::Regions)
     }
 
-    /// Returns true if it has a CA of its own.
+    /// Returns true if the tenant has a CA of its own.
     pub fn has_own_ca(&self) -> bool {
         self.ca.iter().any(|entry| matches!(entry, CaPlan::File(_)))
     }
@@ -51,7 +51,10 @@ pub(super) fn read_ca(table: &Reader<'_>) -> Vec<CaPlan> {
 pub(super) fn check_own_cas(root: &Reader<'_>, plan: &Plan) {
     for table in root.tables("tenant") {
         let id = table.value("id").and_then(|id| TenantId::parse_namespace(id.value.text()?).ok());
-        let Some(id) = id.filter(|_| table.value("ca").is_some()) else { continue };
+        let Some(id) = id else { continue };
+        if table.value("ca").is_none() {
+            continue;
+        }
         let Some(tenant) = plan.tenants.iter().find(|tenant| tenant.id == id && tenant.has_own_ca()) else { continue };
         let text = if plan.superusers.contains(&id) {
             "a superuser tenant cannot have its own CA, whose holder could read and write for every tenant"

@@ -1,9 +1,9 @@
 //! Warns of *gaps* in a fabric's plan: brokers of a tenant that have no path to its *centre*. The centre is the broker
 //! that stores its streams, or otherwise its first broker.
 //!
-//! A plan may split a tenant on purpose, so a gap is only a warning. Its repair never gives the tenant to a further
-//! broker. Only missing edges count here. A tenant's file can confine regions without the plan, so the apply checks
-//! that in the bundle.
+//! A plan may split a tenant on purpose, so a gap is only a warning. The suggested repair never adds the tenant to
+//! another broker. Only missing edges are considered here. A tenant file can confine regions without the plan, so the
+//! apply checks confinement in the bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use glocal_core::name::{NodeId, TenantId};
 use super::{EdgePlan, Plan, TenantPlan};
 use crate::words::{join, some};
 
-/// Number of gaps that the warnings name. The last warning counts the rest.
+/// Maximum number of gaps that get their own warning. A final warning counts the rest.
 const NAMED: usize = 10;
 
 /// Brokers that reach each other, but not the centre.

@@ -1,4 +1,4 @@
-//! Reads the plan's setting `grace_period`: how long a broker may be out of reach before `glocal status` reports that.
+//! Reads the plan's setting `grace_period`: how long a broker may be unreachable before `glocal status` reports it.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(super) fn check_grace_periods(root: &Reader<'_>, plan: &Plan) {
 }
 
 fn check_length(table: &Reader<'_>, seconds: u32, plan: &Plan) {
-    /// Even the shortest lifetimes, of one day, outlast this.
+    /// Period that is always allowed, in seconds, because even the shortest lifetime of one day outlasts it.
     const ALWAYS_SAFE_S: u32 = 3_600;
     let needed_days = seconds.div_ceil(DAY_S);
     let allowed_days = plan.days_away();

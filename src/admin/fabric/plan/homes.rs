@@ -1,7 +1,7 @@
-//! Parses and checks where a fabric's plan stores each tenant's streams. The key `home` names one broker, or a *cell*
-//! of brokers that share a PostgreSQL database.
+//! Parses and checks where a fabric's plan stores each tenant's streams. The `home` setting names one broker, or a
+//! *cell* of brokers that share a PostgreSQL database.
 //!
-//! It also reads the keys that connect a broker of a cell to its database.
+//! This module also reads the settings that connect a broker of a cell to its database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::plan::values::{OFF, distinct};
 const KEY: &str = "home";
 const STORE: &str = "stream_store";
 
-/// Keys of a `[[node]]` that are copied to its configuration. The broker checks their values.
+/// Settings of a `[[node]]` that are copied to its configuration. The broker checks their values.
 const STORE_KEYS: [&str; 6] = [
     STORE,
     "stream_store_ca",
@@ -43,7 +43,7 @@ impl TenantPlan {
 }
 
 impl Plan {
-    /// Returns the home of a further tenant at a broker: the broker's cell, if it is in one.
+    /// Returns the home for a new tenant at a broker. If the broker is in a cell, that is the whole cell.
     pub fn home_at(&self, broker: &NodeId) -> Home {
         let mut homes = self.tenants.iter().filter_map(|tenant| Some(&tenant.streams.as_ref()?.home));
         let known = homes.find(|home| home.contains(broker)).cloned();
@@ -58,7 +58,7 @@ impl NodePlan {
     }
 }
 
-/// Returns a home as the value of its key.
+/// Formats a home as the TOML value of the `home` setting.
 pub(crate) fn in_plan(home: &Home) -> String {
     let names = crate::words::join(home.brokers().iter().map(|broker| format!("\"{broker}\"")));
     if home.is_cell() { format!("[{names}]") } else { names }
@@ -97,12 +97,15 @@ pub(super) fn read_home<'a>(table: &Reader<'a>, nodes: &[NodePlan]) -> Option<At
     }
     let names: Vec<_> = table.strings(KEY)?.into_iter().filter_map(known).collect();
     let brokers = distinct(&names, "broker");
-    // A part of the list would only cause further errors.
-    let is_whole = brokers.len() == items.len();
-    Home::cell(brokers).filter(|_| is_whole).map(|cell| at.with(cell))
+    // Ignore a list with invalid entries, because a partial cell would only cause follow-up errors.
+    if brokers.len() != items.len() {
+        return None;
+    }
+    Home::cell(brokers).map(|cell| at.with(cell))
 }
 
-/// Returns the terms of a tenant's streams. Without the key `home`, an apply may still find a home in its directory.
+/// Returns the terms of a tenant's streams. Without the `home` setting, an apply may still find a home in its
+/// directory.
 pub(super) fn read_streams(table: &Reader<'_>, home: Option<&At<'_, Home>>, nodes: &[NodePlan]) -> Option<StreamTerms> {
     let quotas = Quotas::read(table);
     let home = match (table.value(KEY), nodes) {
@@ -141,7 +144,7 @@ pub(super) fn check_homes(plan: &mut Plan, named: &[Option<At<'_, Home>>]) {
 /// Reports homes that no broker could serve. A broker has one store, so all homes with this broker must be equal.
 fn check_stores(plan: &Plan, named: &[Option<At<'_, Home>>]) {
     let mut homes: Vec<_> = plan.tenants.iter().zip(named).collect();
-    // A default has no place at which a mistake could be reported, so it counts as the earlier home.
+    // Default homes are checked first, because they have no line in the plan at which an error could be reported.
     homes.sort_by_key(|(_, named)| named.is_some());
     let mut first: BTreeMap<&NodeId, (&TenantId, &Home)> = BTreeMap::new();
     for (tenant, named) in homes {
@@ -151,13 +154,14 @@ fn check_stores(plan: &Plan, named: &[Option<At<'_, Home>>]) {
                 return Some(format!("broker '{broker}' has {STORE}, so it serves only a list; write [\"{broker}\"]"));
             }
             let (other, theirs) = *first.entry(broker).or_insert((&tenant.id, home));
-            (theirs != home).then(|| {
-                format!(
-                    "broker '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
+            if theirs == home {
+                return None;
+            }
+            Some(format!(
+                "broker '{broker}' has one store, and tenant '{other}' has home = {}; give both the same home, or \
                      different brokers",
-                    in_plan(theirs)
-                )
-            })
+                in_plan(theirs)
+            ))
         });
         if let Some((at, text)) = named.as_ref().zip(mistake) {
             at.report_reference(text);

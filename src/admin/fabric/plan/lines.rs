@@ -1,4 +1,4 @@
-//! The rates of the line that a broker's edges share, in the plan.
+//! Reads the plan's rates for *lines*. A line is a link, such as an uplink, that several edges of one broker share.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ pub(super) fn read_line(table: &Reader<'_>) -> LineRate {
 }
 
 impl Plan {
-    /// Returns the lines of the ends of all edges that carry a tenant.
+    /// Returns the lines of the brokers at both ends of all edges that carry a tenant.
     #[must_use]
     pub fn lines(&self) -> StatedLines {
         self.lines_of(|edge| !edge.tenants.is_empty())
     }
 
-    /// Returns the lines of the ends of the wanted edges.
+    /// Returns the lines of the brokers at both ends of the edges for which `is_wanted` returns true.
     pub(crate) fn lines_of(&self, is_wanted: impl Fn(&EdgePlan) -> bool) -> StatedLines {
         let mut lines = StatedLines::default();
         let mut ends = BTreeSet::new();

@@ -1,11 +1,11 @@
-//! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A key
-//! of the tenant overrides that of the plan.
+//! Parses the table `mqtt` in a fabric's plan, which configures stored MQTT sessions for all tenants or for one. A
+//! tenant's setting overrides the top-level setting.
 
 use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
 use glocal_settings::Reader;
 use glocal_settings::units::SECOND;
 
-/// Settings of stored MQTT sessions. The limits of the plan also count for a tenant that switches the sessions on for
+/// Settings of stored MQTT sessions. The top-level limits also apply to a tenant that enables stored sessions only for
 /// itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MqttSettings {
@@ -15,7 +15,7 @@ pub(super) struct MqttSettings {
 
 impl MqttSettings {
     pub(super) fn terms(self) -> Option<MqttTerms> {
-        self.is_stored.then_some(self.limits)
+        if self.is_stored { Some(self.limits) } else { None }
     }
 
     pub(super) const fn retained(self) -> RetainedTerms {
@@ -23,7 +23,7 @@ impl MqttSettings {
     }
 }
 
-/// Reads the table of a tenant, or without `inherited` that of the plan.
+/// Reads the `mqtt` table of a tenant, or the top-level table if `inherited` is `None`.
 pub(super) fn read_mqtt(parent: &Reader<'_>, inherited: Option<MqttSettings>) -> MqttSettings {
     let default = inherited.unwrap_or_default();
     let Some(table) = parent.table("mqtt") else { return default };
@@ -38,7 +38,8 @@ pub(super) fn read_mqtt(parent: &Reader<'_>, inherited: Option<MqttSettings>) ->
         retained_agent_percent: percent("retained_agent_percent", old.retained_agent_percent),
     };
     if inherited.is_none() && table.value("stored").is_none() {
-        // Otherwise a limit that replaces the line would switch all sessions off.
+        // `stored` is required, because replacing that line with a limit would otherwise silently disable stored
+        // sessions.
         table
             .at_key("stored")
             .report("missing: write 'stored = true' beside the limits, or 'stored = false' to keep sessions in memory");

@@ -1,5 +1,5 @@
-//! Parses the names of regions, brokers, tenants and other items in a fabric's plan. An invalid name is reported once
-//! and in words, however often the plan uses it.
+//! Parses the names of regions, brokers, tenants and other items in a fabric's plan. An invalid name is reported only
+//! once, with its cause, however often the plan uses it.
 
 use glocal_core::limits::LABEL_BYTES_MAX;
 use glocal_core::name::{Label, NameError, NodeId, SiteName, TenantId};
@@ -9,7 +9,7 @@ use glocal_settings::At;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct BadName {
-    /// The wrong text; of `<region>/<name>` only the wrong part.
+    /// The invalid text. For `<region>/<name>`, this is only the invalid part.
     text: String,
     message: String,
 }
@@ -83,18 +83,18 @@ pub fn node_name(text: &str) -> Result<NodeId, BadName> {
 
 /// Parsing of a text of the plan as a name.
 pub(super) trait ReadName<'a> {
-    /// Parses a name. Reports an invalid one, unless it was reported at another key.
+    /// Parses a name. Reports an invalid name, unless it was already reported at another setting.
     fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>>;
 
-    /// Parses a name on which other tables depend.
+    /// Parses a name that other tables refer to. If the name is invalid, records that its declaration is lost.
     fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>>;
 }
 
 impl<'a> ReadName<'a> for At<'a, String> {
     fn name<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {
         let parsed = parse(&self.value);
-        let is_known = parsed.as_ref().is_err_and(|bad| !self.findings().note_invalid_name(&bad.text));
-        if is_known { None } else { self.parse(|_| parsed) }
+        let is_reported = parsed.as_ref().is_err_and(|bad| !self.findings().note_invalid_name(&bad.text));
+        if is_reported { None } else { self.parse(|_| parsed) }
     }
 
     fn declaration<T>(self, parse: fn(&str) -> Result<T, BadName>) -> Option<At<'a, T>> {

@@ -1,5 +1,5 @@
-//! Records which keys a fabric's plan leaves out, so that their defaults can be filled in later. These can depend on
-//! the directory to which the plan is applied.
+//! Records which settings a fabric's plan omits, so that their defaults can be filled in later. The defaults can depend
+//! on the directory to which the plan is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::Plan;
 pub(super) const QUOTA_WITHOUT_HOME: &str =
     "has no effect without a home; set home to the broker that stores this tenant's streams";
 
-/// Keys that a plan leaves out.
+/// Settings that a plan omits.
 #[derive(Clone, Debug, Default)]
 pub struct Omitted {
     /// Brokers without `listen`.
@@ -26,7 +26,7 @@ pub struct Omitted {
     pub(crate) home: BTreeMap<TenantId, Homeless>,
 }
 
-/// A tenant without the key `home`.
+/// A tenant without the `home` setting.
 #[derive(Clone, Debug)]
 pub(crate) struct Homeless {
     pub(crate) quotas: Quotas,
@@ -34,7 +34,7 @@ pub(crate) struct Homeless {
     pub(crate) idle_quota: Option<Box<Problem>>,
 }
 
-/// Quotas of a tenant's streams, as far as the plan sets them.
+/// Quotas of a tenant's streams. A quota that the plan does not set is `None`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Quotas {
     stream_bytes: Option<u64>,
@@ -73,7 +73,7 @@ impl Quotas {
 }
 
 impl Omitted {
-    /// Finds the omitted keys. In a valid plan, tables and their values have the same order.
+    /// Finds the omitted settings. In a valid plan, the TOML tables and the parsed items have the same order.
     pub(super) fn of(root: &Reader<'_>, plan: &Plan) -> Self {
         let mut omitted = Self::default();
         for (table, node) in root.tables("node").iter().zip(&plan.nodes) {

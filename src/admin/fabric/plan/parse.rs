@@ -1,4 +1,4 @@
-//! Parsing of a plan from TOML. Tables are read after those that they refer to: regions first, then brokers and
+//! Parses a plan from TOML. Each table is read after the tables that it refers to: regions first, then brokers and
 //! tenants, then the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +62,10 @@ pub(super) fn parse_with<T>(
     let value = read(&root);
     root.finish();
     let problems = findings.take_errors();
-    value.filter(|_| problems.is_empty()).ok_or_else(|| ConfigErrors::sorted(problems))
+    match value {
+        Some(value) if problems.is_empty() => Ok(value),
+        _ => Err(ConfigErrors::sorted(problems)),
+    }
 }
 
 /// Reads the whole plan. May return a plan even if problems were reported.
@@ -73,8 +76,8 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     let regions = distinct(&names, "region");
     let nodes = read_nodes(root, &regions);
     let (tenants, (homes, sites)): (Vec<_>, (Vec<_>, Vec<_>)) =
-        read_tenants(root, &regions, &nodes, operator.as_ref().map(|o| &o.value)).into_iter().unzip();
-    let known: Tenants<'_> = tenants.iter().map(|t| (&t.id, t)).collect();
+        read_tenants(root, &regions, &nodes, operator.as_ref().map(|at| &at.value)).into_iter().unzip();
+    let known: Tenants<'_> = tenants.iter().map(|tenant| (&tenant.id, tenant)).collect();
     let superusers = parsed(root.strings("superusers"), |text| text.name(tenant_name));
     for id in &superusers {
         known_tenant(id, &known);
@@ -104,7 +107,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
         grants: read_grants(root, &known, source),
         rules: read_tenant_rules(root, &regions, &known, source),
         revocations: each(root, "revocation", REVOCATIONS_MAX, |table| {
-            read_revocation(table, operator.as_ref().map(|o| &o.value), &regions, &known)
+            read_revocation(table, operator.as_ref().map(|at| &at.value), &regions, &known)
         }),
         fabric: fabric?.value,
         operator: operator?.value,
@@ -137,7 +140,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     Some(plan)
 }
 
-/// Reports names of tenants that commands could not tell apart.
+/// Reports tenant names that equal another tenant's id or name, because commands could not distinguish them.
 fn check_tenant_names(root: &Reader<'_>, plan: &Plan) {
     let tables = root.tables("tenant");
     // Tables and tenants have the same order only if every table was valid.
@@ -196,10 +199,10 @@ fn known_tenant<'a>(at: &At<'_, TenantId>, known: &Tenants<'a>) -> Option<&'a Te
     found
 }
 
-/// The key `home` of a tenant, and the key `broker` of each of its sites.
+/// A tenant's `home` setting, and the `broker` setting of each of its sites.
 type StoreKeys<'a> = (Option<At<'a, Home>>, Vec<At<'a, NodeId>>);
 
-/// Returns each tenant with the keys that name its stores.
+/// Returns each tenant with the settings that name its stores.
 fn read_tenants<'a>(
     root: &Reader<'a>,
     regions: &[Label],
@@ -235,7 +238,7 @@ fn read_tenants<'a>(
             if root.value("resigner").is_some_and(|at| at.value.text() == Some(OFF)) {
                 first.report("needs a resigner, the broker that signs their changes");
             }
-            // Its section also revokes brokers.
+            // The operator's section can also revoke brokers, so administrators must not change it.
             if id.as_ref().is_some_and(|id| Some(&id.value) == operator) {
                 first.report("the operator's own tenant has no administrators; change the plan instead");
             }
@@ -264,7 +267,7 @@ fn read_tenants<'a>(
             memory_bytes: table.size("memory_bytes", TENANT_MEMORY_BYTES_MIN as u64..=MEMORY_BYTES_MAX as u64),
             id: id.as_ref()?.value.clone(),
         };
-        is_new(&id?, &mut seen, "tenant").then_some((plan, (home, brokers)))
+        if is_new(&id?, &mut seen, "tenant") { Some((plan, (home, brokers))) } else { None }
     })
 }
 
@@ -305,7 +308,7 @@ fn read_agents(root: &Reader<'_>, regions: &[Label], known: &Tenants<'_>) -> Vec
     each(root, "agent", TENANTS_MAX, |table| {
         let name = label(table, "name", true);
         let region = label(table, "region", true);
-        let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
+        let owner = tenant(table, "tenant").and_then(|at| known_tenant(&at, known));
         let place = region.and_then(|region| region_of(&region, regions, owner));
         let name = name?;
         let place = place?;
@@ -328,8 +331,8 @@ fn read_grants(root: &Reader<'_>, known: &Tenants<'_>, source: PlanOrigin) -> Ve
     let mut seen = BTreeSet::new();
     each(root, "grant", TENANTS_MAX, |table| {
         let to = tenant(table, "to");
-        let giver = tenant(table, "from").and_then(|t| known_tenant(&t, known));
-        let receiver = to.as_ref().and_then(|t| known_tenant(t, known));
+        let giver = tenant(table, "from").and_then(|at| known_tenant(&at, known));
+        let receiver = to.as_ref().and_then(|at| known_tenant(at, known));
         let grant = read_grant(table, receiver.map(|receiver| receiver.id.clone()), &mut seen, source);
         let giver = giver?;
         let receiver = receiver?;
@@ -373,7 +376,7 @@ fn read_tenant_rules(
     source: PlanOrigin,
 ) -> Vec<(TenantId, AgentRule)> {
     let tables = each(root, "rule", AGENT_RULES_MAX, |table| {
-        let owner = tenant(table, "tenant").and_then(|t| known_tenant(&t, known));
+        let owner = tenant(table, "tenant").and_then(|at| known_tenant(&at, known));
         let region = label(table, "region", false).and_then(|region| region_of(&region, regions, owner));
         let rules = read_rules(table, region.as_ref(), source);
         let owner = &owner?.id;
@@ -391,18 +394,19 @@ fn read_revocation(
     known: &Tenants<'_>,
 ) -> Option<RevocationPlan> {
     let tenant = tenant(table, "tenant").and_then(|tenant| {
-        // An invalid operator is already reported. This tenant may be the operator, so it is not reported, too.
+        // If the operator is invalid, that is already reported. This tenant may be the operator, so it gets no second
+        // error.
         let is_operator = operator.is_none_or(|operator| *operator == tenant.value);
-        (is_operator || known_tenant(&tenant, known).is_some()).then_some(tenant.value)
+        if is_operator || known_tenant(&tenant, known).is_some() { Some(tenant.value) } else { None }
     });
-    let region = label(table, "region", true).and_then(|r| known_region(&r, regions));
+    let region = label(table, "region", true).and_then(|at| known_region(&at, regions));
     let agent = label(table, "agent", false);
     let before = table.time("before");
-    let serial = table.string("serial").and_then(|t| t.parse(|t| parse_serial(t)));
-    // Keys may be present with an invalid value.
+    let serial = table.string("serial").and_then(|at| at.parse(|text| parse_serial(text)));
+    // Check which settings are present, because a setting with an invalid value was parsed as `None`.
     let what = match ["serial", "before", "agent"].map(|key| table.value(key).is_some()) {
         [true, false, false] => Revoked::Serial(serial?.value),
-        [false, true, _] => Revoked::IssuedBefore { agent: agent.map(|a| a.value), before: before?.value },
+        [false, true, _] => Revoked::IssuedBefore { agent: agent.map(|at| at.value), before: before?.value },
         _ => {
             table.at.report_key("serial", "set either serial, or before with or without agent");
             return None;

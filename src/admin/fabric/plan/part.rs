@@ -1,8 +1,8 @@
 //! Parses and writes the TOML file for `glocal tenant`. It holds the part of the bundle that a tenant's administrators
 //! may change.
 //!
-//! Its tables are those of a plan, without the keys that name the tenant. The file can also declare streams, which the
-//! caller reads.
+//! The file has the same tables as a plan, but without the settings that name the tenant. It can also declare streams,
+//! which the caller reads.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ use crate::inspect::date;
 use crate::plan::values::each;
 use crate::words::quoted;
 
-/// Keys of the file that concern the tenant's part of the bundle.
+/// Settings of the file that concern the tenant's part of the bundle.
 const KEYS: [&str; 7] = ["base", "owner_only_replies", "unlisted", "confine_sites", "rule", "grant", "revocation"];
 
 /// The tenant's part in a file.
@@ -33,7 +33,7 @@ pub struct PartFile {
     pub part: TenantPart,
     /// Rules by purpose, which `part` lacks until the caller has expanded them.
     pub purposes: Vec<Purpose>,
-    /// False if the file has no key about them.
+    /// True if the file has any setting about the tenant's part of the bundle.
     pub is_given: bool,
     /// Warnings about the whole file.
     pub warnings: Vec<Problem>,
@@ -48,17 +48,18 @@ pub fn parse_part(text: &str, file: &str) -> Result<(Option<SectionDigest>, Tena
     parse_tenant_file(text, file, |_| ()).map(|(file, ())| (file.base, file.part, file.warnings))
 }
 
-/// Works as [`parse_part`], and lets the caller read further keys.
+/// Works like [`parse_part`], and calls `read_more` to read additional settings.
 ///
 /// # Errors
-/// The same.
+/// The same errors as [`parse_part`].
 pub fn parse_tenant_file<T>(
     text: &str,
     file: &str,
     read_more: impl FnOnce(&Reader<'_>) -> T,
 ) -> Result<(PartFile, T), ConfigErrors> {
     parse_with(text, Path::new(file), |root| {
-        let base = root.string("base").and_then(|t| t.parse(|t| digest(t).ok_or("is not the base that was shown")));
+        let base =
+            root.string("base").and_then(|at| at.parse(|text| digest(text).ok_or("is not the base that was shown")));
         let mut purposes = Vec::new();
         let part = read_part(root, &mut purposes);
         let more = read_more(root);
@@ -78,8 +79,8 @@ fn read_part(root: &Reader<'_>, purposes: &mut Vec<Purpose>) -> TenantPart {
         }
         read_rules(table, region.as_ref(), PlanOrigin::New)
     });
-    let closing = read_unlisted(root).then(AgentRule::closing);
-    let confining = AgentRule::confining().filter(|_| root.flag("confine_sites") == Some(true));
+    let closing = if read_unlisted(root) { Some(AgentRule::closing()) } else { None };
+    let confining = if root.flag("confine_sites") == Some(true) { AgentRule::confining() } else { None };
     TenantPart {
         owner_only_replies: root.flag("owner_only_replies").unwrap_or(false),
         rules: rules.into_iter().chain(closing).flatten().chain(confining).collect(),
@@ -153,10 +154,12 @@ pub fn render_part(answer: &TenantAnswer) -> String {
     text
 }
 
-/// Appends a table. Keys without a value are left out.
+/// Appends a TOML table. Settings without a value are omitted.
 fn push<const N: usize>(text: &mut String, name: &str, keys: [&str; N], values: [Option<&str>; N]) {
     let _ = writeln!(text, "\n[[{name}]]");
     for (key, value) in keys.iter().zip(values) {
-        let _ = value.map(|value| writeln!(text, "{key} = {}", quoted(value)));
+        if let Some(value) = value {
+            let _ = writeln!(text, "{key} = {}", quoted(value));
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! Parses and checks the public addresses of a broker in a fabric's plan. Others dial them instead of the broker's own
-//! ports, such as through a router that forwards them.
+//! Parses and checks the public addresses of a broker in a fabric's plan. Other machines dial these addresses instead
+//! of the broker's own ports, for example through a router with port forwarding.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(super) fn read_addresses(table: &Reader<'_>) -> PublicAddresses {
 
 /// Compares the addresses with the ports and hosts of their broker.
 pub(super) fn check_addresses(table: &Reader<'_>, node: &NodePlan) {
-    // Brokers know each other by name, so the host of a bridge need not be in the certificate.
+    // Brokers authenticate each other by node name, so the host of a bridge need not be in the certificate.
     for (listener, address) in node.public.iter().filter(|(listener, _)| **listener != Listener::Bridge) {
         let Some(key) = listener.address_key() else { continue };
         let host = address.host();

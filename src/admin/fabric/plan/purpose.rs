@@ -8,7 +8,7 @@ use glocal_settings::{At, Problem, RawValue, Reader};
 use super::rules::{Clients, read_filters};
 use super::values::word;
 
-/// Keys that only a rule by purpose has.
+/// Settings that only a rule by purpose has.
 const KEYS: [&str; 3] = ["stream", "consumer", "bucket"];
 
 /// An allow rule by purpose.
@@ -17,29 +17,29 @@ pub struct Purpose {
     clients: Clients,
     /// True for `access = "write"`.
     pub write: bool,
-    /// Thing that the clients may use.
+    /// The stream or bucket that the clients may use.
     pub target: Target,
     /// Subjects of the stream, or keys of the bucket, to which the rule is narrowed. Empty if it covers all.
     pub part: Vec<RawFilter>,
-    /// Place of the table, for later errors.
+    /// Location of the table in the file, for later errors.
     pub place: Problem,
 }
 
-/// Thing that a rule by purpose names.
+/// The stream or bucket that a rule by purpose names.
 #[derive(Debug)]
 pub enum Target {
     /// A stream.
     Stream {
-        /// Its name.
+        /// Name of the stream.
         name: String,
         /// Names of consumers, or placeholders. A rule for writing has none.
         consumers: Vec<String>,
     },
     /// A bucket.
     Bucket {
-        /// Its name.
+        /// Name of the bucket.
         name: String,
-        /// True for objects, and false for keys. `None` if the rule leaves it open.
+        /// True for an object bucket, and false for a key-value bucket. `None` if the rule does not specify the kind.
         has_objects: Option<bool>,
     },
 }
@@ -49,21 +49,23 @@ impl Purpose {
     #[must_use]
     pub fn rule(&self, write: bool, filter: &str) -> Option<AgentRule> {
         let filter = RawFilter::parse(filter.as_bytes()).ok()?;
-        Some(self.clients.rule(false, write, filter)).filter(|rule| rule.encoded().is_some())
+        let rule = self.clients.rule(false, write, filter);
+        if rule.encoded().is_some() { Some(rule) } else { None }
     }
 
-    /// Returns the tokens for the region and the name of its clients: those that the rule has, or else placeholders.
+    /// Returns the subject tokens `<region>.<name>` for the rule's clients. A part that the rule does not fix is a
+    /// placeholder.
     #[must_use]
     pub fn owner(&self) -> String {
         let Clients { region, agent, is_prefix } = &self.clients;
-        let agent = agent.as_ref().filter(|_| !is_prefix);
+        let agent = if *is_prefix { None } else { agent.as_ref() };
         format!("{}.{}", region.as_ref().map_or("{region}", Label::as_str), agent.map_or("{agent}", Label::as_str))
     }
 }
 
 /// Returns true if a table `[[rule]]` is a rule by purpose.
 pub(super) fn is_purpose(table: &Reader<'_>) -> bool {
-    // The reader must learn of each key, to suggest it for a misspelt one.
+    // Look up every setting without short-circuiting, so that the reader can suggest each one for a misspelt name.
     KEYS.map(|key| table.value(key)).iter().any(Option::is_some)
 }
 
@@ -81,7 +83,7 @@ pub(super) fn read_purpose(table: &Reader<'_>, region: Option<&Label>) -> Option
     Some(Purpose { clients, write: write?, target, part: part?, place: table.at.problem("") })
 }
 
-/// Reads the optional key `filter` or `topic`.
+/// Reads the optional setting `filter` or `topic`.
 fn read_part(table: &Reader<'_>) -> Option<Vec<RawFilter>> {
     if table.value("filter").is_none() && table.value("topic").is_none() {
         return Some(Vec::new());
@@ -127,10 +129,11 @@ fn read_consumers<'a>(value: At<'a, &'a RawValue>) -> Option<Vec<String>> {
     Some(names.into_iter().filter_map(read).collect())
 }
 
-/// A wildcard would give the consumers of others, too.
+/// Checks the name of a consumer. Wildcards are refused, because they would also allow other clients' consumers.
 fn consumer_name(text: &str) -> Result<String, &'static str> {
-    let token = RawFilter::parse(text.as_bytes()).ok().filter(|_| !text.contains(['.', '*', '>', '/', '\\']));
-    let is_name = token.is_some_and(|token| PlaceholderError::check_rule(&token, false).is_ok());
+    let has_separator_or_wildcard = text.contains(['.', '*', '>', '/', '\\']);
+    let is_name = !has_separator_or_wildcard
+        && RawFilter::parse(text.as_bytes()).is_ok_and(|token| PlaceholderError::check_rule(&token, false).is_ok());
     if is_name {
         Ok(text.to_owned())
     } else {

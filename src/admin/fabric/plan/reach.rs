@@ -1,5 +1,5 @@
-//! Warnings about loopback addresses in a plan for several machines. Tunnels and proxies can make them right, so they
-//! are no errors.
+//! Warns about loopback addresses in a plan for several machines. Such addresses can be correct behind tunnels and
+//! proxies, so they are not errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -15,13 +15,14 @@ const FOREIGN_PLACEHOLDERS: [&str; 4] = ["%u", "%c", "%25u", "%25c"];
 /// Origin of the text of a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PlanOrigin {
-    /// Somebody wants to apply it.
+    /// The plan is about to be applied.
     New,
-    /// It is in force. Release 0.6.0 has applied placeholders without effect, and they must not stop a controller.
+    /// The plan is in force. Release 0.6.0 accepted placeholders without effect, and they must not stop a controller.
     Applied,
 }
 
 impl PlanOrigin {
+    /// Reports a placeholder without effect: as an error in a new plan, and as a warning in an applied one.
     fn object(self, at: &At<'_, Vec<RawFilter>>, error: PlaceholderError) {
         match self {
             Self::New => at.report(error.to_string()),
@@ -35,7 +36,7 @@ impl PlanOrigin {
 pub(super) struct Clients {
     pub(super) region: Option<Label>,
     pub(super) agent: Option<Label>,
-    /// True if `agent` is the beginning of names.
+    /// True if `agent` is a prefix of names.
     pub(super) is_prefix: bool,
 }
 
@@ -73,12 +74,13 @@ pub(super) fn read_rules(table: &Reader<'_>, region: Option<&Label>, source: Pla
     Some(rules)
 }
 
-/// Reads the key `unlisted`. Returns true if clients without allow rules may do nothing.
+/// Reads the setting `unlisted`. Returns true if clients without allow rules may do nothing.
 pub(super) fn read_unlisted(table: &Reader<'_>) -> bool {
     table.value("unlisted").is_some() && word(table, "unlisted", &[("allow", false), ("deny", true)]) == Some(true)
 }
 
-/// Reads the names of a grant. It has one filter, so the topic `a/#` gives only the names below `a`.
+/// Reads the filter of a grant. A grant has only one filter, so the topic `a/#` covers the subjects below `a`, but not
+/// `a` itself.
 pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<RawFilter> {
     let filters = read_filters(table)?;
     let filter = filters.value.last()?;
@@ -88,7 +90,7 @@ pub(super) fn read_granted(table: &Reader<'_>, source: PlanOrigin) -> Option<Raw
     Some(filter.clone())
 }
 
-/// Reads the key `filter` or `topic`.
+/// Reads the setting `filter` or `topic`.
 pub(super) fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilter>>> {
     let filters = match table.value("topic") {
         Some(topic) => {
@@ -99,7 +101,9 @@ pub(super) fn read_filters<'a>(table: &Reader<'a>) -> Option<At<'a, Vec<RawFilte
             if text.value.split(['/', '.']).any(|part| matches!(part, "*" | ">")) {
                 text.warn("'*' and '>' are no wildcards in a topic; write '+' and '#' between slashes, or use the key 'filter'");
             }
-            space_warning(&text.value).inspect(|warning| text.warn(warning));
+            if let Some(warning) = space_warning(&text.value) {
+                text.warn(warning);
+            }
             text.parse(|text| filters_of(text))?
         }
         None => {

@@ -1,5 +1,5 @@
-//! Parses and checks the key `sealed_at` of a tenant in a fabric's plan. It names the only brokers that may decrypt the
-//! tenant's payloads.
+//! Parses and checks a tenant's `sealed_at` setting in a fabric's plan. The setting names the only brokers that may
+//! decrypt the tenant's payloads.
 
 use glocal_core::limits::SEAL_MEMBERS_MAX;
 use glocal_core::name::NodeId;
@@ -14,12 +14,12 @@ use crate::plan::values::known_node;
 const KEY: &str = "sealed_at";
 
 impl TenantPlan {
-    /// Returns true if only some brokers may see its payloads.
+    /// Returns true if only some brokers may see the tenant's payloads.
     pub const fn is_sealed(&self) -> bool {
         !self.sealed_at.is_empty()
     }
 
-    /// Returns true if a broker may see its payloads.
+    /// Returns true if a broker may see the tenant's payloads.
     pub fn is_open_at(&self, node: &NodeId) -> bool {
         !self.is_sealed() || self.sealed_at.contains(node)
     }
@@ -57,8 +57,8 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
     if id.is_shared() {
         return vec!["shared names cannot be sealed; remove the key".to_owned()];
     }
-    let strangers = tenant.sealed_at.iter().filter(|member| !tenants_of(plan, member).contains(id));
-    let mut mistakes: Vec<String> = strangers
+    let not_serving = tenant.sealed_at.iter().filter(|member| !tenants_of(plan, member).contains(id));
+    let mut mistakes: Vec<String> = not_serving
         .map(|member| format!("broker '{member}' does not carry tenant '{id}'; add the tenant to one of its edges"))
         .collect();
     for home in tenant.home_brokers().iter().filter(|home| !tenant.is_open_at(home)) {
@@ -66,7 +66,10 @@ fn mistakes(plan: &Plan, tenant: &TenantPlan) -> Vec<String> {
             .push(format!("lacks '{home}', the home of the tenant's streams; add it, or first make a member the home"));
     }
     let needs_resigner = !tenant.administrators.is_empty() && plan.controller().is_none();
-    if let Some(resigner) = plan.resigner.as_ref().filter(|resigner| needs_resigner && !tenant.is_open_at(resigner)) {
+    if needs_resigner
+        && let Some(resigner) = &plan.resigner
+        && !tenant.is_open_at(resigner)
+    {
         mistakes.push(format!(
             "lacks '{resigner}', which signs the rules and must read the requests of the tenant's administrators; add it, or name a \
              member as resigner"

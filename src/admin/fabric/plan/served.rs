@@ -1,5 +1,5 @@
-//! Decides which brokers of a fabric's plan serve a tenant, and parses the key `tenants` with which a broker is limited
-//! to some tenants.
+//! Decides which brokers of a fabric's plan serve a tenant, and parses the `tenants` setting, which limits a broker to
+//! some tenants.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use glocal_core::name::TenantId;
 const KEY: &str = "tenants";
 
 impl NodePlan {
-    /// Returns true if the broker is in a region of the tenant, and its key `tenants` does not leave the tenant out.
+    /// Returns true if the broker is in a region of the tenant, and its `tenants` setting does not exclude the tenant.
     pub fn is_site_of(&self, tenant: &TenantPlan) -> bool {
         tenant.regions.contains(self.id.region()) && self.tenants.as_ref().is_none_or(|ids| ids.contains(&tenant.id))
     }
@@ -28,14 +28,14 @@ impl Plan {
             || self.edges_of(&node.id).any(|edge| edge.tenants.contains(&tenant.id))
     }
 
-    /// Returns true if a broker in the tenant's regions serves it MQTT. Only then its section has the certificates of
-    /// the region CAs, which are ten times as large as their keys.
+    /// Returns true if a broker in the tenant's regions offers MQTT to the tenant. Only then does the tenant's section
+    /// include the certificates of the region CAs, which are ten times as large as their keys.
     pub(crate) fn has_devices(&self, tenant: &TenantPlan) -> bool {
         self.nodes.iter().any(|node| node.ports.get(Listener::Mqtt).is_some() && node.is_site_of(tenant))
     }
 
-    /// Returns true for superusers, and for tenants without regions, which any broker may give to clients without a
-    /// certificate.
+    /// Returns true if every broker needs the tenant's section. That applies to superusers, and to tenants without
+    /// regions, which any broker may assign to clients without a certificate.
     pub(crate) fn is_everywhere(&self, tenant: &TenantPlan) -> bool {
         tenant.regions.is_empty() || self.superusers.contains(&tenant.id)
     }
@@ -47,7 +47,7 @@ impl Plan {
     }
 }
 
-/// Reads the key of each broker that has it.
+/// Reads the `tenants` setting of each broker that has one.
 pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
     let mut lists = Vec::new();
     for table in root.tables("node") {
@@ -74,9 +74,9 @@ pub(super) fn read_served(root: &Reader<'_>, plan: &mut Plan) {
     }
 }
 
-/// Returns the tenants with sections that a broker needs: tenants on its edges, tenants of its region that its key
-/// `tenants` does not leave out, superusers, and tenants without regions, which any broker may give to clients without
-/// a certificate.
+/// Returns the tenants whose sections a broker needs: tenants on its edges, tenants of its region that its `tenants`
+/// setting does not exclude, superusers, and tenants without regions, which any broker may assign to clients without a
+/// certificate.
 #[must_use]
 pub fn tenants_of(plan: &Plan, node: &NodeId) -> Vec<TenantId> {
     let carried: BTreeSet<&TenantId> = plan.edges_of(node).flat_map(|edge| &edge.tenants).collect();

@@ -14,8 +14,8 @@ pub(super) const TUNNEL_SCHEME: &str = "tcp://";
 const SHARED: [Listener; 2] = [Listener::Single, Listener::Enroll];
 
 impl NodePlan {
-    /// Returns the addresses of its shared ports, the preferred one first. An address that the plan names precedes a
-    /// default, which a router may not forward.
+    /// Returns the addresses of the broker's shared ports, the preferred one first. An explicit public address precedes
+    /// a default address, which a router may not forward.
     pub fn shared_addresses(&self) -> Vec<HostPort> {
         let mut listeners = SHARED;
         listeners.sort_by_key(|listener| !self.public.contains_key(listener));
@@ -27,17 +27,19 @@ impl NodePlan {
         self.shared_addresses().into_iter().next()
     }
 
-    /// Returns the address that equals `known`, or has its port, or else the preferred one.
+    /// Returns the shared address that equals `known`. Falls back to one with the same port, and then to the preferred
+    /// one.
     fn shared_address_like(&self, known: Option<&HostPort>) -> Option<HostPort> {
-        let differences = |own: &HostPort| (Some(own) != known, Some(own.port()) != known.map(HostPort::port));
+        let differences =
+            |address: &HostPort| (Some(address) != known, Some(address.port()) != known.map(HostPort::port));
         self.shared_addresses().into_iter().min_by_key(differences)
     }
 }
 
 impl EdgePlan {
-    /// Returns its address over UDP, or `None` if it is only a tunnel.
+    /// Returns the edge's UDP address, or `None` if the edge is only a tunnel.
     pub fn udp_address(&self) -> Option<&str> {
-        (!self.address.starts_with(TUNNEL_SCHEME)).then_some(&self.address)
+        if self.address.starts_with(TUNNEL_SCHEME) { None } else { Some(self.address.as_str()) }
     }
 }
 
@@ -47,13 +49,13 @@ impl Plan {
         self.controller()?.shared_address()
     }
 
-    /// Returns the present address of the controller for a certificate that names `old`. It keeps the port if it can,
-    /// because the machine's firewall may allow no other.
+    /// Returns the controller's current address for a certificate that names `old`. The port is kept if possible,
+    /// because the holder's firewall may allow no other.
     pub fn renewed_controller_address(&self, old: Option<&HostPort>) -> Option<HostPort> {
         self.controller()?.shared_address_like(old)
     }
 
-    /// Returns the present address of the controller, if a certificate names another one.
+    /// Returns the controller's current address, if it differs from the address that a certificate names.
     pub fn moved_controller_address(&self, named: &HostPort) -> Option<HostPort> {
         self.renewed_controller_address(Some(named)).filter(|present| present != named)
     }
@@ -67,14 +69,14 @@ impl Plan {
     pub fn controller_addresses(&self) -> Vec<HostPort> {
         let Some(node) = self.controller() else { return Vec::new() };
         let forwarded = node.shared_addresses().into_iter().map(|address| address.port());
-        let own = SHARED.into_iter().filter_map(|listener| node.ports.get(listener));
-        let ports: BTreeSet<u16> = forwarded.chain(own).collect();
+        let local = SHARED.into_iter().filter_map(|listener| node.ports.get(listener));
+        let ports: BTreeSet<u16> = forwarded.chain(local).collect();
         node.hosts.iter().flat_map(|host| ports.iter().filter_map(|port| HostPort::new(host, *port).ok())).collect()
     }
 
-    /// Returns the address of an edge's tunnel. An edge with a UDP `address` has none, because the operator has chosen
-    /// its way. `known` is the controller's address in the dialler's certificate. A tunnel to the controller keeps to
-    /// that port.
+    /// Returns the address of an edge's tunnel. An edge with an explicit UDP `address` has no tunnel, because the
+    /// operator has chosen its path. `known` is the controller's address in the dialler's certificate. A tunnel to the
+    /// controller uses the same port as that address.
     pub fn tunnel_address(&self, edge: &EdgePlan, known: Option<&HostPort>) -> Option<HostPort> {
         if self.omitted.address.contains(&edge.name) {
             return self.node(&edge.accept)?.shared_address_like(known);

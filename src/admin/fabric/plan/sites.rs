@@ -1,4 +1,4 @@
-//! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is a further store for a tenant's
+//! Parses and checks the tables `[[tenant.site]]` in a fabric's plan. A *site* is an additional store for a tenant's
 //! streams, on one broker.
 
 use std::collections::BTreeSet;
@@ -15,25 +15,26 @@ use crate::plan::values::known_node;
 use crate::plan::values::{OFF, each, is_new};
 
 impl TenantPlan {
-    /// Returns true if it stores streams at further brokers than its home.
+    /// Returns true if the tenant stores streams at brokers other than its home.
     pub const fn has_sites(&self) -> bool {
         !self.sites.is_empty()
     }
 
-    /// Returns one of its sites.
+    /// Returns the tenant's site with this name.
     pub fn site(&self, name: &SiteName) -> Option<&Site> {
         self.sites.iter().find(|site| site.name == *name)
     }
 
-    /// Returns its site on a broker.
+    /// Returns the tenant's site on a broker.
     pub fn site_at(&self, broker: &NodeId) -> Option<&Site> {
         self.sites.iter().find(|site| site.terms.home.contains(broker))
     }
 }
 
-/// Reads the sites of a tenant in the order of their names, and the key `broker` of each valid table.
+/// Reads a tenant's sites, sorted by name. Also returns the `broker` setting of each valid table.
 pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Site>, Vec<At<'a, NodeId>>) {
-    // A default home depends on the directory, so the plan alone could not be checked against it.
+    // Sites need an explicit home. A default home depends on the directory, so the plan alone could not be checked
+    // against it.
     let has_home = tenant.value("home").is_some_and(|at| at.value.text() != Some(OFF));
     let mut names = BTreeSet::new();
     let mut brokers = BTreeSet::new();
@@ -59,7 +60,7 @@ pub(super) fn read_sites<'a>(tenant: &Reader<'a>, nodes: &[NodePlan]) -> (Vec<Si
     (sites, brokers)
 }
 
-/// Reports the brokers that cannot be sites. `named` has those of each tenant.
+/// Reports the brokers that cannot be sites. `named` lists the site brokers of each tenant.
 pub(super) fn check_sites(plan: &Plan, named: &[Vec<At<'_, NodeId>>]) {
     for (tenant, brokers) in plan.tenants.iter().zip(named) {
         for at in brokers {

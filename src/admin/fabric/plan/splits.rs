@@ -1,8 +1,8 @@
 //! Finds the single points of failure in a fabric's plan: brokers whose loss would partition a tenant. They are the cut
 //! vertices of the tenant's graph of brokers (Hopcroft and Tarjan, 1973).
 //!
-//! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. A relay that is cut off
-//! harms nobody.
+//! Only a tenant's *sites* count, which here are the brokers of its regions and of its stores. The isolation of a pure
+//! relay affects no client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use super::Plan;
 type Neighbours<'p> = BTreeMap<&'p NodeId, Vec<&'p NodeId>>;
 
 impl Plan {
-    /// Returns each broker without which two other brokers of a tenant have no way to each other, with these tenants.
+    /// Returns each broker whose loss would leave two other brokers of a tenant without a path, with the affected
+    /// tenants.
     pub fn splits(&self) -> BTreeMap<&NodeId, Vec<&TenantId>> {
         let mut graphs: BTreeMap<&TenantId, Vec<[&NodeId; 2]>> = BTreeMap::new();
         for edge in &self.edges {
@@ -49,7 +50,7 @@ struct Visit<'p> {
     sites: usize,
 }
 
-/// Returns the brokers without which some sites lose the way to other sites.
+/// Returns the brokers whose loss would disconnect some sites from other sites.
 fn cut_vertices<'p>(edges: &[[&'p NodeId; 2]], is_site: impl Fn(&NodeId) -> bool) -> BTreeSet<&'p NodeId> {
     let mut neighbours = Neighbours::new();
     for &[a, b] in edges {
@@ -61,7 +62,8 @@ fn cut_vertices<'p>(edges: &[[&'p NodeId; 2]], is_site: impl Fn(&NodeId) -> bool
     for &root in neighbours.keys() {
         let mut visits = search(root, &neighbours, &mut seen, &is_site);
         let all_sites: usize = visits.iter().map(|visit| visit.sites).sum();
-        // Children come after their parents, so the last visit has its whole subtree.
+        // Children follow their parents in `visits`, so the last visit already includes the values of its whole
+        // subtree.
         while let Some(child) = visits.pop() {
             let Some((index, parent)) = child.parent.and_then(|index| Some((index, visits.get_mut(index)?))) else {
                 continue;
@@ -77,7 +79,8 @@ fn cut_vertices<'p>(edges: &[[&'p NodeId; 2]], is_site: impl Fn(&NodeId) -> bool
     found
 }
 
-/// Visits the brokers that `root` reaches, unless it was `seen`. Each visit has only the values of its own broker.
+/// Visits the brokers that `root` reaches in depth-first order, and skips those already `seen`. Each returned visit has
+/// only the values of its own broker, not of its subtree.
 fn search<'p>(
     root: &'p NodeId,
     neighbours: &Neighbours<'p>,

@@ -44,6 +44,7 @@ pub(super) fn read_nodes(root: &Reader<'_>, regions: &[Label]) -> Vec<NodePlan> 
 /// Sets each `ops_listen` that is still empty. The port follows `broker_port`, so that it differs between brokers on
 /// one machine, and does not depend on their order in the plan. Ports that the plan already uses are skipped.
 fn choose_ops_ports(nodes: &mut [NodePlan]) {
+    /// Lowest port that needs no root privileges.
     const UNPRIVILEGED: u16 = 1024;
     let tcp_ports = |node: &NodePlan| {
         let ops = node.ops_listen.parse().ok().map(|address: SocketAddr| address.port());
@@ -85,14 +86,14 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     let listen = match table.string("listen") {
         // An invalid address becomes the unspecified one, which conflicts with no other node.
         Some(text) => text
-            .parse(|t| t.parse().map_err(|_| "is not an IP address"))
+            .parse(|text| text.parse().map_err(|_| "is not an IP address"))
             .map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |at| at.value),
         None => default_listen(hosts.as_deref().unwrap_or_default()),
     };
-    let ops_listen = table.string("ops_listen").and_then(|t| {
-        t.parse(|t| match t.parse::<SocketAddr>() {
-            Err(_) if t != "off" => Err("is neither <address>:<port> nor \"off\""),
-            _ => Ok(t.clone()),
+    let ops_listen = table.string("ops_listen").and_then(|at| {
+        at.parse(|text| match text.parse::<SocketAddr>() {
+            Err(_) if text != "off" => Err("is neither <address>:<port> nor \"off\""),
+            _ => Ok(text.clone()),
         })
     });
     let join = table.flag("join").unwrap_or(false);
@@ -107,10 +108,10 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
         grace_period_s: read_grace_period(table),
         line: read_line(table),
         is_drained: table.flag("drain").unwrap_or(false),
-        // The entries are read when the tenants are known.
+        // `read_served` fills in the entries once the tenants are known.
         tenants: table.value("tenants").map(|_| BTreeSet::new()),
         store: read_store(table, join),
-        ops_listen: ops_listen.map(|t| t.value).unwrap_or_default(),
+        ops_listen: ops_listen.map(|at| at.value).unwrap_or_default(),
         id: id.as_ref()?.value.clone(),
     };
     if !regions.contains(node.id.region()) {
@@ -118,7 +119,7 @@ fn read_node<'a>(table: &Reader<'a>, regions: &[Label]) -> Option<(At<'a, NodeId
     }
     node.hosts = match &hosts {
         Some(list) => {
-            for host in list.iter().filter(|h| ServerName::try_from(h.value.as_str()).is_err()) {
+            for host in list.iter().filter(|host| ServerName::try_from(host.value.as_str()).is_err()) {
                 host.report(format!("'{}' is neither a host name nor an IP address", host.value.escape_debug()));
             }
             let mut seen = BTreeSet::new();
@@ -167,7 +168,7 @@ impl TakenPorts {
             }
             let machine = match node.host() {
                 _ if node.listen.is_loopback() => node.listen.to_string(),
-                // Several machines may share one of several names.
+                // Only a single host identifies a machine. Among several hosts, one may be shared by several machines.
                 Some(host) if node.listen.is_unspecified() && node.hosts.len() == 1 && loopback(host).is_none() => {
                     host.clone()
                 }
@@ -179,7 +180,8 @@ impl TakenPorts {
                 continue;
             };
             let text = format!("port {port} on {machine} is also {} of broker '{}'", owner.key, owner.node);
-            // One name can lead to several machines. Plans that set `listen` have always been allowed to use this.
+            // One host name can resolve to several machines. Plans that set `listen` have always been allowed to rely
+            // on this, so they get only a warning.
             if node.listen.is_unspecified() && (has_listen || owner.has_listen) {
                 table.at_key(name).warn(format!("{text}; the two brokers cannot run on one machine"));
             } else {
@@ -233,7 +235,7 @@ pub(super) fn read_edges(root: &Reader<'_>, nodes: &[NodePlan], tenants: &[Tenan
             dial: dial.id.clone(),
             accept: accept.id.clone(),
             address,
-            patterns: patterns.into_iter().map(|t| t.value).collect(),
+            patterns: patterns.into_iter().map(|pattern| pattern.value).collect(),
             tenants: carried,
             is_metered,
             has_own_line,

@@ -1,4 +1,5 @@
-//! The rates and the metric of an edge in the plan.
+//! Reads the rate limits and the metric of an edge from the plan, and converts them to the settings of each of its two
+//! brokers.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Reads and checks the values that several tables of a plan have.
+//! Helpers that read and check the kinds of values that several tables of a plan share: lists of tables, keywords,
+//! names, hosts and tenant patterns.
 
 use super::{NodePlan, TenantPlan};
 use glocal_core::name::{NodeId, TenantId};
@@ -10,7 +11,8 @@ use std::net::{IpAddr, Ipv4Addr};
 /// Value of `resigner` and `home` that names no broker.
 pub(super) const OFF: &str = "off";
 
-/// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all keys of a table before it returns.
+/// Reads the tables of `[[key]]`, at most `most` of them. `read` must request all settings of a table before it
+/// returns, because the remaining ones are reported as unknown.
 pub(super) fn each<'a, T>(
     root: &Reader<'a>,
     key: &'static str,
@@ -29,7 +31,8 @@ pub(super) fn each<'a, T>(
     tables.iter().take(most).filter_map(read).collect()
 }
 
-/// Reads a required key that has one of some words. Returns the word's value.
+/// Reads a required setting whose value is one of the given keywords. Returns the value that is paired with the
+/// keyword.
 pub(super) fn word<T: Copy>(table: &Reader<'_>, key: &'static str, words: &[(&str, T)]) -> Option<T> {
     let value = table.required(key)?.parse(|text| {
         let found = words.iter().find(|(word, _)| word == text).map(|(_, value)| *value);
@@ -45,7 +48,7 @@ pub(super) fn distinct<T: Clone + Ord + Display>(values: &[At<'_, T>], what: &st
     values.iter().filter(|at| is_new(at, &mut seen, what)).map(|at| at.value.clone()).collect()
 }
 
-/// Adds a name to those declared so far. Reports a name that is already there.
+/// Adds a name to `seen`, and returns true if it is new. Reports a duplicate.
 pub(super) fn is_new<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeSet<T>, what: &str) -> bool {
     let is_new = seen.insert(at.value.clone());
     if !is_new {
@@ -54,15 +57,17 @@ pub(super) fn is_new<T: Clone + Ord + Display>(at: &At<'_, T>, seen: &mut BTreeS
     is_new
 }
 
+/// Lists the first few declared names, as a hint in an error about an unknown name.
 pub(super) fn listed<T: Display>(items: impl Iterator<Item = T>) -> String {
-    let names: Vec<String> = items.take(8).map(|i| i.to_string()).collect();
+    const LISTED_MAX: usize = 8;
+    let names: Vec<String> = items.take(LISTED_MAX).map(|item| item.to_string()).collect();
     if names.is_empty() { "none is declared".to_owned() } else { format!("declared: {}", names.join(", ")) }
 }
 
 pub(super) fn known_node<'a>(at: &At<'_, NodeId>, nodes: &'a [NodePlan]) -> Option<&'a NodePlan> {
-    let found = nodes.iter().find(|n| n.id == at.value);
+    let found = nodes.iter().find(|node| node.id == at.value);
     if found.is_none() {
-        let list = listed(nodes.iter().map(|n| &n.id));
+        let list = listed(nodes.iter().map(|node| &node.id));
         at.report_reference(format!("unknown broker '{}'; {list}", at.value));
     }
     found
@@ -85,20 +90,20 @@ pub fn without_final_dot(host: &str) -> &str {
 }
 
 /// Returns the tenants that match the patterns, in the order of the plan. Patterns have the grammar of node
-/// configurations: an id, a prefix followed by `*`, or `*`. Only its id matches the namespace of shared names.
+/// configurations: an id, a prefix followed by `*`, or `*`. The namespace of shared names matches only its exact id.
 pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> Vec<TenantId> {
     let mut chosen = BTreeSet::new();
     for pattern in patterns {
         let text = pattern.value.as_str();
         let matched: Vec<&TenantId> = match text.strip_suffix('*') {
             Some(prefix) => {
-                let ids = tenants.iter().map(|t| &t.id).filter(|id| !id.is_shared());
+                let ids = tenants.iter().map(|tenant| &tenant.id).filter(|id| !id.is_shared());
                 ids.filter(|id| id.as_str().starts_with(prefix)).collect()
             }
-            None => tenants.iter().map(|t| &t.id).filter(|id| id.as_str() == text).collect(),
+            None => tenants.iter().map(|tenant| &tenant.id).filter(|id| id.as_str() == text).collect(),
         };
         if matched.is_empty() {
-            let list = listed(tenants.iter().map(|t| &t.id));
+            let list = listed(tenants.iter().map(|tenant| &tenant.id));
             let text = match (text.find('*'), text.len()) {
                 (None, _) => format!("unknown tenant '{}'; {list}", text.escape_debug()),
                 (Some(at), length) if at + 1 < length => {
@@ -110,5 +115,5 @@ pub(super) fn matching(patterns: &[At<'_, String>], tenants: &[TenantPlan]) -> V
         }
         chosen.extend(matched);
     }
-    tenants.iter().map(|t| &t.id).filter(|id| chosen.contains(id)).cloned().collect()
+    tenants.iter().map(|tenant| &tenant.id).filter(|id| chosen.contains(id)).cloned().collect()
 }

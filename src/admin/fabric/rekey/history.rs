@@ -24,7 +24,7 @@ pub(super) const RETIRED_ROOTS: &str = "root/retired.pem";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// The CAs are new. The brokers and agents whose keys lie in the directory still have their old ones.
+    /// The CAs are new. The brokers and agents whose keys are stored in the directory still have their old keys.
     Begun,
     /// Old and new CAs are accepted.
     Overlap,
@@ -35,17 +35,17 @@ pub enum Phase {
 /// The last rekey of a fabric.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rekey {
-    /// Epoch of its bundles.
+    /// Epoch of the bundles that are signed with the new keys.
     pub epoch: u64,
-    /// Its progress.
+    /// Current phase.
     pub phase: Phase,
-    /// True if it also replaces the root.
+    /// True if the rekey also replaces the root.
     pub replaces_root: bool,
-    /// Time of its beginning, in seconds since 1970.
+    /// Start time, in seconds since 1970.
     pub began: i64,
-    /// Regions whose CAs it has replaced.
+    /// Regions whose CAs were replaced.
     pub regions: Vec<String>,
-    /// Private keys of brokers and agents that it has replaced, below the fabric's directory.
+    /// Paths of the replaced private keys of brokers and agents, relative to the fabric's directory.
     pub replaced: Vec<PathBuf>,
 }
 
@@ -97,7 +97,7 @@ fn certificates_if_any(file: &Path) -> Result<Vec<CertificateDer<'static>>, File
     if file.exists() { read_certificates(file) } else { Ok(Vec::new()) }
 }
 
-/// The effects of all rekeys on an apply. The default is that of a fabric without any.
+/// The effects of all rekeys on an apply. The default value describes a fabric that has had no rekey.
 #[derive(Default)]
 pub(crate) struct History {
     last: Option<Rekey>,
@@ -132,10 +132,13 @@ impl History {
         self.retired_cas.get(region).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the CA of a region that is accepted beside its present one.
+    /// Returns a region's previous CA, if it is still accepted during an overlap.
     pub(crate) fn overlapping_ca(&self, region: &Label) -> Option<&CertificateDer<'static>> {
         let open = self.last.as_ref().filter(|last| last.is_open())?;
-        self.retired_cas(region).first().filter(|_| open.regions.iter().any(|name| name == region.as_str()))
+        if !open.regions.iter().any(|name| name == region.as_str()) {
+            return None;
+        }
+        self.retired_cas(region).first()
     }
 
     /// Returns the roots that an agent must trust.
@@ -143,8 +146,8 @@ impl History {
         std::iter::once(root).chain(&self.next_root).cloned().collect()
     }
 
-    /// Returns the roots for a broker's file. Its bundle says which of them count, and its stored one may need a
-    /// retired root.
+    /// Returns the roots for a broker's `root.pem`. Retired roots are included, because the broker's stored bundle may
+    /// need one. The bundle determines which roots the broker trusts.
     pub(crate) fn roots_of_brokers(&self, root: &CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         [self.retired_roots.clone(), self.roots_of_agents(root)].concat()
     }

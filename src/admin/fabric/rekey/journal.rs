@@ -1,7 +1,7 @@
-//! A change of several files that takes effect wholly or not at all.
+//! A write-ahead journal, with which a rekey changes several files atomically.
 //!
-//! All new contents are first written to one file. From then on the change counts, and whoever finds that file
-//! completes it.
+//! All new contents are first written to one journal file. That write commits the change. After a crash, the next
+//! process that finds the journal completes the change.
 
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ impl Journal {
 /// Completes the files of an interrupted rekey. Returns true if there was one. The caller must exclude other changes.
 ///
 /// # Errors
-/// [`FileError`]. Another call continues.
+/// [`FileError`]. A later call completes the remaining files.
 pub fn complete(directory: &Path) -> Result<bool, FileError> {
     let path = directory.join(FILE);
     let Some(journal) = document::read::<Journal>(&path)? else { return Ok(false) };

@@ -28,8 +28,8 @@ pub(super) fn leaf_in(file: &Path) -> Option<(CertificateDer<'static>, LeafName)
     Some((leaf, name))
 }
 
-/// Gives a new key and certificate to each leaf of a retired CA whose key lies beside it. Revoked ones stay as they
-/// are. Returns the files of the keys.
+/// Generates a new key and certificate for each leaf of a retired CA whose key file is in the directory. Revoked leaves
+/// are left unchanged. Returns the paths of the replaced keys.
 pub(super) fn replace_keys(
     directory: &Path,
     bundle: &Bundle,
@@ -40,7 +40,10 @@ pub(super) fn replace_keys(
     for path in pem_files(directory) {
         let key_path = path.with_extension("key");
         let file = directory.join(&path);
-        let Some((old, name)) = leaf_in(&file).filter(|_| directory.join(&key_path).exists()) else { continue };
+        let Some((old, name)) = leaf_in(&file) else { continue };
+        if !directory.join(&key_path).exists() {
+            continue;
+        }
         let Some(request) = request_like(&old, &name).map_err(FileError::at(&file))? else { continue };
         let retired = retired_cas(directory, &request.region)?;
         let Some(issuer) = retired.iter().find(|ca| pki::is_signed_by(&old, ca)) else { continue };

@@ -1,11 +1,12 @@
-//! Memory limit of the process's control group, in both versions of cgroups(7).
+//! Reads the memory limit of the process's control group, in both versions of cgroups(7).
 //!
 //! The limit of a group also holds for all groups below it. A container often sees only its own part of the tree: the
 //! path in `/proc/self/cgroup` then begins with the root of the mount.
 
 use std::path::{Component, Path, PathBuf};
 
-/// Usual places of the hierarchies, in the form of `/proc/self/mountinfo`. They count even if that file is hidden.
+/// Default mount points of the hierarchies, in the format of `/proc/self/mountinfo`. They are always searched, because
+/// that file may be hidden.
 const USUAL_MOUNTS: &str = "\
 0 0 0:0 / /sys/fs/cgroup rw - cgroup2 none rw
 0 0 0:0 / /sys/fs/cgroup/memory rw - cgroup none rw,memory";
@@ -30,8 +31,8 @@ struct Mount {
 pub(super) fn memory_limit(groups: &str, mounts: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let mut limits = Vec::new();
     for mount in mounts.lines().chain(USUAL_MOUNTS.lines()).filter_map(Mount::parse) {
-        let own = mount.own_group(groups).unwrap_or(Path::new(""));
-        for group in own.ancestors() {
+        let process_group = mount.own_group(groups).unwrap_or(Path::new(""));
+        for group in process_group.ancestors() {
             let file = |name| read(&mount.point.join(group).join(name));
             match mount.version {
                 Version::Two => limits.push(file("memory.max").and_then(|text| number(&text))),
@@ -45,9 +46,11 @@ pub(super) fn memory_limit(groups: &str, mounts: &str, read: impl Fn(&Path) -> O
     limits.into_iter().flatten().min()
 }
 
-/// Parses a limit. Without one, version 1 has a number near 2^63, and version 2 has `max`.
+/// Parses a limit. Returns `None` for "unlimited", which version 1 writes as a number near 2^63, and version 2 as
+/// `max`.
 fn number(text: &str) -> Option<u64> {
-    text.trim().parse().ok().filter(|bytes| *bytes < 1 << 62)
+    const UNLIMITED_BYTES_MIN: u64 = 1 << 62;
+    text.trim().parse().ok().filter(|bytes: &u64| *bytes < UNLIMITED_BYTES_MIN)
 }
 
 /// Returns the limit in `memory.stat` of version 1, which includes parents that the mount hides.
@@ -64,6 +67,8 @@ impl Mount {
             ["cgroup", _, options] if has_memory(options) => Version::One,
             _ => return None,
         };
+        // The fourth and fifth fields are the root and the mount point. The kernel escapes spaces and backslashes in
+        // octal.
         let mut paths = place.split(' ').skip(3).map(|path| path.replace("\\040", " ").replace("\\134", "\\"));
         Some(Self { version, root: paths.next()?.into(), point: paths.next()?.into() })
     }
@@ -73,14 +78,14 @@ impl Mount {
         let path = groups.lines().find_map(|line| {
             let (_, rest) = line.split_once(':')?;
             let (controllers, path) = rest.split_once(':')?;
-            let is_ours = match self.version {
+            let is_this_hierarchy = match self.version {
                 Version::One => has_memory(controllers),
                 Version::Two => controllers.is_empty(),
             };
-            is_ours.then_some(path)
+            if is_this_hierarchy { Some(path) } else { None }
         })?;
-        let own = Path::new(path).strip_prefix(&self.root).ok()?;
-        own.components().all(|part| part != Component::ParentDir).then_some(own)
+        let relative = Path::new(path).strip_prefix(&self.root).ok()?;
+        if relative.components().any(|part| part == Component::ParentDir) { None } else { Some(relative) }
     }
 }
 

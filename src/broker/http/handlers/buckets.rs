@@ -33,7 +33,7 @@ async fn create(call: Call, kind: BucketKind) -> Outcome {
         None => call.streams.create_bucket(kind, call.name("bucket"), &config).await?,
         Some(origin) => call.streams.create_bucket_mirror(kind, call.name("bucket"), &origin, &config).await?,
     };
-    // The connection's last bucket may have had this name, with another origin.
+    // Clear the connection's cached bucket, which may have had this name with another origin.
     call.link.last_bucket.lock().take();
     call.json(&Bucket::from(created))
 }
@@ -62,14 +62,14 @@ pub(crate) async fn list_objects(call: Call) -> Outcome {
     list(call, names).await
 }
 
-/// Answers with a list of any length.
+/// Responds with a JSON array of any length, which is streamed in parts.
 async fn list(mut call: Call, mut names: Names) -> Outcome {
     if call.is_head {
-        // A list that is begun and dropped would leave its consumer behind.
+        // Do not start the listing, because an abandoned listing would leave its consumer behind.
         return Ok(answer::streamed(&call.link.memory, JSON, empty()));
     }
     reserve(&mut call.reserved, call.link.client.options().buffering.bytes_max / 2)?;
-    // An error before the first name can still become a status.
+    // Fetch the first name before sending the head, so that an early error can still become an HTTP status.
     let Some(first) = names.next().await? else { return call.json(&json!([])) };
     let start = format!("[{}", answer::text(&Name(first)));
     let parts = try_unfold(Some((names, start, call.reserved)), |state| async move {

@@ -47,9 +47,10 @@ pub(crate) async fn get_key(call: Call) -> Outcome {
 
 pub(crate) async fn put_key(call: Call) -> Outcome {
     let headers = headers::of_encoding(&call.headers)?;
-    let ttl = Some(Duration::from_secs(call.target.number(&TTL))).filter(|ttl| !ttl.is_zero());
+    let ttl = Duration::from_secs(call.target.number(&TTL));
+    let ttl = if ttl.is_zero() { None } else { Some(ttl) };
     if ttl.is_some() {
-        // The bucket's history decides whether a value may expire, and may have changed.
+        // Reopen the bucket, because its history setting determines whether a value may expire, and may have changed.
         call.link.last_bucket.lock().take();
     }
     let bucket = open_origin(&call).await?;
@@ -71,8 +72,8 @@ pub(crate) async fn delete_key(call: Call) -> Outcome {
     call.json(&Revision { revision, ttl_s: None })
 }
 
-/// Makes a change under the conditions of the request. Those that the home cannot check are tested on the current
-/// value, and the change then requires that value's revision.
+/// Makes a change under the conditions of the request. Conditions that the home cannot check are tested against the
+/// current value, and the change then requires that value's revision (compare-and-swap).
 async fn change<F: Future<Output = Result<u64, BucketError>>>(
     call: &Call,
     bucket: &KeyValue,
@@ -110,19 +111,22 @@ fn tag_of(entry: &Entry) -> String {
     key_tag(entry.revision, &entry.value, headers::encoding(entry.headers.iter()).as_deref())
 }
 
-/// Opens the bucket that takes the changes.
+/// Opens the bucket that accepts changes. For a mirror, that is its origin.
 async fn open_origin(call: &Call) -> Result<KeyValue, Failure> {
     // A mirror may have been replaced since the last request, and its former origin must not get the change.
     call.link.last_bucket.lock().take_if(|(_, bucket)| bucket.is_mirror());
     Ok(open(call).await?.origin().await?)
 }
 
-/// Opens the bucket, unless the connection's last request has done so.
+/// Opens the bucket, or reuses the one that the connection's last request opened.
 async fn open(call: &Call) -> Result<KeyValue, Failure> {
     let name = call.name("bucket");
     let last = call.link.last_bucket.lock().clone();
-    let title = call.streams.site_name().map_or_else(|| name.to_owned(), |site| format!("{name}@{site}"));
-    // The name in the path is unchecked, and must not pass for one with a site.
+    let title = match call.streams.site_name() {
+        Some(site) => format!("{name}@{site}"),
+        None => name.to_owned(),
+    };
+    // The name in the path is unchecked, so a name with `@` must not match the cached bucket of a site.
     let is_known = |bucket: &KeyValue| !name.contains('@') && bucket.title() == title;
     if let Some((_, bucket)) = last.filter(|(timeout, bucket)| is_known(bucket) && *timeout == call.timeout) {
         return Ok(bucket);

@@ -36,12 +36,12 @@ pub(crate) async fn list_messages(call: Call) -> Outcome {
     let filter = names::filter(call.target.text(SUBJECT.name).unwrap_or(">"))?;
     let seq = call.target.number(&FROM);
     let batch = call.target.number(&BATCH);
-    let which = json!({ "seq": seq, "next_by_subj": filter, "batch": batch, "max_bytes": DIRECT_GET_BYTES_MAX / 2 });
-    let messages = get_batch(&call, stream, &which).await?;
+    let query = json!({ "seq": seq, "next_by_subj": filter, "batch": batch, "max_bytes": DIRECT_GET_BYTES_MAX / 2 });
+    let messages = get_batch(&call, stream, &query).await?;
     if !messages.is_empty() {
         return call.json(&messages);
     }
-    // A direct get has no exact errors, and cannot carry the largest messages.
+    // Fall back to a normal get, because a direct get has no exact errors, and cannot carry the largest messages.
     match call.streams().message(stream, json!({ "seq": seq, "next_by_subj": filter })).await {
         Ok(message) => call.json(&[StoredMessage::from(message)]),
         Err(error) if error.kind() == Some(ErrorKind::NoMessage) => call.json(&messages),
@@ -64,7 +64,7 @@ async fn get_batch(call: &Call, stream: &str, which: &Value) -> Result<Vec<Store
     }
 }
 
-/// Reads one answer to a direct get. Returns `None` for a status.
+/// Parses one response to a direct get. Returns `None` for a status message.
 fn stored(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
     let lines = reply.headers();
     let mut headers = headers::to_json(&lines);
@@ -72,8 +72,8 @@ fn stored(reply: &Message, site: Option<&str>) -> Option<StoredMessage> {
     let seq = headers.remove("Nats-Sequence")?.parse().ok()?;
     let time = headers.remove("Nats-Time-Stamp")?;
     let ns = OffsetDateTime::parse(&time, &Rfc3339).ok()?.unix_timestamp_nanos().try_into().ok()?;
-    let own = Origin::new(headers.get("Nats-Stream")?, &subject, seq, ns, site);
-    let origin = Origin::of(&lines, &own).into();
+    let this_stream = Origin::new(headers.get("Nats-Stream")?, &subject, seq, ns, site);
+    let origin = Origin::of(&lines, &this_stream).into();
     headers.retain(|name, _| !FACTS.contains(&name.as_str()));
     Some(StoredMessage { subject, seq, time, headers, data: base64(reply.payload()), origin })
 }

@@ -1,8 +1,8 @@
 //! HTTP handlers that upload, download and delete the objects in a bucket. Contents are streamed in chunks in both
 //! directions.
 //!
-//! A handler is dropped when its client disconnects. So the last steps of a change run in a task of their own, which
-//! keeps the session open until no unused chunk is left.
+//! A handler is dropped when its client disconnects. The last steps of a change therefore run in a separate task, which
+//! keeps the session open until all unused chunks are deleted.
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt as _, iter, try_unfold};
@@ -60,7 +60,8 @@ pub(crate) async fn put_object(mut call: Call) -> Outcome {
     Ok(tagged(call.json(&stored)?, &stored.sha256))
 }
 
-/// Refuses an object whose condition fails already, before its first byte. The end of the upload tests it again.
+/// Refuses an upload before its first byte if its condition already fails. The condition is tested again at the end of
+/// the upload.
 async fn check_conditions(call: &Call, bucket: &ObjectStore) -> Result<(), BucketError> {
     if call.conditions.is_empty() {
         return Ok(());
@@ -77,7 +78,7 @@ async fn check_conditions(call: &Call, bucket: &ObjectStore) -> Result<(), Bucke
 /// Refuses an object that can never fit, before its first byte.
 async fn check_size(bucket: &ObjectStore, size: u64) -> Result<(), Failure> {
     let (bucket, usage) = tokio::join!(bucket.bucket_info(), bucket.streams().api("USAGE", Value::Null));
-    // The tenant's rules may keep the usage from this agent. The home enforces the quota all the same.
+    // The tenant's rules may deny this client access to the usage. The home enforces the quota regardless.
     let quota = usage.ok().and_then(|usage| usage.pointer("/limits/bytes")?.as_u64());
     match [bucket?.config.max_bytes, quota].into_iter().flatten().min() {
         Some(bytes_max) if size > bytes_max => Err(Failure::too_large(bytes_max)),
@@ -107,7 +108,7 @@ pub(crate) async fn get_object(mut call: Call) -> Outcome {
         None => ObjectReader::Whole { download: Box::new(download), left_bytes: stored.size },
     };
     let mut sending = Sending { source, _reserved: call.reserved };
-    // An error before the first chunk can still become a status.
+    // Fetch the first chunk before sending the head, so that an early error can still become an HTTP status.
     let first = sending.next().await?;
     let rest = try_unfold(sending, |mut sending| async move {
         Ok::<_, Failure>(sending.next().await?.map(|chunk| (chunk, sending)))
@@ -120,7 +121,7 @@ fn describe(object: &ObjectInfo) -> Stored {
     Stored { tag: StoredObject::from(object).sha256, size: object.size, encoding: headers::encoding(pairs) }
 }
 
-/// Object on its way to the client.
+/// An object that is being sent to the client.
 struct Sending {
     source: ObjectReader,
     _reserved: Reservation,
@@ -140,7 +141,8 @@ impl Sending {
         let Some(chunk) = download.next().await? else { return Ok(None) };
         *left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
         if *left_bytes == 0 {
-            // The download deletes its consumer at its end, but nothing asks for more after the announced length.
+            // Poll once more, because the download deletes its consumer only at its end, and nothing polls the body
+            // after the announced length.
             download.next().await?;
         }
         Ok(Some(chunk))

@@ -23,11 +23,11 @@ use crate::shapes::{Event, Refusal, base64};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};
 
-/// Silence after which a subscription gets a comment, in milliseconds. This reveals a client that has gone. Some
-/// libraries give up after 5 s.
+/// Idle time after which a subscription gets a heartbeat comment, in milliseconds. The write detects a client that has
+/// disconnected. The value is below 5 s, after which some libraries time out.
 const HTTP_HEARTBEAT_MS: u64 = 4_000;
-/// Memory of the small messages that a subscription holds outside its session's lanes, in bytes: one pipe full, and
-/// their events.
+/// Memory for the small messages that a subscription holds outside its session's lanes, in bytes. It covers one full
+/// pipe of messages, and their events.
 const HTTP_SUBSCRIPTION_BYTES: usize = 64 * 1024;
 
 pub(crate) const CLASS: Parameter = Parameter {
@@ -38,7 +38,7 @@ pub(crate) const CLASS: Parameter = Parameter {
 pub(crate) const QUEUE: Parameter =
     Parameter { name: "queue", kind: Kind::Text, doc: "Queue group: only one of its members gets each message." };
 
-/// Header of an answer with the number of brokers that the message has missed.
+/// Response header with the number of brokers that the message did not reach.
 const UNREACHABLE: HeaderName = HeaderName::from_static("glocal-unreachable");
 
 fn message(call: &Call) -> Result<Publish, Failure> {
@@ -83,8 +83,8 @@ pub(crate) async fn request(call: Call) -> Outcome {
 pub(crate) async fn subscribe(mut call: Call) -> Outcome {
     reserve(&mut call.reserved, HTTP_SUBSCRIPTION_BYTES)?;
     let filter = call.name("filter").to_owned();
-    // `HEAD` only tests the right to subscribe, and must not take a message from the members of a group.
-    let queue = call.target.text(QUEUE.name).filter(|_| !call.is_head).map(str::to_owned);
+    // `HEAD` only tests the permission to subscribe, and must not take a message from the members of a queue group.
+    let queue = if call.is_head { None } else { call.target.text(QUEUE.name).map(str::to_owned) };
     let gate = call.link.gate.meter(call.link.memory.reading());
     let subscription = call.link.client.subscribe_with(Subscribe { filter, queue, buffering: None }).await?;
     gate.close();
@@ -126,7 +126,7 @@ impl Events {
         Some(next.unwrap_or_else(|error| format!("event: end\ndata: {}\n\n", answer::text(&Refusal { error }))))
     }
 
-    /// Returns the event of the next message, a heartbeat, or the reason for the end.
+    /// Returns the event of the next message, or a heartbeat. Fails with the reason why the subscription has ended.
     async fn wait(&mut self) -> Result<String, Failure> {
         let idle = async {
             self.gate.open();

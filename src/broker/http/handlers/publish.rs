@@ -16,7 +16,8 @@ use crate::shapes::{NewMessage, PublishResult, Refusal, Stored};
 use crate::target::{Kind, Parameter};
 use crate::{headers, names};
 
-/// Deadline of a message in a list. It may wait behind the others, so only the silence between answers is limited.
+/// Effectively unlimited deadline for a message in a list. A message may wait behind the others, so only the time
+/// between responses is limited.
 const DAY: Duration = Duration::from_secs(86_400);
 
 pub(crate) const ATOMIC: Parameter = Parameter {
@@ -44,22 +45,24 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
     }
 
     let sent = send_all(&call, publishes).await;
-    // A patient publish has a deadline of its own, which the earlier responses extend.
-    let mut patience = if call.streams.is_patient() { DAY } else { call.timeout };
-    let mut answers = Vec::with_capacity(sent.len());
+    // A *patient* publish, one without an explicit timeout, has its own deadline, which earlier responses extend.
+    let mut wait_max = if call.streams.is_patient() { DAY } else { call.timeout };
+    let mut responses = Vec::with_capacity(sent.len());
     for storing in sent {
-        let answer = async { timeout(patience, storing?.confirmed()).await.map_err(|_| RequestError::Timeout)? }.await;
-        if answer == Err(RequestError::Timeout.into()) {
-            // The later messages have waited as long.
-            patience = Duration::ZERO;
+        let response =
+            async { timeout(wait_max, storing?.confirmed()).await.map_err(|_| RequestError::Timeout)? }.await;
+        if response == Err(RequestError::Timeout.into()) {
+            // The later messages have already waited equally long.
+            wait_max = Duration::ZERO;
         }
-        answers.push(answer);
+        responses.push(response);
     }
 
-    let mut results = Vec::with_capacity(answers.len());
+    let mut results = Vec::with_capacity(responses.len());
+    // An explanation may need a request to the store, so consecutive equal errors share one.
     let mut explained: Option<(StreamError, Failure)> = None;
-    for answer in answers {
-        let error = match answer {
+    for response in responses {
+        let error = match response {
             Ok(stored) => {
                 results.push(PublishResult::Stored(stored.into()));
                 continue;
@@ -73,7 +76,8 @@ pub(crate) async fn publish_list(mut call: Call) -> Outcome {
         results.push(PublishResult::Refused(Refusal { error: failure.clone() }));
         explained = Some((error, failure));
     }
-    let is_above_rate = |result: &PublishResult| matches!(result, PublishResult::Refused(one) if one.error.code == 429);
+    let is_above_rate =
+        |result: &PublishResult| matches!(result, PublishResult::Refused(refusal) if refusal.error.code == 429);
     match explained {
         Some((_, failure)) if results.iter().all(is_above_rate) => Err(failure),
         _ => call.json(&results),
@@ -90,13 +94,15 @@ async fn publish_atomically(call: &Call, publishes: Vec<Publish>) -> Outcome {
         let mut confirmed = last.clone();
         confirmed.seq = last.seq.saturating_sub(before_last);
         // The home reports the counter's value only for the last message.
-        confirmed.total.take_if(|_| before_last > 0);
+        if before_last > 0 {
+            confirmed.total = None;
+        }
         Stored::from(confirmed)
     };
     call.json(&(0..count).rev().map(confirmation).collect::<Vec<_>>())
 }
 
-/// Refuses a part of a batch. The answer to it would be no confirmation.
+/// Refuses a message that is part of an atomic batch, because its response would not confirm that it is stored.
 fn check_single(publish: &Publish) -> Result<(), Failure> {
     match publish.headers.value(BATCH_ID_HEADER) {
         Some(_) => {
@@ -127,7 +133,7 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
     let mut sent: Vec<Result<Storing, StreamError>> = Vec::with_capacity(publishes.len());
     for publish in publishes {
         let storing = match sent.last() {
-            // Each further message would wait as long.
+            // During an outage, each further message would wait just as long, so it fails at once.
             Some(Err(error)) if error.is_outage() => Err(error.clone()),
             _ => streams.send(publish).await,
         };
@@ -136,8 +142,8 @@ async fn send_all(call: &Call, publishes: Vec<Publish>) -> Vec<Result<Storing, S
     sent
 }
 
-/// Returns the failure of a publish. After "no responders", it asks the store for the stream of the subject, to
-/// distinguish a missing stream from an unreachable store.
+/// Returns the failure of a publish. After "no responders", queries the store for the subject's stream, to distinguish
+/// a missing stream from an unreachable store.
 async fn explain(call: &Call, error: StreamError) -> Failure {
     let StreamError::Request(RequestError::NoResponders(subject)) = &error else { return error.into() };
     let site = call.streams.site_name();

@@ -1,4 +1,4 @@
-//! Turns a tenant's *section* of the signed rules back into the keys of a plan.
+//! Converts a tenant's *section* of the bundle back into the settings of a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,11 @@ use toml_edit::{InlineTable, Table, Value, value};
 use super::texts;
 use crate::edit::{CaFile, home_value};
 
-/// Values by their keys in a table of the plan.
+/// Values of one table of the plan, indexed by the name of their setting.
 type Settings = BTreeMap<&'static str, Value>;
 
-/// Returns the keys of a tenant's own table, except those with their default. With `inherits_limits`, the plan has
-/// limits of MQTT for all tenants.
+/// Returns the settings of a tenant's table, except those with their default value. `inherits_limits` is true if the
+/// plan sets MQTT limits for all tenants.
 pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Settings {
     // The tenant's table has no keys for the ignored fields. Extensions are read through their methods.
     let Section {
@@ -42,7 +42,8 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
     }
     if let Some(file) = own_ca_file(section) {
         let has_region_cas = issuers.len() > own_keys(section);
-        settings.insert("ca", texts(has_region_cas.then_some("regions").into_iter().chain([&*file.path])).into());
+        let cas = if has_region_cas { vec!["regions", &*file.path] } else { vec![&*file.path] };
+        settings.insert("ca", texts(cas).into());
     }
     if !administrators.agents.is_empty() {
         settings.insert("administrators", texts(&administrators.agents).into());
@@ -67,6 +68,7 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
         if section.extension(glocal_core::access::bundle::CONFINED_SITES).is_some() {
             settings.insert("confine_sites", true.into());
         }
+        // Compression is on by default unless the tenant is sealed, so only the other two cases need a setting.
         if section.compresses() == section.is_sealed() {
             settings.insert("compress", section.compresses().into());
         }
@@ -88,9 +90,10 @@ pub(super) fn regions_of(section: &Section) -> BTreeSet<&Label> {
 
 pub(super) fn own_ca_file(section: &Section) -> Option<CaFile> {
     let certificates = section.own_cas();
-    (!certificates.is_empty()).then(|| CaFile::of(&certificates))
+    if certificates.is_empty() { None } else { Some(CaFile::of(&certificates)) }
 }
 
+/// Returns the number of distinct keys among the tenant's own CAs.
 fn own_keys(section: &Section) -> usize {
     glocal_fabric::own_ca::certificates(section).iter().map(|ca| ca.key_id).collect::<BTreeSet<_>>().len()
 }

@@ -10,23 +10,24 @@ use crate::own_ca;
 use crate::pki::DAY_SECONDS;
 
 impl Work<'_> {
-    /// Returns true if a bundle may stay, as far as its validity goes. The re-signer repeats that validity for ever.
+    /// Returns true if a bundle's validity period fits the plan. The re-signer reuses that period for every renewal.
     pub(super) fn has_planned_validity(&self, head: &Head) -> bool {
         let validity = head.expires.0.saturating_sub(head.issued.0);
         let planned = i64::from(self.plan.bundle_days) * DAY_SECONDS;
-        // 'glocal fabric sign --days' may have shortened it on purpose.
+        // 'glocal fabric sign --days' may have shortened the period on purpose.
         validity == planned || (validity < planned && self.plan.away.is_none())
     }
 
-    /// Returns true if a leaf can end in a cut.
+    /// Returns true if a leaf could expire during an outage of `away_days`.
     pub(super) fn is_short_lived(&self, name: &LeafName) -> bool {
         let Some(away) = self.plan.away else { return false };
-        // A renewal that keeps the first start of validity looks longer than it is.
-        let ends_in_cut = name.not_after.0 - self.now.0 < i64::from(away.days()) * DAY_SECONDS;
-        away.outlasts(name.not_before, name.not_after) || ends_in_cut
+        // The remaining time is checked too, because a renewal that keeps the first start of validity overstates the
+        // lifetime.
+        let expires_in_outage = name.not_after.0 - self.now.0 < i64::from(away.days()) * DAY_SECONDS;
+        away.outlasts(name.not_before, name.not_after) || expires_in_outage
     }
 
-    /// Warns of a CA or a bundle key that ends before all holders of certificates have got its successor.
+    /// Warns about a CA or a bundle key that expires before all certificate holders have received its successor.
     pub(super) fn warn_of_end_in_cut(&mut self, what: &str, ends: UnixTime) {
         let Some(away) = self.plan.away else { return };
         let leaf_days = self.plan.leaf_days;
@@ -39,7 +40,7 @@ impl Work<'_> {
         }
     }
 
-    /// Does the same for the own CAs of tenants.
+    /// Calls [`Self::warn_of_end_in_cut`] for the own CAs of each tenant.
     pub(super) fn warn_of_own_cas_in_cut(&mut self, bundle: &Bundle) {
         for section in bundle.sections() {
             if let Some(last) = own_ca::certificates(section).iter().map(|ca| ca.not_after).max() {

@@ -1,5 +1,5 @@
-//! Names the routes that the plan's rates, metrics and drains move. Round trips are unknown here, so they count as
-//! equal.
+//! Reports the routes that change because of the plan's rates, metrics and drains. Round-trip times are unknown here,
+//! so all edges are assumed to have the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +12,11 @@ use glocal_core::name::{Label, NodeId, TenantId};
 use super::Work;
 use crate::words::{counted, join, some};
 
-/// Maximum number of routes that an apply names for each of its two comparisons. It counts the others.
+/// Maximum number of routes that an apply lists for each of its two comparisons. Further routes are only counted.
 const NAMED_ROUTES_MAX: usize = 5;
-/// Maximum number of brokers with a choice of paths whose routes are compared. The work grows with its square.
+/// Maximum number of brokers with alternative paths whose routes are compared. The work is quadratic in this number.
 const COMPARED_BROKERS_MAX: usize = 200;
-/// Factor that makes one cost decide before another one. No path costs this much.
+/// Factor that gives one cost precedence over another when both are combined in one number. No path costs this much.
 const PRECEDENCE: u64 = 1 << 30;
 
 type Costs<'b> = BTreeMap<&'b Label, StatedCost>;
@@ -30,7 +30,8 @@ struct MovedRoute<'b> {
 }
 
 impl Work<'_> {
-    /// Names the routes that differ from those of the `last` bundle, and those that only the stated rates have moved.
+    /// Reports the routes that differ from those of the `last` bundle, and the routes that only the stated rates have
+    /// changed.
     pub(super) fn tell_of_costs(&mut self, last: Option<&Bundle>, next: &Bundle) {
         let costs = costs_of(next);
         let mut changed = BTreeMap::new();
@@ -107,7 +108,7 @@ fn costs_of(bundle: &Bundle) -> Costs<'_> {
     edges.map(|edge| (&edge.name, planned_cost(&traffic, &lines, &edge.name, [&edge.a, &edge.b]))).collect()
 }
 
-/// Returns the routes that other costs move, each with its tenants.
+/// Returns the routes that differ between the `before` and `after` costs, each with its tenants.
 fn moved_routes<'b>(
     bundle: &'b Bundle,
     before: &Costs<'_>,
@@ -132,7 +133,7 @@ fn moved_routes<'b>(
     routes
 }
 
-/// Removes the trees that hang off the mesh. Routes have no choice there.
+/// Repeatedly removes the edges to leaf brokers. Only the part of the mesh with alternative paths remains.
 fn without_dead_ends(mut edges: Vec<&EdgeEntry>) -> Vec<&EdgeEntry> {
     loop {
         let mut degrees: BTreeMap<&NodeId, usize> = BTreeMap::new();
@@ -147,6 +148,7 @@ fn without_dead_ends(mut edges: Vec<&EdgeEntry>) -> Vec<&EdgeEntry> {
     }
 }
 
+/// Returns the routes over `edges` whose cheapest path under the `before` costs is no longer the cheapest.
 fn compare<'b>(
     edges: &[&'b EdgeEntry],
     confined: &BTreeSet<&Label>,
@@ -163,11 +165,14 @@ fn compare<'b>(
             let usable = edges.iter().filter(|edge| is_open(&edge.a) && is_open(&edge.b));
             cheapest_from(start, usable.map(|edge| (&edge.name, [&edge.a, &edge.b], weight(&edge.name))))
         };
-        // Among the paths that were equally cheap, a broker may have taken the one that is costliest now.
+        // Among the paths that were equally cheap, assume the worst case: the one that costs the most now.
         let mut old = paths(&|edge| cost(before, edge) * PRECEDENCE - cost(after, edge));
         for (end, new) in paths(&|edge| cost(after, edge)) {
             let is_counted_here = start < end || confined.contains(start.region());
-            let Some(old) = old.remove(end).filter(|_| is_counted_here) else { continue };
+            if !is_counted_here {
+                continue;
+            }
+            let Some(old) = old.remove(end) else { continue };
             if old.edges.iter().map(|edge| cost(after, edge)).sum::<u64>() > new.cost {
                 moved.push(MovedRoute { ends: [start, end], before: old.edges, after: new.edges });
             }

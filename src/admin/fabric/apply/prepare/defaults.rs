@@ -37,7 +37,8 @@ impl Work<'_> {
         Ok(plan)
     }
 
-    /// Removes the default re-signer if the fabric has none. Its key would need the root key, and cannot be taken back.
+    /// Removes the default re-signer if the running fabric has none. Certifying a re-signer needs the root key, and
+    /// cannot be undone.
     fn withhold_resigner(&mut self, plan: &mut Plan, last: &Bundle) -> Result<(), ApplyError> {
         if !self.plan.resigner_is_default {
             return Ok(());
@@ -79,7 +80,7 @@ impl Work<'_> {
         }
     }
 
-    /// Lets tenants keep the home that they got by default, also when the plan has several brokers.
+    /// Lets tenants keep their default home, even after the plan has gained more brokers.
     fn keep_homes(&mut self, plan: &mut Plan, known: &EarlierBundles) -> Result<(), ApplyError> {
         let path = PathBuf::from(DEFAULT_HOMES);
         let existing = self.read(&path, BUNDLE_BYTES_MAX)?;

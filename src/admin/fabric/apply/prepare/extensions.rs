@@ -1,5 +1,5 @@
-//! Warns of the effects of optional features (*extensions*) in a tenant's *section*, its part of the signed rules.
-//! Older brokers may be unable to read them, and a tenant's own CA may expire.
+//! Warns about the effects of optional features (*extensions*) in a tenant's *section*, its part of the bundle. Older
+//! brokers may be unable to read an extension, and a tenant's own CA may expire.
 
 use glocal_core::access::bundle::{Bundle, Section};
 
@@ -15,8 +15,8 @@ use crate::words::{join, some};
 impl Work<'_> {
     /// Warns of the effects of the `next` bundle's extensions.
     pub(super) fn warn_of_extensions(&mut self, known: &EarlierBundles, next: &Bundle) {
-        // A new fabric has no brokers yet. The bundle in force can have extensions that the directory's lacks, from an
-        // administrator's rules.
+        // A new fabric has no brokers yet, so it needs no warning. Compare with the newest bundle, because an
+        // administrator's rules can add extensions that the directory's bundle lacks.
         if let Some(last) = known.bundles().max_by_key(|bundle| bundle.head().version) {
             self.warn_of_types(last, next);
             self.warn_of_traffic(last, next);
@@ -45,7 +45,7 @@ impl Work<'_> {
                 ));
             }
         }
-        // A controller knows the releases of its brokers.
+        // A controller checks the releases of its brokers itself.
         if !extended.is_empty() && self.options.running.is_none() {
             self.warnings.push(format!(
                 "brokers of older releases refuse the new rules of {}, and every bundle file that contains them; \
@@ -63,7 +63,7 @@ impl Work<'_> {
         }
     }
 
-    /// Without a controller, the releases of the brokers are unknown.
+    /// Warns about new traffic settings in a fabric without a controller, where the brokers' releases are unknown.
     fn warn_of_traffic(&mut self, last: &Bundle, next: &Bundle) {
         let traffic = next.edge_traffic();
         let brokers = brokers_with_new_traffic(&last.edge_traffic(), &traffic);
@@ -83,7 +83,8 @@ impl Work<'_> {
         }
     }
 
-    /// An expired CA is no conflict, because one tenant must not keep the operator from changing the fabric.
+    /// Warns about a tenant's own CAs that are not valid yet or expire soon. An expired CA is not a conflict, because
+    /// one tenant must not prevent the operator from changing the fabric.
     fn warn_of_dates(&mut self, section: &Section) {
         let cas = own_ca::certificates(section);
         for ca in &cas {

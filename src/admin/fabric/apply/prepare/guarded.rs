@@ -40,7 +40,8 @@ impl Work<'_> {
         consent.check(hazards)
     }
 
-    /// Returns the certificates that the controller has issued to them, or else those among the plan's files.
+    /// Returns the certificates of a tenant's administrators: those that the controller has issued or, without a
+    /// controller, those generated from the plan.
     fn leaves_of_administrators(&self, before: &Section, after: &Section) -> Vec<LeafName> {
         let tenant = &after.tenant;
         if let Some(running) = &self.options.running {
@@ -48,14 +49,18 @@ impl Work<'_> {
         }
         let planned = |place: &NodeId| {
             let path = PathBuf::from(format!("agents/{tenant}/{}@{}.pem", place.agent(), place.region()));
-            // A certificate that this apply makes is not on disk yet.
+            // A certificate that this apply issues is not on disk yet.
             let made = self.items.iter().find(|item| item.path == path).and_then(|item| item.write.as_ref());
-            let pem = made.map(|write| write.bytes.clone()).or_else(|| self.read(&path, PEM_BYTES_MAX).ok()?)?;
+            let pem = match made {
+                Some(write) => write.bytes.clone(),
+                None => self.read(&path, PEM_BYTES_MAX).ok()??,
+            };
             leaf_name(pki::certificates(&pem).ok()?.first()?).ok()
         };
         before.administrators.agents.iter().chain(&after.administrators.agents).filter_map(planned).collect()
     }
 
+    /// Warns about each administrator that the new rules lock out of the brokers, unless it was locked out before.
     fn warn_of_lacking_rules(&mut self, before: Option<&Section>, after: &Section) {
         let is_known = |place| {
             before.is_some_and(|before| before.administrators.agents.contains(place) && lacks_rules(before, place))

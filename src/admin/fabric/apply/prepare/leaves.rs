@@ -26,6 +26,7 @@ use crate::words::some;
 /// Directories that are searched for certificates which the plan does not name.
 const SEARCHED: [&str; 3] = ["agents", "nodes", "revoked"];
 
+/// Advice for a certificate that does not match the plan.
 const AGAIN: &str = "move it away, and it will be issued again";
 
 /// A certificate in the directory.
@@ -33,19 +34,19 @@ pub(super) struct Leaf {
     pub(super) path: PathBuf,
     pub(super) name: LeafName,
     pub(super) issuer: KeyId,
-    /// True if this apply issues it for a missing file.
+    /// True if this apply issues the certificate because its file is missing.
     pub(super) is_new: bool,
 }
 
-/// All known certificates, and those that need the operator.
+/// All known certificates, and the ones about which the operator must be warned.
 #[derive(Default)]
 pub(super) struct Leaves {
     pub(super) all: Vec<Leaf>,
     /// Certificates of the plan that are revoked.
     revoked: Vec<PathBuf>,
-    /// Ends of the certificates that need a renewal, with their files.
+    /// Expiry times and paths of the certificates that need a renewal.
     due: BTreeSet<(UnixTime, PathBuf)>,
-    /// Number of these that the plan does not name.
+    /// Number of certificates in `due` that the plan does not name.
     due_unplanned: usize,
     /// Certificates of the plan that are not due, but too short for its `away_days`.
     short_lived: Vec<PathBuf>,
@@ -119,7 +120,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Returns true if this apply renews a leaf of the plan. Notes it for a warning if only `--renew` is missing.
+    /// Returns true if this apply renews a leaf of the plan. If the leaf is due but `--renew` was not given, records it
+    /// for a warning.
     fn needs_renewal(&mut self, leaf: &Leaf, der: &CertificateDer<'_>, request: &LeafRequest, bundle: &Bundle) -> bool {
         let is_due = self.is_due(&leaf.name, bundle) || self.is_outdated(&leaf.name, der, request);
         let is_short_lived = self.is_short_lived(&leaf.name);
@@ -144,7 +146,7 @@ impl Work<'_> {
             paths.remove(&item.path);
         }
         for path in paths {
-            // These files are not the apply's own, so anything but a leaf of this fabric is left alone.
+            // The apply did not create these files, so it ignores any that is not a leaf of this fabric.
             let chain = read_certificates(&self.out.join(&path)).unwrap_or_default();
             let Some(der) = chain.first() else { continue };
             let Ok(name) = leaf_name(der) else { continue };
@@ -169,8 +171,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Returns the request for the renewal of a certificate outside the plan. Returns `None` if the file has another
-    /// name than `glocal pki issue` gave it, or if brokers would refuse it for another reason than its age.
+    /// Returns the renewal request for a certificate outside the plan. Returns `None` if the file was renamed after
+    /// `glocal pki issue` wrote it, or if brokers would refuse the certificate for any reason other than its age.
     fn request_of(&self, leaf: &Leaf, bundle: &Bundle) -> Option<LeafRequest> {
         let Leaf { path, name, issuer, .. } = leaf;
         let region = name.region.clone()?;
@@ -183,13 +185,13 @@ impl Work<'_> {
             bundle.admit_client(name, *issuer, Connection::New, while_valid).ok()?;
             LeafKind::Agent
         } else if name.tenant == self.plan.operator {
-            // The plan has the hosts of brokers.
+            // A broker's hosts come from the plan, so a broker outside the plan is not renewed.
             return None;
         } else {
             bundle.admit_tenant_leaf(name, *issuer, Connection::New, while_valid).ok()?;
             LeafKind::Node { hosts: Vec::new() }
         };
-        // A certificate that was issued for a short time does not get a longer one.
+        // A renewal never extends a deliberately short lifetime.
         let days = u32::try_from((name.not_after.0 - name.not_before.0) / DAY_SECONDS).unwrap_or(1);
         let days = days.clamp(1, self.plan.leaf_days);
         Some(LeafRequest { tenant: name.tenant.clone(), region, agent, kind, days })
@@ -199,14 +201,14 @@ impl Work<'_> {
     fn is_due(&self, name: &LeafName, bundle: &Bundle) -> bool {
         let mut start = name.not_before;
         if has_administrators(name, bundle) {
-            // Its renewals keep the first start of validity, so the age counts from the last renewal.
+            // Renewals of this leaf keep the first start of validity, so its age counts from the last renewal.
             start = start.max(UnixTime(name.not_after.0 - i64::from(self.plan.leaf_days) * DAY_SECONDS));
         }
         is_ageing(start, name.not_after, self.now)
     }
 
-    /// Returns true if the plan has a controller, and the leaf names another one or other hosts, or is from a clock
-    /// that was ahead.
+    /// Returns true if the plan has a controller, and the leaf names a different controller address or different hosts,
+    /// or is not valid yet because a clock was ahead.
     fn is_outdated(&self, name: &LeafName, der: &CertificateDer<'_>, request: &LeafRequest) -> bool {
         let named = glocal_pki::controller::of(der);
         let Some(controller) = self.plan.renewed_controller_address(named.as_ref()) else { return false };
@@ -231,10 +233,10 @@ impl Work<'_> {
             }
             return Ok(None);
         };
-        // The certificate may be revoked without the directory knowing: by administrators, or after a backup. With the
-        // same start of validity, that revocation covers the renewal, too.
-        let is_own = name.node.is_some() && name.node == self.plan.resigner;
-        let is_in_doubt = !is_own && self.options.running.as_ref().is_some_and(|running| running.is_in_doubt);
+        // The certificate may have a revocation that the directory lacks: one by administrators, or one made after a
+        // backup. If the start of validity is kept, that revocation also covers the renewal.
+        let is_resigner = name.node.is_some() && name.node == self.plan.resigner;
+        let is_in_doubt = !is_resigner && self.options.running.as_ref().is_some_and(|running| running.is_in_doubt);
         let start = if (is_in_doubt || has_administrators(name, bundle)) && name.not_before <= self.now {
             name.not_before
         } else {

@@ -1,7 +1,7 @@
 //! Compares a tenant's paths and confinement before and after an apply.
 //!
-//! A new site confines its whole region, and so can take paths away that the operator has not touched. That is a
-//! hazard. A path that ends with a removed edge or broker only causes a warning.
+//! A new site confines its whole region, and can therefore remove paths that the operator has not touched. That is a
+//! hazard, which needs the operator's consent. A path that is lost with a removed edge or broker only causes a warning.
 
 use std::collections::BTreeSet;
 
@@ -45,8 +45,8 @@ impl<'b> SectionWithHead<'b> {
 }
 
 impl Work<'_> {
-    /// Warns of lost paths and of the limits of confinement, and returns the hazards. A new tenant has no state
-    /// `before`.
+    /// Warns about lost paths and about the limits of confinement, and returns the hazards. `before` is `None` for a
+    /// new tenant.
     pub(super) fn check_paths(
         &mut self,
         before: Option<SectionWithHead<'_>>,
@@ -64,7 +64,7 @@ impl Work<'_> {
         side_effects.iter().map(hazard).chain(lone_sites(before, after)).collect()
     }
 
-    /// Reports only what is new. There is no state `before` if this apply turns confinement on.
+    /// Reports the new effects of confinement. `before` is `None` if this apply turns confinement on.
     fn tell_of_confinement(&mut self, before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) {
         let of_tenant = |line: String| format!("tenant {}: {line}", after.section.tenant);
         if before.is_none() {
@@ -83,7 +83,7 @@ impl Work<'_> {
     }
 }
 
-/// Returns all lost paths, and those that newly confined regions take away.
+/// Returns all lost paths, and the subset that is lost because regions are newly confined.
 fn losses(before: SectionWithHead<'_>, after: SectionWithHead<'_>) -> (Vec<LostPaths>, Vec<LostPaths>) {
     let old = before.graph();
     let new = after.graph();
@@ -100,7 +100,7 @@ fn losses(before: SectionWithHead<'_>, after: SectionWithHead<'_>) -> (Vec<LostP
     (lost, side_effects)
 }
 
-/// Returns a hazard for each site without a path to its home, if one of the two is new.
+/// Returns a hazard for each site without a path to its home, if the site or the home is new.
 fn lone_sites(before: Option<SectionWithHead<'_>>, after: SectionWithHead<'_>) -> Vec<Hazard> {
     let mut hazards = Vec::new();
     if after.section.sites().is_empty() {

@@ -28,7 +28,7 @@ impl Work<'_> {
             Ok(removed) => removed,
             Err(text) => return self.refuse(path, text),
         };
-        // A controller notes its removals before the apply.
+        // A controller records its removals before the apply.
         if self.options.running.is_some() {
             return Ok(Some(removed));
         }
@@ -40,7 +40,7 @@ impl Work<'_> {
         Ok(Some(removed))
     }
 
-    /// Keeps the changes of administrators, as far as they concern today's tenants.
+    /// Carries the changes of administrators over into the new bundle, except those that concern removed tenants.
     pub(super) fn inherit(
         &mut self,
         contents: &mut Contents,
@@ -56,7 +56,7 @@ impl Work<'_> {
         for bundle in known.bundles() {
             changed.add(bundle);
         }
-        // A controller that is stopped has not seen a removal.
+        // A stopped controller has not seen the latest removals, so only the directory's newer bundle shows them.
         if let Some(held) = known.held().filter(|held| held.head().version > known.highest()) {
             changed.note_removals(held);
         }
@@ -74,7 +74,7 @@ impl Work<'_> {
         }
         let was_absent = |name: &TenantId| known.last().is_some_and(|last| last.section(name.as_str()).is_none());
         let is_new = |name: &TenantId| was_absent(name) && plan.tenant(name.as_str()).is_some();
-        // The name may be that of a tenant whose removal was not noted.
+        // The new tenant may reuse the name of a tenant whose removal was not recorded.
         for (giver, grant) in kept.grants.iter().filter(|(_, grant)| is_new(&grant.tenant)) {
             self.warnings.push(format!(
                 "the new tenant '{}' gets the older {}",
@@ -94,17 +94,17 @@ impl Work<'_> {
 
 /// Returns the time at which an earlier tenant of this name was removed.
 ///
-/// A tenant that 0.6.0 has added again is no successor, because its grants may have been given to itself.
+/// A tenant that release 0.6.0 added again does not count as a successor, because the grants for its name may have been
+/// given to the new tenant itself.
 fn predecessor_removed(tenant: &TenantPlan, known: &EarlierBundles, removed: &Removed) -> Option<UnixTime> {
     let id = &tenant.id;
     let mut bundles: Vec<_> = known.bundles().collect();
     bundles.sort_by_key(|bundle| Reverse(bundle.head().version));
     let mut sections = bundles.iter().filter_map(|bundle| bundle.section(id.as_str()));
     let is_new = |time: &UnixTime| {
-        // After a crash or a restore, the last bundle may still have the predecessor. It then lacks the revocation of
-        // the removal.
-        let is_of_removal =
-            |one: &Revocation| matches!(one, Revocation::IssuedBefore { agent: None, before, .. } if before == time);
+        // After a crash or a restore, the last bundle may still have the predecessor. That bundle then lacks the
+        // revocation that the removal has caused.
+        let is_of_removal = |revocation: &Revocation| matches!(revocation, Revocation::IssuedBefore { agent: None, before, .. } if before == time);
         let is_revoked = sections.clone().any(|section| section.revocations.iter().any(is_of_removal));
         let was_absent = known.last().is_none_or(|last| last.section(id.as_str()).is_none());
         was_absent || !(is_revoked || tenant.regions.is_empty())

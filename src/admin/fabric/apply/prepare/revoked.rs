@@ -25,19 +25,21 @@ const ONE_CERTIFICATE: &str = "covers one certificate only. A renewal keeps the 
                                for a stolen key, use agent and before instead of serial";
 
 impl Work<'_> {
-    /// Returns the revocations that the `last` bundle lacks, with their hits. Warns of those that may not do what was
-    /// meant.
+    /// Returns the revocations that the `last` bundle lacks, with their hits. Warns about revocations that may not have
+    /// the intended effect.
     pub(super) fn new_revocations(&mut self, last: Option<&Bundle>, keys: &Issuers) -> Vec<NewRevocation> {
         let mut found = Vec::new();
         for (index, planned) in self.plan.revocations.iter().enumerate() {
             let signed = revocations_for(planned, keys);
             let is_of_nodes = planned.tenant == self.plan.operator;
-            if last.is_some_and(|last| signed.iter().all(|one| contains(last, &planned.tenant, is_of_nodes, one))) {
+            if last.is_some_and(|last| {
+                signed.iter().all(|revocation| contains(last, &planned.tenant, is_of_nodes, revocation))
+            }) {
                 continue;
             }
             let is_meant =
                 |leaf: &&Leaf| leaf.name.tenant == planned.tenant || (is_of_nodes && leaf.name.node.is_some());
-            let is_covered = |leaf: &&Leaf| signed.iter().any(|one| one.covers(&leaf.name, leaf.issuer));
+            let is_covered = |leaf: &&Leaf| signed.iter().any(|revocation| revocation.covers(&leaf.name, leaf.issuer));
             let hits = self.leaves.all.iter().filter(is_meant).filter(is_covered);
             let is_resigner = |leaf: &Leaf| leaf.name.node.is_some() && leaf.name.node == self.plan.resigner;
             let hits_resigner = hits.clone().any(is_resigner);
@@ -75,7 +77,7 @@ fn describe(RevocationPlan { tenant, region, what }: &RevocationPlan) -> String 
     }
 }
 
-/// Returns the reasons to doubt that a revocation does what was meant.
+/// Returns the signs that a revocation does not have the intended effect.
 fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: glocal_core::time::UnixTime) -> Vec<String> {
     let mut doubts = Vec::new();
     let mut spared = None;
@@ -86,7 +88,7 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
                 date(*before)
             ));
         }
-        // A revocation of a whole region may well spare its newer certificates.
+        // A revocation of a whole region may spare newer certificates on purpose.
         let is_named = |name: &LeafName| if agent.is_some() { name.agent == *agent } else { hits_none };
         spared = leaves.iter().find(|Leaf { name, is_new, .. }| {
             !is_new && name.not_before >= *before && is_named(name) && other_keys(planned, name).is_empty()
@@ -98,10 +100,10 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
         let valid = date(leaf.name.not_before);
         doubts.push(format!("{start} {path} is valid from {valid}; to revoke it, set a later time in before"));
     } else if hits_none {
-        let hint = nearest(planned, leaves).map_or_else(
-            || "check the names, unless the certificate is not in the fabric directory".to_owned(),
-            |keys| format!("did you mean {keys}?"),
-        );
+        let hint = match nearest(planned, leaves) {
+            Some(keys) => format!("did you mean {keys}?"),
+            None => "check the names, unless the certificate is not in the fabric directory".to_owned(),
+        };
         doubts.push(format!("hits no known certificate; {hint}"));
     } else if matches!(planned.what, Revoked::Serial(_)) {
         doubts.push(ONE_CERTIFICATE.to_owned());
@@ -109,7 +111,7 @@ fn doubts(planned: &RevocationPlan, leaves: &[Leaf], hits_none: bool, now: gloca
     doubts
 }
 
-/// Returns the keys with which the revocation would name the most similar certificate.
+/// Returns the settings that would make the revocation match the most similar certificate.
 fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
     let (key, wanted) = match &planned.what {
         Revoked::Serial(serial) => ("serial", hex(serial)),
@@ -130,10 +132,10 @@ fn nearest(planned: &RevocationPlan, leaves: &[Leaf]) -> Option<String> {
     }
     let similar = suggest(&wanted, by_value.keys().map(String::as_str))?;
     let fewest = by_value.get(similar)?.iter().min_by_key(|keys| keys.len())?;
-    (!fewest.is_empty()).then(|| fewest.join(", "))
+    if fewest.is_empty() { None } else { Some(fewest.join(", ")) }
 }
 
-/// Returns the keys `tenant` and `region` of a certificate, as far as they differ from those of the revocation.
+/// Returns the settings `tenant` and `region` for a certificate, where they differ from those of the revocation.
 fn other_keys(planned: &RevocationPlan, name: &LeafName) -> Vec<String> {
     let mut keys = Vec::new();
     if name.tenant != planned.tenant {

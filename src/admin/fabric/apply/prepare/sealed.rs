@@ -1,8 +1,8 @@
 //! Keeps or replaces the encryption keys of *sealed* tenants, whose payloads only chosen brokers (the *members*) may
 //! read, for the next version of the signed rules.
 //!
-//! A tenant keeps the key of the newest bundle while its members and their leaf keys stay. In every other case it gets
-//! a new one: the signer cannot decrypt the old key, and a key that was replaced must never return.
+//! A tenant keeps the key of the newest bundle as long as its members and their leaf keys are unchanged. Otherwise it
+//! gets a new key, because the signer cannot decrypt the old key, and a replaced key must never be used again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -96,13 +96,16 @@ impl Work<'_> {
     ) -> Result<Option<WrappingKey>, ApplyError> {
         let directory = PathBuf::from("nodes").join(node.directory());
         // A broker that is about to join may still run with its copied files.
-        let shown = node.join.then(|| shown_certificate(&node.id));
+        let shown = if node.join { Some(shown_certificate(&node.id)) } else { None };
         for path in shown.into_iter().chain([directory.join("node.pem")]) {
             let Some(der) = self.certificate(&path)? else { continue };
             if !is_unrevoked(&der, &node.id, issuers, revocations) {
                 return Ok(None);
             }
-            return WrappingKey::of(&der).map_or_else(|| self.refuse(&path, NOT_P256), |key| Ok(Some(key)));
+            return match WrappingKey::of(&der) {
+                Some(key) => Ok(Some(key)),
+                None => self.refuse(&path, NOT_P256),
+            };
         }
         if node.join {
             return Ok(None);
@@ -114,7 +117,10 @@ impl Work<'_> {
             Some(key) => key.subject_public_key_info(),
             None => self.early_keys.entry(path.clone()).or_insert(pki::new_key()?).subject_public_key_info(),
         };
-        WrappingKey::from_spki(&spki).map_or_else(|| self.refuse(&path, NOT_P256), |key| Ok(Some(key)))
+        match WrappingKey::from_spki(&spki) {
+            Some(key) => Ok(Some(key)),
+            None => self.refuse(&path, NOT_P256),
+        }
     }
 }
 

@@ -50,7 +50,7 @@ struct Held {
 }
 
 impl EarlierBundles {
-    /// Returns the predecessor of the next bundle: that in the directory, or else the first given one.
+    /// Returns the predecessor of the next bundle: the directory's bundle, or else the first given one.
     pub(super) fn last(&self) -> Option<&Bundle> {
         self.held().or(self.given.first())
     }
@@ -63,13 +63,13 @@ impl EarlierBundles {
         self.held().into_iter().chain(&self.given)
     }
 
-    /// Returns the bundle with the highest version, unless `--above` names a still higher one.
+    /// Returns the bundle with the highest version. Returns `None` if `--above` names an even higher version.
     fn newest(&self) -> Option<&Bundle> {
         let newest = self.bundles().max_by_key(|bundle| (bundle.head().version, bundle.sections().len()))?;
-        (newest.head().version >= self.above).then_some(newest)
+        if newest.head().version >= self.above { Some(newest) } else { None }
     }
 
-    /// Returns the highest version besides that of the directory's bundle.
+    /// Returns the highest known version, ignoring the directory's bundle.
     pub(super) fn highest(&self) -> u64 {
         self.given.iter().map(|bundle| bundle.head().version).fold(self.above, u64::max)
     }
@@ -85,7 +85,7 @@ impl EarlierBundles {
     }
 }
 
-/// Returns the problem of a controller that has a newer head from a neighbour, but not all of its sections.
+/// Returns the error text for a controller that has a newer head from a neighbour, but not all of its sections.
 fn lacks_sections(missing: usize, version: u64) -> String {
     format!(
         "the controller lacks the rules in force of some tenants ({missing} in all), so a new bundle could undo revocations; was it restored \
@@ -151,7 +151,7 @@ impl Work<'_> {
         self.notes.extend(homes.follow(self.plan, known.held(), &mut stores));
         self.notes.extend(stores.follow(self.plan, known.held()));
         let envelope = self.signed(root, keys, known, (&homes, &stores))?;
-        // The bundle is written first, so that a move counts only if it was signed.
+        // The bundle is written first, so that the move of a home is recorded only if the bundle was signed.
         let text = homes.render();
         if !text.is_empty() {
             let what = "last home of each tenant's streams".to_owned();
@@ -204,7 +204,7 @@ impl Work<'_> {
         if let Some(Held { envelope, bundle, .. }) = &known.held {
             self.warn_of_clock(bundle);
             let head = bundle.head();
-            // The re-signer may have used this version, too. Brokers have then refused the bundle.
+            // The re-signer may have used the same version, in which case brokers have refused this bundle.
             let is_contested = head.resigner.is_some() && !is_operator_version(head.version);
             let is_newest = match self.options.running {
                 None => head.version > known.highest(),
@@ -266,18 +266,18 @@ impl Work<'_> {
         administered(held).filter(|id| planned.contains(id)).collect()
     }
 
-    /// Returns the reason why the plan must not replace the directory's bundle. Only brokers know the changes of the
-    /// tenant `at_risk`.
+    /// Returns the reason why the plan must not replace the directory's bundle. `at_risk` is a tenant whose
+    /// administrators' changes exist only at the brokers.
     fn objection(&self, held: &Bundle, at_risk: Option<&TenantId>) -> Option<String> {
         let old = held.head().resigner.as_ref()?;
         let new = self.plan.resigner.as_ref().filter(|new| *new != old)?;
-        // A bundle key cannot be taken back, so no further broker gets one by default.
+        // A bundle key cannot be revoked, so no additional broker gets one by default.
         if self.plan.resigner_is_default {
             return Some(format!(
                 "the re-signer would change to {new}; set resigner = \"{old}\" in the plan, or name another"
             ));
         }
-        // The new re-signer must restart before it can sign, and then no longer knows the changes.
+        // The new re-signer must restart before it can sign, and loses the changes in that restart.
         at_risk.map(|tenant| {
             format!(
                 "a new re-signer would lose the changes by administrators of '{tenant}'; apply with '--above FILE', where \
@@ -346,7 +346,8 @@ impl Work<'_> {
         let fabric = &self.plan.fabric;
         let roots = self.history.all_roots(&root.der)?;
         let mut verified = bundle::verify(&envelope, &roots, self.now);
-        // A controller continues its fabric even if the certificate of the bundle key was renewed only after its end.
+        // A controller must keep working even if the bundle key's certificate was renewed only after it had expired, so
+        // the bundle is also verified at its issue time.
         if verified.is_err()
             && self.options.running.is_some()
             && let Ok(head) = decode_head(&envelope.head)
