@@ -18,13 +18,13 @@ pub enum HeadError {
     /// The body is a fragment (RFC 9110, 14.5).
     #[error("no route takes a part of a body; send all of it, without 'Content-Range'")]
     Fragment,
-    /// A condition cannot hold.
+    /// A precondition cannot hold, because the resource has no entity tag.
     #[error("the condition does not hold, because this resource has no 'ETag'; nothing has changed")]
     Untagged,
 }
 
 impl HeadError {
-    /// Returns the status of the answer.
+    /// Returns the status of the response.
     #[must_use]
     pub const fn status(self) -> StatusCode {
         match self {
@@ -39,7 +39,7 @@ impl HeadError {
 /// Checks a request to a port that has neither compressed bodies nor entity tags.
 ///
 /// # Errors
-/// The first fault. The connection must close after the answer, because the body is unread.
+/// Returns the first failed check. The connection must close after the response, because the body is unread.
 pub fn check_plain_head<B>(request: &Request<B>) -> Result<(), HeadError> {
     check(request)?;
     let headers = request.headers();
@@ -67,7 +67,7 @@ pub(crate) fn check<B>(request: &Request<B>) -> Result<(), HeadError> {
     if headers.contains_key(CONTENT_RANGE) { Err(HeadError::Fragment) } else { Ok(()) }
 }
 
-/// Returns the items of a header that is a list, from all its lines (RFC 9110, 5.6.1).
+/// Returns the items of a comma-separated header, from all its field lines (RFC 9110, 5.6.1).
 pub(crate) fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
     let items = headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
     items.map(<[u8]>::trim_ascii).filter(|item| !item.is_empty())

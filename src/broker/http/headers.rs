@@ -1,5 +1,5 @@
-//! Translates between HTTP headers and the headers of messages. Names of HTTP headers ignore case, and those of
-//! messages do not.
+//! Translates between HTTP headers and message headers. HTTP header names are case-insensitive, whereas message header
+//! names are case-sensitive.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::failure::Failure;
 use crate::head;
 use crate::limits::HTTP_HEADERS_MAX;
 
-/// Header whose value is one header of a message, as `Name: value`, or a list of such texts as strings of JSON. Only
-/// the second form survives a client or proxy that joins the lines of a name with commas, as `fetch()` does.
+/// HTTP header that carries message headers. Its value is either one `Name: value`, or a list of JSON strings of that
+/// form. Only the list survives a client or proxy that joins repeated headers with commas, as `fetch()` does.
 pub(crate) const CARRIER: &str = "glocal-header";
 /// Header of a message, a value or an object that names the content coding of its bytes. The broker never decodes them.
 pub(crate) const ENCODING: &str = "Content-Encoding";
@@ -44,12 +44,15 @@ pub(crate) fn of_request(request: &HeaderMap) -> Result<Headers, Failure> {
     Ok(headers)
 }
 
-/// Returns the headers in one value of [`CARRIER`]. It never splits at a bare comma: a value from a stranger could add
-/// a header.
+/// Returns the message headers in one value of [`CARRIER`]. The value is never split at an unquoted comma, because
+/// untrusted text in a header value could then inject another header.
 fn carried_lines(text: &str) -> Result<Vec<String>, Failure> {
-    let lines = match text.starts_with('"') {
-        true => serde_json::from_str(&format!("[{text}]")).ok(),
-        false => (!seems_joined(text)).then(|| vec![text.to_owned()]),
+    let lines = if text.starts_with('"') {
+        serde_json::from_str(&format!("[{text}]")).ok()
+    } else if seems_joined(text) {
+        None
+    } else {
+        Some(vec![text.to_owned()])
     };
     let step = r#"put each header into a string of JSON, as in 'Glocal-Header: "Trace: 7", "Kind: order"'"#;
     lines.ok_or_else(|| {
@@ -57,7 +60,8 @@ fn carried_lines(text: &str) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// Returns true if a name and a colon follow a comma. The scheme of a URL and the hour of a time are no names.
+/// Returns true if a comma is followed by a header name and a colon. A URL's scheme and a time's hour do not count as
+/// header names.
 fn seems_joined(text: &str) -> bool {
     let is_name = |name: &str| {
         let is_token = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
@@ -67,14 +71,14 @@ fn seems_joined(text: &str) -> bool {
     parts.filter_map(|part| part.split_once(':')).any(|(name, value)| is_name(name) && !value.starts_with("//"))
 }
 
-/// Returns a name as the home reads it. The home compares letter case, and would ignore a condition that HTTP has put
-/// in lower case.
+/// Returns a header name in the spelling that the home recognises. The home compares names case-sensitively, and would
+/// ignore a condition whose name HTTP has put in lower case.
 fn effective(name: &str) -> String {
     let lower = name.to_ascii_lowercase();
     if lower.starts_with("nats-") || lower == "glocal-acks" { spelling(&lower) } else { name.to_owned() }
 }
 
-/// Returns the spelling of NATS for a name in lower case.
+/// Converts a lower-case header name to the NATS spelling, such as `Nats-Msg-Id` or `Nats-TTL`.
 fn spelling(name: &str) -> String {
     let word = |word: &str| match word.split_at_checked(1) {
         Some((first, rest)) if word != "ttl" => first.to_ascii_uppercase() + rest,
@@ -83,7 +87,7 @@ fn spelling(name: &str) -> String {
     name.split('-').map(word).collect::<Vec<_>>().join("-")
 }
 
-/// Returns the headers of a message in a list.
+/// Converts the JSON headers of one message in a batch to message headers.
 pub(crate) fn of_json(pairs: &BTreeMap<String, String>) -> Result<Headers, Failure> {
     if pairs.len() > HTTP_HEADERS_MAX {
         return Err(Failure::new(413, format!("a message has at most {HTTP_HEADERS_MAX} headers")));
@@ -109,11 +113,13 @@ pub(crate) fn to_json(headers: &Headers) -> BTreeMap<String, String> {
     pairs
 }
 
-/// Returns the values of [`CARRIER`] for the headers of a reply. Its sender thus cannot choose headers of HTTP.
+/// Returns one value of [`CARRIER`] for each header of a reply. This wrapping keeps the reply's sender from setting
+/// HTTP headers.
 pub(crate) fn carried(headers: &Headers) -> impl Iterator<Item = HeaderValue> {
     let value = |(name, value)| {
         let line = format!("{name}: {value}").replace(char::is_control, " ");
-        // The client may get all lines joined, and must not take a part of one for another header.
+        // The client may receive all lines joined by commas. Quoting keeps a part of one line from looking like another
+        // header.
         let is_doubtful = line.starts_with('"') || seems_joined(&line);
         let line = if is_doubtful { serde_json::Value::from(line).to_string() } else { line };
         HeaderValue::from_bytes(line.as_bytes())
@@ -128,7 +134,11 @@ pub(crate) fn encoding_of_request(request: &HeaderMap) -> Result<Option<String>,
         return Ok(None);
     }
     let malformed = || Failure::invalid("'Content-Encoding' is a short list of names, such as 'gzip'");
-    Some(codings.join(", ")).filter(|text| is_encoding(text)).map(Some).ok_or_else(malformed)
+    let encoding = codings.join(", ");
+    if !is_encoding(&encoding) {
+        return Err(malformed());
+    }
+    Ok(Some(encoding))
 }
 
 /// Returns the content coding among stored headers. Any client can have written them, so a malformed one is skipped.
@@ -137,7 +147,7 @@ pub(crate) fn encoding<'h>(mut stored: impl Iterator<Item = (&'h str, &'h str)>)
     is_encoding(text).then(|| text.to_owned())
 }
 
-/// Returns the headers of a message that only has the content coding of a request.
+/// Returns message headers that contain only the request's content coding, if it has one.
 pub(crate) fn of_encoding(request: &HeaderMap) -> Result<Headers, Failure> {
     let mut headers = Headers::new();
     if let Some(encoding) = encoding_of_request(request)? {

@@ -1,14 +1,14 @@
 //! Flow control for the pipe from the broker's session to an HTTP connection. A *gate* holds messages back in the
 //! session's send queues (*lanes*) until their tenant has memory for them.
 //!
-//! **An answer** that collects more bytes than the pipe holds must first get the memory for the largest possible
-//! answer. It asks for no more after that.
+//! **A response** that collects more bytes than the pipe holds must first reserve memory for the largest possible
+//! response. It needs no further reservation.
 //!
 //! **For a subscription,** the gate is open only while it waits for a message. So the backlog of a slow client stays in
 //! the lanes, where the rules of each class apply, and where reports and counters see it.
 //!
-//! In the lanes, all subscribers share one copy of a large message. Behind the pipe, each makes copies of its own. So a
-//! subscription takes one large message at a time, and only when its tenant has memory for it.
+//! In the lanes, all subscribers share one copy of a large message. After the pipe, each subscriber makes its own
+//! copies. A subscription therefore takes one large message at a time, and only when its tenant has memory for it.
 
 use std::io;
 use std::pin::Pin;
@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// Number of copies of a message while its event or answer is made: as read, in base64, and as JSON.
+/// Number of copies of a message while its event or response is built: as read, in base64, and as JSON.
 const COPIES: usize = 4;
-/// Time between two requests for memory.
+/// Interval between attempts to reserve memory.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it has the beginning of at most one
-/// larger frame.
+/// Reading half of the pipe. One read returns at most [`HTTP_PIPE_BYTES`], so it contains the start of at most one
+/// frame that is larger than the pipe.
 #[derive(Debug)]
 pub(crate) struct Inflow<R> {
     pipe: R,
@@ -42,7 +42,7 @@ pub(crate) struct Inflow<R> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gate(Arc<Mutex<Option<Metered>>>);
 
-/// Keeps the gate in use, for as long as a subscription exists or an answer is collected.
+/// Guard that keeps the gate active while a subscription exists or a response is collected.
 #[derive(Debug)]
 pub(crate) struct GateInUse(Gate);
 
@@ -58,17 +58,17 @@ struct Metered {
 enum Purpose {
     /// `is_open` is true while the subscription waits for a message.
     Subscription { is_open: bool },
-    /// Input for one answer, of which `bytes` have been read.
+    /// Input for one response, of which `bytes` have been read.
     Answer { bytes: usize, bytes_max: usize },
 }
 
-/// State of a frame or answer that is larger than the pipe.
+/// State of a frame or response that is larger than the pipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Large {
     None,
-    /// It has this size, and waits at the gate for memory.
+    /// The input has this size in bytes, and waits at the gate for memory.
     Waiting(usize),
-    /// It has its memory, and is not read to its end.
+    /// Memory is reserved, and the input has not been read completely.
     Passing,
 }
 
@@ -76,17 +76,17 @@ enum Large {
 #[derive(Debug, Default)]
 struct Frames {
     length: Vec<u8>,
-    /// Bytes of the current frame that are still to come.
+    /// Number of unread bytes of the current frame.
     left: usize,
 }
 
 impl Gate {
-    /// Puts the gate to use for a subscription, until the result is dropped. It is open at first.
+    /// Activates the gate for a subscription, until the guard is dropped. The gate starts open.
     pub(crate) fn meter(&self, memory: Reading) -> GateInUse {
         self.put_to_use(memory, Purpose::Subscription { is_open: true })
     }
 
-    /// Puts the gate to use for an answer that is made of at most `bytes_max` of messages, until the result is dropped.
+    /// Activates the gate for a response with at most `bytes_max` of messages, until the guard is dropped.
     pub(crate) fn collect(&self, memory: Reading, bytes_max: usize) -> GateInUse {
         self.put_to_use(memory, Purpose::Answer { bytes: 0, bytes_max })
     }
@@ -98,7 +98,8 @@ impl Gate {
 }
 
 impl GateInUse {
-    /// Lets messages come, and frees the memory of the last large one. The subscription must have made all its events.
+    /// Resumes reading, and releases the memory of the last large message. The subscription must have built the events
+    /// for all earlier messages.
     pub(crate) fn open(&self) {
         let mut metered = self.0.0.lock();
         let Some(metered) = metered.as_mut() else { return };
@@ -106,10 +107,12 @@ impl GateInUse {
         if metered.large != Large::Passing {
             metered.memory.keep(0);
         }
-        metered.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(reader) = metered.reader.take() {
+            reader.wake();
+        }
     }
 
-    /// Stops the pipe. Only a large frame that has its memory is still read to its end.
+    /// Pauses reading. A large frame whose memory is reserved is still read completely.
     pub(crate) fn close(&self) {
         if let Some(metered) = self.0.0.lock().as_mut() {
             metered.set_open(false);
@@ -120,7 +123,9 @@ impl GateInUse {
 impl Drop for GateInUse {
     fn drop(&mut self) {
         let metered = self.0.0.lock().take();
-        metered.and_then(|metered| metered.reader).into_iter().for_each(Waker::wake);
+        if let Some(reader) = metered.and_then(|metered| metered.reader) {
+            reader.wake();
+        }
     }
 }
 
@@ -131,13 +136,16 @@ impl Metered {
         }
     }
 
-    /// Notes `read` bytes. `has_ended` is true if they complete a frame, and `last_begun` is the size of the last one
-    /// that begins in them.
+    /// Records that `read` bytes were read. `has_ended` is true if they complete a frame. `last_begun` is the size of
+    /// the last frame that begins in them.
     fn on_read(&mut self, read: usize, has_ended: bool, last_begun: Option<usize>) {
         match &mut self.purpose {
             Purpose::Subscription { .. } if self.large == Large::Passing && !has_ended => {}
             Purpose::Subscription { .. } => {
-                self.large = last_begun.filter(|bytes| *bytes > HTTP_PIPE_BYTES).map_or(Large::None, Large::Waiting);
+                self.large = match last_begun {
+                    Some(bytes) if bytes > HTTP_PIPE_BYTES => Large::Waiting(bytes),
+                    _ => Large::None,
+                };
             }
             Purpose::Answer { bytes, bytes_max } => {
                 *bytes += read;
@@ -157,9 +165,10 @@ impl<R> Inflow<R> {
     /// Waits until the pipe may be read.
     fn poll_gate(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut metered = self.gate.0.lock();
-        let Some(metered) = metered.as_mut().filter(|metered| metered.large != Large::Passing) else {
+        let Some(metered) = metered.as_mut() else { return Poll::Ready(()) };
+        if metered.large == Large::Passing {
             return Poll::Ready(());
-        };
+        }
         let is_closed = metered.purpose == Purpose::Subscription { is_open: false };
         if is_closed || metered.memory.held() > 0 {
             metered.reader = Some(cx.waker().clone());
@@ -192,7 +201,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Inflow<R> {
 }
 
 impl Frames {
-    /// Moves the position over `bytes`. Returns the size of the last frame whose length ends in them.
+    /// Advances the position over `bytes`. Returns the size of the last frame whose length prefix ends in them.
     fn pass(&mut self, mut bytes: &[u8]) -> Option<usize> {
         let mut begun = None;
         loop {

@@ -1,5 +1,5 @@
-//! Bounds the memory that a JSON body will need, before it is parsed. Seven bytes of text can become an object of 600
-//! bytes.
+//! Estimates the memory that a JSON body will need, before it is parsed. A size limit is not enough, because seven
+//! bytes of text can become an object of 600 bytes.
 
 use crate::limits::HTTP_JSON_OBJECT_VALUES;
 
@@ -18,6 +18,7 @@ pub(crate) fn count_values(text: &[u8]) -> usize {
     values
 }
 
+/// Advances `bytes` past the closing quote of a string.
 fn skip_string(bytes: &mut std::slice::Iter<'_, u8>) {
     while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
         bytes.next();

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `failure`, `names`, `headers`, `origin`, `target`, `shapes` | translation between HTTP and the mesh, without I/O |
 //! | `head`, `meaning`, `conditions`, `range`, `digest` | the headers of HTTP that change the meaning of a request |
-//! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is made |
+//! | `route`, `routes`, `openapi` | the table of routes, from which the OpenAPI document is generated |
 //! | `memory`, `json`, `inflow`, `pace` | limits on the memory and the time that a client can use |
 //! | `call`, `answer`, `date`, `handlers` | one request |
 //! | `dispatch`, `connection`, `parts` | one connection |

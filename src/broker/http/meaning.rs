@@ -1,7 +1,7 @@
 //! Refuses HTTP headers that would change the meaning of a request, if its route does not support them. Such a header
 //! is never silently ignored.
 //!
-//! `conditions`, `range` and `digest` handle those that all routes know.
+//! The modules `conditions`, `range` and `digest` handle the headers that all routes support.
 
 use hyper::HeaderMap;
 use hyper::header::{EXPECT, IF_MATCH, IF_UNMODIFIED_SINCE};
@@ -34,6 +34,7 @@ pub(crate) fn check(route: &Route, headers: &HeaderMap) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the hint for a client that has sent message headers to a route that does not accept them.
 fn advice(route: &Route) -> &'static str {
     match route.takes {
         Takes::Messages => "each message of a list has its own 'headers'",

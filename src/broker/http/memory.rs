@@ -1,8 +1,9 @@
-//! Charges the memory of HTTP request and response bodies to the connection's tenant. Reservations also count for its
-//! client's name.
+//! Charges the memory of HTTP request and response bodies to the connection's tenant. Reservations also count against
+//! the client identity.
 //!
-//! Memory is reserved before a body is read, and a request without room is refused. The size of an answer is known only
-//! when it exists. So it is charged afterwards, and a client that does not read it loses its connection in a shortage.
+//! Memory is reserved before a request body is read, and the request is refused if too little is free. The size of a
+//! response is known only after it is built, so a response is charged afterwards. If memory is short, a client that
+//! does not read its response is disconnected.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::failure::Failure;
 
 /// Number of copies of a body that exist at once: as read, as parsed, and as sent to the session.
 pub(crate) const BODY_COPIES: usize = 3;
-/// Estimated memory of one item of a list while it waits for its answer, in bytes.
+/// Estimated memory of one item of a batch while it waits for its response, in bytes.
 pub(crate) const OPEN_REQUEST_BYTES: usize = 2 * 1024;
 /// Estimated memory of one parsed JSON value beside its text, in bytes.
 pub(crate) const JSON_VALUE_BYTES: usize = 64;
@@ -27,24 +28,24 @@ pub(crate) const HEADER_BYTES: usize = 128;
 /// Callback that counts a request for which there is no memory.
 pub(crate) type RefusalCounter = dyn Fn(Access) + Send + Sync;
 
-/// Memory of one connection.
+/// Memory accounting of one connection.
 #[derive(Clone)]
 pub(crate) struct Memory {
     account: Arc<Account>,
     owner: Owner,
     count_refusal: Arc<RefusalCounter>,
-    /// Size of the answers that are not written yet.
+    /// Total size of the responses that are not written yet, in bytes.
     unwritten: Arc<AtomicUsize>,
 }
 
-/// Memory of one request. It is given back on drop.
+/// Memory reserved for one request. It is released on drop.
 pub(crate) struct Reservation {
     reserved: Reserved,
     access: Access,
     count_refusal: Arc<RefusalCounter>,
 }
 
-/// Part of an answer, which is charged until it is written.
+/// Chunk of a response, which is charged until it is written.
 struct Charged {
     bytes: Bytes,
     unwritten: Arc<AtomicUsize>,
@@ -56,7 +57,7 @@ impl Memory {
         Self { account, owner, count_refusal, unwritten: Arc::default() }
     }
 
-    /// Returns an empty reservation, whose refusal counts under `access`.
+    /// Returns an empty reservation. If it cannot grow, the refusal is counted under `access`.
     pub(crate) fn reservation(&self, access: Access) -> Reservation {
         let reserved = Reserved::owned_by(Arc::clone(&self.account), self.owner);
         Reservation { reserved, access, count_refusal: Arc::clone(&self.count_refusal) }
@@ -67,7 +68,7 @@ impl Memory {
         Reading::new(Arc::clone(&self.account), self.owner)
     }
 
-    /// Charges a part of an answer for as long as it exists.
+    /// Charges a chunk of a response until the returned bytes are dropped. Small chunks are free.
     pub(crate) fn charge(&self, bytes: Bytes) -> Bytes {
         if bytes.len() <= HTTP_FREE_BYTES {
             return bytes;
@@ -78,7 +79,7 @@ impl Memory {
         Bytes::from_owner(Charged { bytes, unwritten: Arc::clone(&self.unwritten), _charge: charge })
     }
 
-    /// Returns true if the tenant lacks memory, and the unwritten answers exceed this connection's part.
+    /// Returns true if the tenant lacks memory, and the unwritten responses exceed this connection's share.
     pub(crate) fn must_give_way(&self) -> bool {
         self.unwritten.load(Ordering::Relaxed) > self.account.keep()
     }

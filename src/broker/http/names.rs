@@ -8,7 +8,7 @@ use glocal_core::site::Addressed;
 
 use crate::failure::Failure;
 
-/// Number of tokens in the reply subject of a delivery at the home. That of a site also has its name and an account.
+/// Number of tokens in the reply subject of a delivery from the home. A site adds two tokens: its name and an account.
 const ACK_TOKENS: usize = 9;
 
 /// Checks the name of a stream or consumer, which is one token of a request's subject.
@@ -31,7 +31,7 @@ pub(crate) fn subject(text: &str) -> Result<&str, Failure> {
     if has_wildcard(raw) {
         return Err(Failure::invalid("the subject of a message has no wildcards"));
     }
-    // Otherwise a program that publishes under names from its users could be made to delete a stream.
+    // Otherwise an application that takes subjects from its users could be tricked into deleting a stream.
     if raw.as_str().starts_with(STREAMS_PREFIX) {
         return Err(Failure::invalid("subjects below '$JS.' are reserved; use /v1/streams and /v1/acks"));
     }
@@ -44,7 +44,7 @@ pub(crate) fn filter(text: &str) -> Result<&str, Failure> {
     Ok(text)
 }
 
-/// Checks the subject of an acknowledgement. No other subject may pass, because rate limits never refuse these.
+/// Checks the subject of an acknowledgement. Rate limits never refuse acknowledgements, so no other subject may pass.
 pub(crate) fn ack(text: &str) -> Result<&str, Failure> {
     let tokens = if Addressed::parse(text).is_some() { ACK_TOKENS + 2 } else { ACK_TOKENS };
     let is_plain = |raw: RawName<'_>| raw.tokens().count() == tokens && !has_wildcard(raw);

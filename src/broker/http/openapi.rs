@@ -1,4 +1,5 @@
-//! The OpenAPI document. Its paths come from the table of routes, and its schemas from the types of the JSON.
+//! Generates the OpenAPI document of the HTTP API. The paths come from the table of routes, and the schemas from the
+//! types of the JSON bodies.
 
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
@@ -9,10 +10,10 @@ use crate::route::{Gives, Route, Takes};
 use crate::shapes::{self, jetstream};
 use crate::target::{Kind, Parameter};
 
-/// Beginning of all paths.
+/// Prefix of all paths.
 pub(crate) const BASE: &str = "/v1";
 
-/// Statuses of errors, which every route can have.
+/// Error statuses that the document lists for every route, with their descriptions.
 const ERRORS: [(u16, &str); 18] = [
     (400, "The request is wrong."),
     (403, "The client or the origin may not do this."),
@@ -44,7 +45,7 @@ const ENCODING: (&str, &str) = (
     "Coding of the body, such as `gzip`. The bytes stay as they are, and readers get this header.",
 );
 
-/// Names in paths, each with its description and an example.
+/// Path parameters, each with its description and an example.
 const NAMES: [(&str, &str, &str); 8] = [
     ("stream", "Name of a stream.", "jobs"),
     ("consumer", "Name of a consumer.", "workers"),
@@ -142,7 +143,7 @@ fn operation(route: &Route) -> Value {
     members.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
-/// Describes `HEAD` for a route of `GET`. It has no ranges, and no answer has a body.
+/// Describes the `HEAD` operation of a `GET` route. `HEAD` supports no ranges, and its responses have no body.
 fn head_operation(route: &Route) -> Value {
     let Value::Object(mut members) = operation(route) else { return Value::Null };
     let successes = route.gives.iter().map(|(status, _)| (*status, "Success."));

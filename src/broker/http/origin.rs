@@ -1,19 +1,19 @@
-//! Checks the `Origin` of requests from web pages, and answers CORS preflights. A browser presents its client
-//! certificate for every page, so a page's origin must be listed.
+//! Checks the `Origin` of requests from web pages, and responds to CORS preflight requests. A browser presents its
+//! client certificate on behalf of any page, so only listed origins are accepted.
 
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderValue, ORIGIN};
 
 use crate::failure::Failure;
 
-/// Headers of answers that a page may read.
+/// Response headers that a page may read.
 const EXPOSED: &str =
     "ETag, Retry-After, Glocal-Header, Glocal-Unreachable, Accept-Ranges, Content-Range, Content-Encoding";
 
 /// Returns the origin of a request, if it has one and `is_listed` accepts it.
 pub(crate) fn check(request: &HeaderMap, is_listed: impl Fn(&[u8]) -> bool) -> Result<Option<HeaderValue>, Failure> {
     let mut origins = request.get_all(ORIGIN).iter();
-    // For an image or a link, a browser names no origin, but says that the page is a foreign one.
+    // For an image or a link, a browser sends no `Origin`, but `Sec-Fetch-Site` shows a cross-origin request.
     let is_foreign = request.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site");
     match (origins.next(), origins.next()) {
         (None, _) if !is_foreign => Ok(None),
@@ -22,14 +22,14 @@ pub(crate) fn check(request: &HeaderMap, is_listed: impl Fn(&[u8]) -> bool) -> R
     }
 }
 
-/// Lets the page of an accepted origin read an answer.
+/// Adds the CORS headers that let a page of an accepted origin read the response.
 pub(crate) fn allow(answer: &mut HeaderMap, origin: HeaderValue) {
     answer.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     answer.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
     answer.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
 }
 
-/// Answers the request with which a browser asks for permission.
+/// Adds the headers of the response to a CORS preflight request.
 pub(crate) fn preflight(request: &HeaderMap, answer: &mut HeaderMap) {
     answer
         .insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, HEAD, PUT, POST, PATCH, DELETE"));

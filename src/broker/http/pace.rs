@@ -1,5 +1,5 @@
-//! Minimum transfer rate of an HTTP client, in both directions, against slow clients that hold memory. Only the time
-//! counts in which the broker waits for the client.
+//! Enforces a minimum transfer rate on HTTP clients in both directions, so that slow clients cannot hold memory. Only
+//! the time that the broker spends waiting for the client counts.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -24,7 +24,7 @@ const STALL: Duration = Duration::from_millis(HTTP_STALL_MS_MAX);
 /// Interval between checks of a client that does not read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time that a client has taken since its last progress.
+/// Time waited and bytes transferred since the client last completed [`HTTP_PROGRESS_BYTES`].
 #[derive(Debug, Default)]
 struct ProgressTimer {
     waited: Duration,
@@ -44,7 +44,7 @@ impl ProgressTimer {
     }
 }
 
-/// Body of a request.
+/// Request body that fails if the client sends it too slowly.
 #[derive(Debug)]
 pub(crate) struct Input<B = Incoming> {
     body: B,
@@ -67,14 +67,16 @@ impl<B: Body<Data = Bytes> + Unpin> Input<B> {
         self.body.size_hint().exact()
     }
 
-    /// Returns the next part, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let began = Instant::now();
         let frame = timeout(self.pace.left(), self.body.frame()).await;
         let frame = frame.map_err(|_| Failure::new(408, "the body comes too slowly"))?;
         let frame = frame.transpose().map_err(|_| Failure::invalid("the body is incomplete or malformed"))?;
         let Some(frame) = frame else { return self.digests.finish().map(|()| None) };
-        frame.trailers_ref().map(reserved::check_trailers).transpose()?;
+        if let Some(trailers) = frame.trailers_ref() {
+            reserved::check_trailers(trailers)?;
+        }
         let part = frame.into_data().unwrap_or_default();
         self.digests.update(&part);
         self.pace.waited += began.elapsed();
@@ -95,27 +97,29 @@ pub(crate) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    /// Watches `stream`, and sets `has_stalled` if it gives its client up.
+    /// Wraps `stream`. Sets `has_stalled` if a write fails because the client is too slow.
     pub(crate) fn new(stream: S, memory: Memory, has_stalled: Arc<AtomicBool>) -> Self {
         Self { stream, memory, blocked: None, pace: ProgressTimer::default(), has_stalled }
     }
 
-    /// Passes on the result of a write, and limits the wait for one.
+    /// Returns the result of a write. A pending write fails if the client is too slow, or its tenant lacks memory.
     fn watch<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.pace.waited += self.blocked.take().map(|(since, _)| since.elapsed()).unwrap_or_default();
+            if let Some((since, _)) = self.blocked.take() {
+                self.pace.waited += since.elapsed();
+            }
             return written;
         }
-        let (since, look) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(POLL_INTERVAL))));
+        let (since, timer) = self.blocked.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(POLL_INTERVAL))));
         let reason = loop {
             if since.elapsed() >= self.pace.left() {
                 break io::ErrorKind::TimedOut;
             }
-            ready!(look.as_mut().poll(cx));
+            ready!(timer.as_mut().poll(cx));
             if self.memory.must_give_way() {
                 break io::ErrorKind::OutOfMemory;
             }
-            look.as_mut().reset(Instant::now() + POLL_INTERVAL);
+            timer.as_mut().reset(Instant::now() + POLL_INTERVAL);
         };
         self.has_stalled.store(true, Ordering::Relaxed);
         Poll::Ready(Err(reason.into()))

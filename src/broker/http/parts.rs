@@ -45,7 +45,7 @@ impl Wake for PartWaker {
     }
 }
 
-/// Runs two parts until one has ended, and returns the other one. The first part goes first.
+/// Runs two parts until one completes, and returns the unfinished part. `first` is polled first.
 pub async fn side_by_side<'a>(mut first: Part<'a>, mut second: Part<'a>) -> Part<'a> {
     let woken = Arc::new(Woken { bits: AtomicU8::new(PARTS[0] | PARTS[1]), task: AtomicWaker::new() });
     let [of_first, of_second] = PARTS.map(|bit| Waker::from(Arc::new(PartWaker { woken: Arc::clone(&woken), bit })));

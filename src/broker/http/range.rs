@@ -6,7 +6,7 @@ use std::ops::Range;
 use hyper::HeaderMap;
 use hyper::header::{IF_RANGE, RANGE};
 
-/// Bytes that a read gets.
+/// Bytes that a read returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ByteSelection {
     All,
@@ -15,7 +15,7 @@ pub(crate) enum ByteSelection {
     Beyond,
 }
 
-/// Returns the wanted bytes of a representation with this size and tag.
+/// Returns the requested bytes of a representation with this size and entity tag.
 pub(crate) fn wanted(headers: &HeaderMap, size: u64, tag: &str) -> ByteSelection {
     // A date or a weak tag never matches, so the client gets the whole new representation.
     let is_same =
@@ -42,10 +42,13 @@ fn parse(text: &str, size: u64) -> Option<ByteSelection> {
     Some(if range.is_empty() { ByteSelection::Beyond } else { ByteSelection::Part(range) })
 }
 
-/// Reads any number of digits.
+/// Parses a decimal number of any length. The result saturates at `u64::MAX`.
 fn number(text: &str) -> Option<u64> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| text.parse().unwrap_or(u64::MAX))
+    if !is_number {
+        return None;
+    }
+    Some(text.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

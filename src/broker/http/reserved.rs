@@ -1,9 +1,10 @@
-//! The headers that have a meaning for a message or its transfer, and so must not come after the body.
+//! Lists the HTTP headers that affect a message or its transfer, and refuses them as trailers. A trailer arrives after
+//! the body, too late to take effect.
 
 use crate::failure::Failure;
 use hyper::HeaderMap;
 
-/// Headers that no route supports, each with the way to the same effect.
+/// Headers that no route supports, each with the supported alternative.
 pub(crate) const UNSUPPORTED: [(&str, &str); 6] = [
     ("content-md5", "send 'Content-Digest: sha-256=:BASE64:'"),
     ("idempotency-key", "POST /v1/publish/{subject} stores a message with the same 'Nats-Msg-Id' only once"),
@@ -13,10 +14,10 @@ pub(crate) const UNSUPPORTED: [(&str, &str); 6] = [
     ("x-method-override", "use the method itself"),
 ];
 
-/// Beginnings of the other names that would have a meaning in the head.
+/// Prefixes of other names that take effect only as headers.
 const OF_HEAD: [&str; 4] = ["if-", "content-digest", "content-encoding", "content-range"];
 
-/// Refuses a field after the body that would have had a meaning before it.
+/// Refuses a trailer that would have taken effect as a header.
 pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
     let has_meaning = |name: &&str| {
         is_of_message(name)
@@ -30,6 +31,7 @@ pub(crate) fn check_trailers(trailers: &HeaderMap) -> Result<(), Failure> {
     }
 }
 
+/// Returns true if an HTTP header with this lower-case name is meant for the message.
 pub(crate) fn is_of_message(name: &str) -> bool {
     name.starts_with("nats-") || name.starts_with("glocal-")
 }

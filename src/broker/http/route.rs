@@ -1,5 +1,5 @@
-//! Describes one route of the HTTP API: a method on a path. The same value dispatches requests, checks them, and makes
-//! the OpenAPI document.
+//! Describes one route of the HTTP API: a method on a path. The same description is used to dispatch requests, to
+//! validate them, and to generate the OpenAPI document.
 
 use futures_util::future::BoxFuture;
 use glocal_core::limits::HTTP_FREE_BYTES;
@@ -9,7 +9,7 @@ use crate::call::Call;
 use crate::limits::{HTTP_JSON_BYTES_MAX, HTTP_JSON_VALUES_MAX, HTTP_LIST_VALUES_MAX, HTTP_WAIT_MS_MAX};
 use crate::target::{Kind, Parameter};
 
-/// Default time to wait for each answer of the home or of a service, in milliseconds.
+/// Default time to wait for each response of the home or of a service, in milliseconds.
 const HTTP_ANSWER_MS_DEFAULT: u64 = 10_000;
 
 /// Parameter of every route.
@@ -26,10 +26,10 @@ pub(crate) const SITE: Parameter = Parameter {
     doc: "Site whose streams and buckets to use, or `home`. A publish with it is stored there or nowhere.",
 };
 
-/// Beginnings of the paths that use no store.
+/// Prefixes of the paths that use no store.
 const WITHOUT_STORE: [&str; 4] = ["/send/", "/request/", "/subscribe/", "/openapi.json"];
 
-/// Header of the routes that make one message.
+/// Header of the routes that publish a single message.
 pub(crate) const CARRIER: (&str, &str) = (
     "Glocal-Header",
     "One header of the message, as `Name: value`. It may be repeated, or be a list of such texts as strings of JSON.",
@@ -41,14 +41,14 @@ pub(crate) struct Route {
     /// Name of the operation in the OpenAPI document.
     pub(crate) id: &'static str,
     pub(crate) method: &'static str,
-    /// Path after `/v1`, with names in braces.
+    /// Path after `/v1`, with parameters in braces.
     pub(crate) path: &'static str,
     pub(crate) summary: &'static str,
     pub(crate) query: &'static [Parameter],
     /// Names of request headers with their meanings.
     pub(crate) headers: &'static [(&'static str, &'static str)],
     pub(crate) takes: Takes,
-    /// Statuses without an error, with their bodies.
+    /// Success statuses, each with its body.
     pub(crate) gives: &'static [(u16, Gives)],
     pub(crate) handler: fn(Call) -> BoxFuture<'static, Outcome>,
 }
@@ -57,16 +57,16 @@ pub(crate) struct Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Takes {
     Nothing,
-    /// An object with the schema of this name. An empty body is an empty object.
+    /// A JSON object with the named schema. An empty body counts as an empty object.
     Settings(&'static str),
     Payload,
     Messages,
     Acknowledgements,
-    /// An object of any size, which the handler reads itself.
+    /// The contents of a stored object of any size, which the handler reads as a stream.
     Contents,
 }
 
-/// Body of an answer.
+/// Body of a response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Gives {
     Nothing,
@@ -74,7 +74,7 @@ pub(crate) enum Gives {
     Events,
     /// JSON with the schema of this name.
     One(&'static str),
-    /// A list of such values.
+    /// A JSON array whose items have the named schema.
     Many(&'static str),
 }
 
@@ -117,7 +117,7 @@ impl Route {
         self.path.ends_with("{key}") || self.path.ends_with("{name}")
     }
 
-    /// Returns the methods that the route answers.
+    /// Returns the methods that the route accepts. A `GET` route also accepts `HEAD`.
     pub(crate) fn methods(&self) -> impl Iterator<Item = &'static str> + use<> {
         [Some(self.method), (self.method == "GET").then_some("HEAD")].into_iter().flatten()
     }

@@ -32,7 +32,7 @@ const OF_READ: &[(&str, &str)] = &[
 ];
 const READ: &[(u16, Gives)] = &[(200, Gives::Bytes), (206, Gives::Bytes), (304, Gives::Nothing)];
 
-/// Makes a route that takes nothing and gives the result of a change. Its id is the name of its handler.
+/// Builds a route that has no request body and responds with `Done`. The route's id is the name of its handler.
 macro_rules! route {
     ($method:ident $path:literal, $module:ident::$handler:ident, $summary:literal) => {
         Route {
@@ -49,7 +49,7 @@ macro_rules! route {
     };
 }
 
-/// The routes of workers come first, because the search is linear.
+/// All routes. The routes that workers use come first, because the search is linear.
 #[rustfmt::skip]
 pub(crate) static ROUTES: &[Route] = &[
     route!(POST "/publish/{subject}", publish::publish, "Stores one message")
@@ -139,14 +139,14 @@ pub(crate) static ROUTES: &[Route] = &[
         .gives(&[(200, One("Document"))]),
 ];
 
-/// Returns the route of a request, and the encoded names in its path.
+/// Returns the route of a request, and its path parameters, which are still percent-encoded.
 pub(crate) fn find<'p>(method: &str, path: &'p str) -> Option<(&'static Route, Vec<(&'static str, &'p str)>)> {
     let path = path.strip_prefix(openapi::BASE)?;
     let method = if method == "HEAD" { "GET" } else { method };
     ROUTES.iter().filter(|route| route.method == method).find_map(|route| Some((route, matches(route.path, path)?)))
 }
 
-/// Returns the methods that a path has.
+/// Returns the methods that a path supports.
 pub(crate) fn methods(path: &str) -> Vec<&'static str> {
     let Some(path) = path.strip_prefix(openapi::BASE) else { return Vec::new() };
     ROUTES.iter().filter(|route| matches(route.path, path).is_some()).flat_map(Route::methods).collect()

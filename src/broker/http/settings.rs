@@ -1,7 +1,7 @@
 //! Checks the settings of streams and consumers in HTTP requests, which people write by hand, and refuses unknown keys.
 //!
-//! NATS clients may send settings of later servers, so the stream store only notes an unknown one. Over HTTP, it is a
-//! typing error.
+//! NATS clients may send settings that only later servers know, so the stream store tolerates an unknown setting. Over
+//! HTTP, an unknown setting is most likely a typo.
 
 use glocal_stream::config::{ConsumerConfig, StreamConfig, find_mistake};
 use serde_json::{Map, Value};
@@ -10,7 +10,7 @@ use crate::failure::Failure;
 
 type Settings = Map<String, Value>;
 
-/// Settings that are times in nanoseconds, or lists of them.
+/// Settings that are durations in nanoseconds, or lists of durations.
 const TIMES: [&str; 8] = [
     "max_age",
     "duplicate_window",
@@ -21,21 +21,28 @@ const TIMES: [&str; 8] = [
     "max_expires",
     "idle_heartbeat",
 ];
-/// A shorter time was meant in another unit.
+/// Minimum duration other than 0, in nanoseconds. A smaller number was probably meant in another unit.
 const TIME_NS_MIN: u64 = 1_000_000;
 
-/// Returns checked settings of a stream, or a patch of them.
+/// Validates the settings of a stream, or a patch of them.
 pub(crate) fn of_stream(mut settings: Settings) -> Result<Settings, Failure> {
     read_times(&mut settings)?;
-    find_mistake::<StreamConfig>(&settings).map_or(Ok(settings), |text| Err(Failure::invalid(text)))
+    match find_mistake::<StreamConfig>(&settings) {
+        Some(mistake) => Err(Failure::invalid(mistake)),
+        None => Ok(settings),
+    }
 }
 
-/// Returns checked settings of a consumer, or a patch of them.
+/// Validates the settings of a consumer, or a patch of them.
 pub(crate) fn of_consumer(mut settings: Settings) -> Result<Settings, Failure> {
     read_times(&mut settings)?;
-    find_mistake::<ConsumerConfig>(&settings).map_or(Ok(settings), |text| Err(Failure::invalid(text)))
+    match find_mistake::<ConsumerConfig>(&settings) {
+        Some(mistake) => Err(Failure::invalid(mistake)),
+        None => Ok(settings),
+    }
 }
 
+/// Validates the durations among the settings, and rewrites each as an integer.
 fn read_times(settings: &mut Settings) -> Result<(), Failure> {
     for key in TIMES {
         let times = match settings.get_mut(key) {
@@ -44,17 +51,26 @@ fn read_times(settings: &mut Settings) -> Result<(), Failure> {
             Some(time) => std::slice::from_mut(time),
         };
         for time in times {
-            let ns = whole_number(time).filter(|ns| *ns == 0 || *ns >= TIME_NS_MIN);
-            let advice = || format!("'{key}' is a number of nanoseconds, at least {TIME_NS_MIN}: 30 s are 30e9");
-            *time = ns.ok_or_else(|| Failure::invalid(advice()))?.into();
+            let Some(ns) = whole_number(time).filter(|ns| *ns == 0 || *ns >= TIME_NS_MIN) else {
+                let advice = format!("'{key}' is a number of nanoseconds, at least {TIME_NS_MIN}: 30 s are 30e9");
+                return Err(Failure::invalid(advice));
+            };
+            *time = ns.into();
         }
     }
     Ok(())
 }
 
-/// Also reads `30e9`, which JSON libraries take for a fraction.
+/// Returns a JSON number as an integer. Also accepts `30e9`, which JSON libraries parse as a float.
 fn whole_number(value: &Value) -> Option<u64> {
-    value.as_u64().or_else(|| format!("{:.0}", value.as_f64()?).parse().ok().filter(|_| value.as_f64() >= Some(1.0)))
+    if let Some(integer) = value.as_u64() {
+        return Some(integer);
+    }
+    let float = value.as_f64()?;
+    if float < 1.0 {
+        return None;
+    }
+    format!("{float:.0}").parse().ok()
 }
 
 #[cfg(test)]

@@ -288,7 +288,7 @@ impl NewMessage {
 }
 
 impl Ack {
-    /// Returns the subject and the answer.
+    /// Validates the acknowledgement, and returns its subject and its action.
     pub(crate) fn checked(&self) -> Result<(&str, Acknowledgement<'_>), Failure> {
         let how = match (self.action, self.delay_ms, self.reason.as_deref()) {
             (AckAction::Ack, None, None) => Acknowledgement::Done,
@@ -389,11 +389,13 @@ impl From<&ObjectInfo> for StoredObject {
     }
 }
 
-/// Reads a key that narrows a request. A null usually comes from an unset variable in the client, and must not widen
-/// the request.
+/// Deserialises an optional field that narrows a request, and refuses null. A null usually comes from an unset variable
+/// in the client, and must not widen the request.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(value: D) -> Result<Option<T>, D::Error> {
-    let value = Option::<T>::deserialize(value)?;
-    value.map(Some).ok_or_else(|| D::Error::custom("null would widen the request; give a value, or leave the key out"))
+    match Option::<T>::deserialize(value)? {
+        Some(value) => Ok(Some(value)),
+        None => Err(D::Error::custom("null would widen the request; give a value, or leave the key out")),
+    }
 }
 
 pub(crate) fn base64(payload: &[u8]) -> String {

@@ -5,7 +5,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::failure::Failure;
 
-/// Names in a path that take its whole rest, because they may contain slashes.
+/// Path parameters that take the whole rest of the path, because they may contain slashes.
 const OPEN_ENDED: [&str; 4] = ["{key}", "{name}", "{subject}", "{filter}"];
 
 /// Parameter of a query.
@@ -16,7 +16,7 @@ pub(crate) struct Parameter {
     pub(crate) doc: &'static str,
 }
 
-/// Values of a parameter.
+/// Type and allowed values of a parameter.
 #[derive(Debug)]
 pub(crate) enum Kind {
     Number { min: u64, max: u64, default: u64 },
@@ -24,17 +24,17 @@ pub(crate) enum Kind {
     Word(&'static [&'static str]),
 }
 
-/// Decoded names of a path, and checked values of a query.
+/// Decoded path parameters and validated query parameters of a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Target(Vec<(&'static str, String)>);
 
-/// Returns the encoded names in a path, if it has the pattern.
+/// Matches a path against a route's pattern. Returns the path parameters, still percent-encoded.
 pub(crate) fn matches<'p>(pattern: &'static str, path: &'p str) -> Option<Vec<(&'static str, &'p str)>> {
     let mut names = Vec::new();
     let mut rest = path;
     for expected in pattern.split('/').skip(1) {
         rest = rest.strip_prefix('/')?;
-        let end = rest.find('/').filter(|_| !OPEN_ENDED.contains(&expected));
+        let end = if OPEN_ENDED.contains(&expected) { None } else { rest.find('/') };
         let (segment, after) = rest.split_at(end.unwrap_or(rest.len()));
         match expected.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
             Some(name) if !segment.is_empty() => names.push((name, segment)),
@@ -43,7 +43,7 @@ pub(crate) fn matches<'p>(pattern: &'static str, path: &'p str) -> Option<Vec<(&
         }
         rest = after;
     }
-    rest.is_empty().then_some(names)
+    if rest.is_empty() { Some(names) } else { None }
 }
 
 impl Target {
@@ -73,7 +73,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Returns a name of the path, or the value of a parameter.
+    /// Returns the value of a path parameter or a query parameter.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, text)| text.as_str())
     }

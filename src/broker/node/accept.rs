@@ -15,7 +15,7 @@ use crate::context::Context;
 /// Pause after the system refused a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns the next connection. Logs errors of the system and retries. Returns `None` when `until` is cancelled.
+/// Returns the next connection. Logs system errors and retries. Returns `None` when `until` is cancelled.
 pub async fn accepted(
     context: &Context,
     listener: &TcpListener,

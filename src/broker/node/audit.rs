@@ -1,7 +1,7 @@
 //! The audit log, or *record of changes*: log lines that say who has changed what.
 //!
-//! They have the target [`TARGET`], which `log_level` does not hide. A client cannot hide a change behind a flood of
-//! others: beyond the limits, lines are joined or summed up, and each still names its author.
+//! The lines have the target [`TARGET`], which `log_level` does not suppress. A client cannot hide a change in a flood
+//! of other changes: beyond the limits, lines are joined or summarised, and each still names its author.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::limits::REMOVAL_LINES_MAX;
 /// Maximum number of log lines for one change. A larger change has several items in each line.
 const CHANGE_LINES_MAX: usize = 100;
 
-/// Target of the lines.
+/// The `tracing` target of audit lines.
 pub const TARGET: &str = "glocal::changes";
 
 /// Logs the items of a change that `by` has made at the time `at`. Returns the number of lines.
@@ -41,6 +41,7 @@ pub fn log_now(by: &str, what: String) {
 #[derive(Debug, Default)]
 pub struct Removals(Mutex<BTreeMap<TenantId, Recent>>);
 
+/// Removals of one tenant in the current interval.
 #[derive(Debug, Default)]
 struct Recent {
     logged: usize,
@@ -56,7 +57,7 @@ struct Sum {
 }
 
 impl Removals {
-    /// Logs a removal that is stored, or keeps it for the next summary.
+    /// Logs a committed removal, or keeps it for the next summary.
     pub(crate) fn note(&self, tenant: &TenantId, removal: Removal) {
         let single = self.0.lock().entry(tenant.clone()).or_default().take(removal);
         if let Some(removal) = single {
@@ -69,7 +70,10 @@ impl Removals {
         let all = std::mem::take(&mut *self.0.lock());
         for (tenant, recent) in all {
             for ((by, stream), Sum { deletions, purges }) in recent.sums {
-                let streams = stream.map_or_else(|| "further streams".to_owned(), |name| format!("stream {name}"));
+                let streams = match stream {
+                    Some(name) => format!("stream {name}"),
+                    None => "further streams".to_owned(),
+                };
                 log_now(&by, format!("{streams} of {tenant}: {deletions} deletions and {purges} purges more"));
             }
         }

@@ -78,13 +78,13 @@ struct Candidate {
 struct Dialled {
     edge: EdgeKey,
     number: u64,
-    /// Timers of the connection.
+    /// Timers that this node has requested for the connection.
     asked: Timers,
 }
 
 impl Candidate {
-    /// Time limit for the peer's hello, and again for its allowed set. It is shorter on the side that dialled, because
-    /// that side can retry. There it grows with the round-trip time.
+    /// Returns the timeout for the peer's hello, which applies again to its allowed set. The dialler can retry, so its
+    /// timeout is shorter, and grows with the round-trip time.
     fn handshake_timeout(&self) -> Duration {
         let longest = Duration::from_millis(HANDSHAKE_MS_MAX);
         if self.dialled.is_none() {
@@ -108,7 +108,7 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
         }
     };
     let edge = introduction.edge;
-    // The future is large. In a box, it does not enlarge those of all callers.
+    // The future is large. Boxing it keeps the futures of all callers small.
     let ended = Box::pin(hold_edge(context, &candidate, introduction, own_incarnation)).await;
     if ended.failure == Failure::Clock {
         context.bridges.later_incarnation.refused(own_incarnation);
@@ -117,8 +117,8 @@ async fn run(context: &Context, candidate: Candidate, accepted: Option<(ControlS
     candidate.carrier.explain(Ended { edge: Some(edge), ..ended })
 }
 
-/// Runs the bridge of a known edge, unless another bridge keeps the edge. This end's hello had `own_incarnation`, or a
-/// newer one.
+/// Runs the bridge of a known edge, unless another bridge keeps the edge. This broker's hello carried
+/// `own_incarnation`, or a newer one.
 async fn hold_edge(
     context: &Context,
     candidate: &Candidate,
@@ -130,7 +130,7 @@ async fn hold_edge(
     };
     let status = &status;
     let incarnation = introduction.peer.incarnation;
-    // The bridge would come up and end again, until an upgrade gives the peer a new incarnation.
+    // The peer is known to be too old. Its bridge would flap until an upgrade gives it a new incarnation.
     if *status.outdated_peer.lock() == Some(incarnation) {
         introduction.control.writer.send_last(&version::notice().into()).await;
         return version::outdated_peer();
@@ -146,8 +146,8 @@ async fn hold_edge(
         turn = status.turn.lock() => Some(turn),
     };
     let ended = match turn {
-        // The hello may have the old incarnation. The peer uses the greater of those in hello and link key, which is
-        // the old one if this broker's clock was ahead.
+        // The hello may carry the old incarnation. The peer uses the greater of the incarnations in the hello and in
+        // the link key, which is the old one if this broker's clock was ahead.
         Some(_) if context.shared.incarnation() != own_incarnation => {
             Ended::new(Failure::Closed, "this broker has begun a new incarnation during the handshake")
         }
@@ -166,13 +166,14 @@ fn replaced() -> Ended {
     Ended::new(Failure::Closed, "replaced by a newer bridge, or the broker is shutting down")
 }
 
+/// Results of the exchange of hellos.
 struct Introduction {
     edge: EdgeKey,
     control: ControlStream,
     peer: BridgeHello,
     /// True if both ends have agreed that each tenant has a connection of its own.
     is_dedicated: bool,
-    /// Pace that the dialler has asked for, if the accepter knows it.
+    /// Pace that the dialler has requested, or `Pace::Fast` if the accepting broker does not support it.
     pace: Pace,
 }
 
@@ -217,7 +218,7 @@ async fn exchange_hello(
     Ok(Introduction { edge, control, peer, is_dedicated, pace })
 }
 
-/// Adds the features that the node implements, and not the engine.
+/// Adds the features that the node implements to a hello, which has only those of the engine.
 const fn with_features(mut hello: BridgeHello, pace: Pace) -> BridgeHello {
     hello.features |= FEATURE_WAKE | FEATURE_WIDE_STREAMS;
     hello.features |= match pace {
@@ -238,7 +239,7 @@ const fn pace_of(hello: &BridgeHello) -> Pace {
     }
 }
 
-/// Makes this bridge the holder of its edge. Returns the token that ends it, and its number.
+/// Makes this bridge the holder of its edge. Returns the bridge's cancellation token and its number.
 ///
 /// If two dials overlap, the one from the node with the lesser name wins. Otherwise the newer bridge of the same key
 /// replaces the older one at once. A bridge of a second broker with the same name is refused while the edge has a
@@ -285,6 +286,7 @@ fn take_edge(
     Ok((cancel, number))
 }
 
+/// Exchanges the allowed tenants, brings the edge up, and carries traffic. Takes the edge down when the bridge ends.
 async fn serve_bridge(
     context: &Context,
     status: &Arc<EdgeStatus>,
@@ -381,7 +383,7 @@ fn tenants_of(
     Some(tenants)
 }
 
-/// Returns the dial that made a connection, from either side.
+/// Returns the id of the dial that opened a connection. Both brokers compute the same id.
 fn dial_id(context: &Context, candidate: &Candidate, introduction: &Introduction) -> DialId {
     match candidate.dialled {
         Some(Dialled { number, .. }) => DialId { incarnation: context.shared.incarnation(), number },
@@ -467,7 +469,10 @@ fn note(context: &Context, status: &EdgeStatus, ended: &Ended, remote: Option<So
     }
     let edge = status.edge();
     if status.down(ended.failure, &ended.detail, context.clock.now()) {
-        let remote = remote.map_or_else(String::new, |r| format!(" at {r}"));
+        let remote = match remote {
+            Some(address) => format!(" at {address}"),
+            None => String::new(),
+        };
         tracing::warn!(edge = %edge.name(), peer = %edge.peer(), state = ended.failure.code(),
             "bridge down: {}{remote}: {}", edge.peer(), ended.detail);
     }

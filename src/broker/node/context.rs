@@ -1,7 +1,7 @@
 //! [`Context`]: the handles that every task of one node gets. The state behind each handle has a module of its own.
 //!
-//! These modules hold only state. The tasks that act on it are in the folders `session`, `bridge`, `home`, `reload` and
-//! `ops`, which use this one.
+//! These modules hold only state. The tasks that act on the state are in the folders `session`, `bridge`, `home`,
+//! `reload` and `ops`, which depend on this module.
 
 pub mod clients;
 pub mod controller;
@@ -86,7 +86,7 @@ pub struct Context {
     pub bridges: BridgeHandles,
     /// Handles for the controller, and for a broker's calls to it.
     pub controller: ControllerHandles,
-    /// Handles for the operator's page, reports and log.
+    /// Handles for the dashboard, the reports and the audit log.
     pub ops: OpsHandles,
     /// Cancelled when the shutdown begins. No new sessions are accepted then.
     pub lame_duck: CancellationToken,
@@ -110,9 +110,9 @@ pub struct PortHandles {
 pub struct ClientHandles {
     /// MQTT sessions without a connection.
     pub parking: Arc<Parking>,
-    /// Number of connections of each name.
+    /// Number of connections of each client identity.
     pub(crate) connections: Arc<Connections>,
-    /// Devices whose connections keep ending.
+    /// Clients that are repeatedly disconnected by an error.
     pub relapses: Arc<RepeatedErrors>,
     /// Busy polling of sessions.
     pub busy_polls: Arc<BusyPolls>,
@@ -133,7 +133,7 @@ pub struct BridgeHandles {
     pub tunnels: Arc<Tunnels>,
     /// Receiver of reports about a later incarnation of this node.
     pub later_incarnation: Arc<LaterIncarnation>,
-    /// Names that two running brokers use.
+    /// Broker names that two running brokers share.
     pub duplicates: Arc<Duplicates>,
 }
 
@@ -144,18 +144,18 @@ pub struct ControllerHandles {
     pub enrolment: Arc<Enrolment>,
     /// The other brokers, if this one is their controller.
     pub brokers: Arc<Brokers>,
-    /// The operator's questions for those brokers.
+    /// The operator's queries for those brokers.
     pub questions: Arc<Questions>,
     /// State of `enroll_proxy_port`.
     pub enroll_proxy: Arc<EnrollProxy>,
 }
 
-/// Part of the [`Context`] for the operator's page, reports and log.
+/// Part of the [`Context`] for the dashboard, the reports and the audit log.
 #[derive(Clone, Debug)]
 pub struct OpsHandles {
-    /// Access to the operators' page.
+    /// Access keys of the dashboard.
     pub page_keys: Arc<PageKeys>,
-    /// Memory of the earlier looks at the problems.
+    /// Results of the earlier checks for problems.
     pub(crate) watch: Arc<ProblemHistory>,
     /// Deletions and purges of streams, for the log.
     pub removals: Arc<Removals>,
@@ -210,13 +210,13 @@ impl Context {
         self.trust.now()
     }
 
-    /// Returns true if a further line about the connections of this principal's tenant may be logged now.
+    /// Returns true if the log's rate limit allows another line about the connections of this principal's tenant.
     pub(crate) fn logs_connection(&self, principal: &Principal) -> bool {
         let tenant = self.shared.tenant(principal.tenant().as_str());
         tenant.is_some_and(|tenant| tenant.lines().connections.allow(self.clock.now()))
     }
 
-    /// Returns true if a further line about a connection of an unknown peer may be logged now.
+    /// Returns true if the log's rate limit allows another line about a connection of an unknown peer.
     pub fn logs_unknown_peer(&self) -> bool {
         self.trust().refusals().may_log()
     }

@@ -32,7 +32,7 @@ pub struct Inspection {
     pub edges: Vec<KnownEdge>,
 }
 
-/// Commands that are applied in order. The answer is sent when all have taken effect.
+/// Commands that are applied in order. The outcomes are sent when all have taken effect.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) commands: VecDeque<Command>,
@@ -52,11 +52,11 @@ impl Job {
 pub(crate) enum Request {
     Apply(Job),
     Inspect(oneshot::Sender<Inspection>),
-    /// Only the edges of [`Inspection`], whose other parts cost time for each tenant.
+    /// Requests only the edges of [`Inspection`], whose other fields cost time for each tenant.
     Edges(oneshot::Sender<Vec<KnownEdge>>),
-    /// The brokers that bridges lead to, with their incarnations.
+    /// Requests the brokers that are reachable over bridges, with their incarnations.
     Reached(oneshot::Sender<BTreeMap<NodeId, u64>>),
-    /// The first subscriptions of each of these sessions.
+    /// Requests the first subscriptions of each of these sessions.
     Subscriptions(Vec<u64>, oneshot::Sender<Vec<Vec<Arc<Subscription>>>>),
 }
 
@@ -90,7 +90,7 @@ impl ControlHandle {
     }
 
     /// Applies commands of a session when it is its tenant's turn, like [`Self::apply`]. A session must wait for the
-    /// answer before its next call. This limits the length of the queue.
+    /// outcomes before its next call, which limits the length of the queue.
     pub async fn apply_for(&self, tenant: TenantKey, commands: Vec<Command>) -> Vec<Outcome> {
         if commands.is_empty() {
             return Vec::new();
@@ -120,7 +120,7 @@ impl ControlHandle {
         self.ask(Request::Edges).await
     }
 
-    /// Returns the brokers that bridges lead to, with their incarnations.
+    /// Returns the brokers that are reachable over bridges, with their incarnations.
     pub async fn reached(&self) -> BTreeMap<NodeId, u64> {
         self.ask(Request::Reached).await
     }
@@ -130,12 +130,13 @@ impl ControlHandle {
         self.ask(|done| Request::Subscriptions(sessions, done)).await
     }
 
+    /// Sends a request, and waits for its response. Returns the default value if the control task has stopped.
     async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         if self.fabric.send(request(done)).await.is_err() {
             return T::default();
         }
-        answer.await.unwrap_or_default()
+        response.await.unwrap_or_default()
     }
 }
 
@@ -202,7 +203,7 @@ impl ControlQueue {
 
 impl Drop for ControlQueue {
     fn drop(&mut self) {
-        // Drop the waiting jobs, so that their sessions get an empty answer.
+        // Drop the waiting jobs, so that their sessions get an empty list of outcomes.
         *self.sessions.turns.lock() = None;
     }
 }

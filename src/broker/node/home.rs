@@ -1,12 +1,12 @@
 //! The task that serves JetStream streams. It does so for each tenant whose *home* (main store) or *site* (further
 //! store) this broker is, according to the tenant's signed rules.
 //!
-//! [`Home`] makes the decisions. This task gives it the messages from the mesh of brokers, carries out its actions on
-//! the store, and sends its answers. It waits for neither the store nor the control task: their work runs as jobs,
-//! whose results are further input.
+//! [`Home`] makes the decisions. This task feeds it the messages from the mesh of brokers, carries out its actions on
+//! the store, and sends its responses. The task waits for neither the store nor the control task: their work runs as
+//! jobs, whose results are further input.
 //!
-//! A tenant is opened by its first message. Those with stored rows are also opened in the background, because their
-//! streams may have timed work. So a tenant without streams costs nothing.
+//! A tenant is opened by its first message, so a tenant without streams costs nothing. Tenants with stored rows are
+//! also opened in the background, because their streams may have timed work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -48,7 +48,7 @@ mod sessions;
 mod tenants;
 mod unopened;
 
-/// Interval at which a home with withheld answers looks if its lease is renewed, in milliseconds.
+/// Interval at which a home with withheld responses checks whether its lease is renewed, in milliseconds.
 const CELL_LEASE_CHECK_MS: u64 = 10;
 
 struct Task {
@@ -74,7 +74,7 @@ struct Task {
     served: BTreeMap<TenantKey, Box<Served>>,
     /// Tenants with messages in the queues of the mesh.
     backlog: BTreeSet<TenantKey>,
-    /// Tenants with pulls from other brokers, or with sources or mirrors (*copies*). They must learn of changed routes.
+    /// Tenants with pulls from other brokers, or with sources or mirrors. They must be notified when routes change.
     routed: BTreeSet<TenantKey>,
     retries: Retries,
     /// Tenants whose subjects are being read or subscribed to.
@@ -106,11 +106,11 @@ enum Input {
     Request(Request),
     Done(Result<JobResult, JoinError>),
     News(HomeEvents),
-    /// A timer has expired, or the node stops.
+    /// A timer has expired, or the node is stopping.
     Nothing,
 }
 
-/// Runs until the node ends and the operations that the home has taken are stored.
+/// Runs until the node stops and the operations that the home has accepted are stored.
 pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>) {
     let context = Arc::new(context);
     let mut changes = context.changes.subscribe();
@@ -125,8 +125,8 @@ pub(crate) async fn run(context: Context, mut requests: mpsc::Receiver<Request>)
         if is_stopping && task.jobs.is_empty() && task.commits.is_empty() && began >= task.settles_at {
             return;
         }
-        // A task that stops must wake when it may end, even if the home has nothing to do.
-        let settles_at = (is_stopping && began < task.settles_at).then_some(task.settles_at);
+        // A stopping task must wake up at the time when it may exit, even if the home has nothing to do.
+        let settles_at = if is_stopping && began < task.settles_at { Some(task.settles_at) } else { None };
         let next_turn = [wakes_at, settles_at].into_iter().flatten().min();
         let timer = async {
             match next_turn {
@@ -229,7 +229,7 @@ impl Task {
         Now { time: self.context.clock.now(), unix_ns }
     }
 
-    /// Does the work that is possible now. Returns the time of the next turn, unless there is input before.
+    /// Does the work that is possible now. Returns the time of the next turn, unless input arrives earlier.
     fn turn(&mut self) -> Option<Time> {
         while let Some(Some(done)) = self.commits.next().now_or_never() {
             self.on_done(done);
@@ -258,8 +258,9 @@ impl Task {
             }
         }
 
-        // The queues of the mesh announce only new messages, not those that were left for lack of room.
-        let takes_at = self.backlog.iter().any(|tenant| self.has_capacity(*tenant)).then_some(now.time);
+        // The mesh's queues signal only new messages. Messages that were left for lack of capacity need another turn.
+        let can_take_backlog = self.backlog.iter().any(|tenant| self.has_capacity(*tenant));
+        let takes_at = if can_take_backlog { Some(now.time) } else { None };
         let is_withholding = !self.withheld.is_empty();
         let acts_at =
             if is_withholding { Some(now.time.plus_millis(CELL_LEASE_CHECK_MS)) } else { self.home.wakes_at() };
@@ -295,7 +296,7 @@ impl Task {
     }
 
     fn on_request(&mut self, request: Request) {
-        // A caller that has gone needs no answer.
+        // Drop the callers that no longer wait.
         self.waiters.retain(|done| !done.is_closed());
         match request {
             Request::Started(done) => self.waiters.push(done),
@@ -317,8 +318,9 @@ impl Task {
             Request::End(order) => order.give(&self.context.shared, self.context.clock.now()),
             Request::SiteBytes(done) => {
                 let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
-                _ = done
-                    .send(Some(sites.map(|(key, _)| (*key, self.home.totals_of(*key).map(|of| of.bytes))).collect()));
+                let site_bytes =
+                    sites.map(|(key, _)| (*key, self.home.totals_of(*key).map(|totals| totals.bytes))).collect();
+                _ = done.send(Some(site_bytes));
             }
             Request::Refusals(done) => {
                 let of_tenant = |(tenant, reason): (TenantKey, &str)| {

@@ -1,5 +1,5 @@
-//! Limits that several modules of this crate share, each with its unit and its reason. Those of several crates are in
-//! [`glocal_core::limits`].
+//! Limits that several modules of this crate share, each with its unit and its reason. Limits that several crates share
+//! are in [`glocal_core::limits`].
 
 use glocal_core::limits::{FETCH_WAIT_SECONDS, HTTP_FREE_BYTES, HTTP_HEAD_BYTES_MAX, HTTP_PIPE_BYTES, SESSIONS_MAX};
 
@@ -26,7 +26,7 @@ pub const BRIDGE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 pub const BRIDGE_IDLE_MS_MAX: u64 = 30_000;
 /// Longest pause between two attempts to load a refused file, in milliseconds: a new certificate soon takes effect.
 pub const RELOAD_RETRY_MS_MAX: u64 = 10_000;
-/// Time that the control task works before it publishes tables, answers and lets other tasks run, in microseconds.
+/// Time that the control task works before it publishes tables, responds and yields, in microseconds.
 pub const CONTROL_ROUND_MICROS: u64 = 500;
 /// Maximum number of unfinished bridge handshakes on one node. Clients have a separate limit.
 pub const BRIDGE_HANDSHAKES_MAX: usize = 256;
@@ -40,12 +40,13 @@ pub const TENANT_BATCHES_MAX: usize = 4;
 /// Maximum number of tenants' connections that wait for one bridge to accept them: two for each tenant of a large edge.
 /// It bounds the memory that a peer can use by opening connections. Further ones are refused and dial again.
 pub const TENANT_ATTACHES_MAX: usize = 1024;
-/// Least pause between two silences of one bridge that the log names, in milliseconds.
+/// Minimum time between two logged silences of one bridge, in milliseconds.
 pub const SILENCE_LOG_MS: u64 = 60_000;
 
-/// Number of changes that one tenant may make at once.
+/// Maximum burst of changes by one tenant.
 pub const TENANT_CHANGES_BURST: u64 = 5;
-/// Time in which a tenant earns one further change, in seconds: each one spreads to all brokers.
+/// Time in which a tenant earns one more change, in seconds. The rate is low, because each change spreads to all
+/// brokers.
 pub const TENANT_CHANGE_SECONDS: u64 = 60;
 
 /// Longest time that a starting broker waits for the subjects of its stored streams before it serves clients, in
@@ -55,38 +56,38 @@ pub const HOME_START_MS_MAX: u64 = 5_000;
 /// these.
 pub const HOME_OPENING_MAX: usize = 16;
 
-/// Memory reserved for a connection beside that of its session, in bytes: the head, the pipe, and the buffers at its
-/// end.
+/// Memory reserved for an HTTP connection in addition to its session's, in bytes: the request head, the pipe, and the
+/// pipe's buffers.
 pub const HTTP_RESERVED_BYTES: usize = HTTP_HEAD_BYTES_MAX + 4 * HTTP_PIPE_BYTES + HTTP_FREE_BYTES;
 
 /// Memory of one unfinished handshake over QUIC, in bytes. QUIC adds the state of a connection and its buffers.
 pub const QUIC_HANDSHAKE_BYTES: usize = 128 * 1024;
 
-/// Memory reserved for a parked session beside its subscriptions and messages, in bytes: its task, its machine and its
-/// certificate.
+/// Memory reserved for a parked session in addition to its subscriptions and messages, in bytes: its task, its state
+/// machine and its certificate.
 pub const MQTT_PARKED_RESERVED_BYTES: usize = 16 * 1024;
 
 /// Time that a new edge has to come up before that is a problem, in milliseconds. It covers a second attempt to dial.
 pub const PROBLEM_CONNECTING_MS: u64 = 10_000;
-/// Longest time between two looks of a broker at its problems, in milliseconds. A look dates the refusals since the
-/// last one.
+/// Maximum time between two checks of a broker for problems, in milliseconds. Refusals are dated by the check that
+/// finds them.
 pub const PROBLEM_CHECK_MS_MAX: u64 = 30_000;
 /// Time without a call after which the controller counts a broker as silent, in seconds. It covers a call that gets no
-/// answer, and the pause after it.
+/// response, and the pause after it.
 pub const BROKER_SILENT_SECONDS: u64 = FETCH_WAIT_SECONDS + 70;
 /// Number of deletions and purges of one tenant that get a log line each, within
-/// [`glocal_core::limits::LOG_SUMMARY_MS`]. Further ones are summed up by client and stream, in as many lines again,
-/// and beyond that by client.
+/// [`glocal_core::limits::LOG_SUMMARY_MS`]. Further removals are summarised by client and stream, in up to the same
+/// number of lines, and beyond that only by client.
 pub const REMOVAL_LINES_MAX: usize = 200;
 
 /// Time within which a one-time key must be used, in milliseconds: enough to set up a tunnel.
 pub const PAGE_KEY_MS_MAX: u64 = 10 * 60 * 1000;
-/// Shortest time between two samples while the page is open, in milliseconds.
+/// Minimum time between two samples while the dashboard is open, in milliseconds.
 pub const PAGE_SAMPLE_MS_MIN: u64 = 2000;
 /// Number of tenants, sessions, consumers and edges for each [`PAGE_SAMPLE_MS_MIN`]. A larger broker takes samples less
 /// often, so they cost about the same share of a core.
 pub const PAGE_SAMPLE_ITEMS: usize = 25_000;
-/// Time for which the page shows samples, in milliseconds: enough to get from the alarm to the desk.
+/// Time for which the dashboard shows samples, in milliseconds: enough for an operator to react to an alarm.
 pub const PAGE_HISTORY_MS: u64 = 15 * 60 * 1000;
 /// Number of the largest tenants, sessions and queues whose values each sample keeps for the charts.
 pub const PAGE_LEADERS_MAX: usize = 10;
@@ -97,15 +98,14 @@ pub const TURN_PLACES_SPARE: usize = 1;
 /// enough would never end.
 pub const TURN_WRITES_MAX: usize = 4;
 
-/// Time for which a broker that stands by keeps the subscriptions of its last term, in milliseconds. A broker that
-/// learned of their end before the end of the term would tell its publishers that there are no responders.
+/// Time for which a standby broker keeps the subscriptions of its last term, in milliseconds. Another broker that saw
+/// them removed before the end of the term would report "no responders" to its publishers.
 pub const CELL_LINGER_MS: u64 = 2_000;
 
-/// Memory that one tunnel sets aside, in bytes: its queue, and the buffers in which the socket, TLS and QUIC's endpoint
-/// read.
+/// Memory reserved for one tunnel, in bytes: its queue, and the read buffers of the socket, TLS and QUIC's endpoint.
 pub const TUNNEL_BYTES: usize = 256 * 1024;
-/// Maximum number of tunnels that a peer may hold for each connection that its edges can need. The spare ones replace
-/// tunnels whose end this broker has not noticed yet.
+/// Maximum number of tunnels that a peer may hold for each connection that its edges can need. The spare tunnels
+/// replace broken ones that this broker has not noticed yet.
 pub const TUNNELS_PER_CONNECTION_MAX: usize = 8;
 /// Maximum number of connections on one port whose hello is incomplete, or waits for its service.
 pub const HELLOS_MAX: usize = 512;

@@ -2,11 +2,14 @@
 
 use glocal_core::deny::Escaped;
 
+/// Maximum number of clauses into which a text is split. It limits the length of the result.
+const CLAUSES_MAX: usize = 5;
+
 /// Returns the text with its control characters escaped, and each clause truncated. The log line must not put it in
 /// quotes.
 pub(crate) fn sentence(text: &str) -> String {
     // Escaping truncates long texts, and the cause is in the last clause. So each clause is escaped separately.
-    let clauses: Vec<_> = text.splitn(5, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
+    let clauses: Vec<_> = text.splitn(CLAUSES_MAX, ": ").map(|clause| Escaped(clause.as_bytes()).to_string()).collect();
     // No quotes surround the text, so an apostrophe is harmless.
     clauses.join(": ").replace("\\u{27}", "'")
 }

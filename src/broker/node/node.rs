@@ -42,6 +42,12 @@ use crate::{bridge, reload};
 /// Maximum time that tasks have to end after the stop signal.
 const STOP: Duration = Duration::from_secs(2);
 
+/// Time that sessions get to close after the grace period of a shutdown.
+const CLOSE_MARGIN: Duration = Duration::from_millis(200);
+
+/// Interval at which a stopping node checks whether all sessions have closed.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Running node with open ports.
 #[derive(Debug)]
 pub struct Node {
@@ -54,7 +60,7 @@ pub struct Node {
     _bridge_runtime: BridgeRuntime,
 }
 
-/// Files by which other programs find a running node. They are removed when this is dropped, however the node ends.
+/// Files by which other processes find a running node. They are removed on drop, however the node stops.
 #[derive(Debug)]
 struct Traces {
     socket: PathBuf,
@@ -93,7 +99,7 @@ impl Node {
         let (control, queue) = control_queue();
         let (streams, requests) = Streams::new(&config);
         let context = Context {
-            edges: Arc::new(EdgeStatuses::new(shared.links().iter().map(|l| Arc::clone(l.edge())))),
+            edges: Arc::new(EdgeStatuses::new(shared.links().iter().map(|link| Arc::clone(link.edge())))),
             config: Live::new(config),
             trust,
             reloader: Arc::new(reloader),
@@ -165,11 +171,11 @@ impl Node {
         tracing::info!(grace_ms = self.context.config().lame_duck_ms, "shutting down: no new sessions");
         self.context.lame_duck.cancel();
         self.context.changes.announce();
-        let until = tokio::time::Instant::now() + grace + Duration::from_millis(200);
+        let until = tokio::time::Instant::now() + grace + CLOSE_MARGIN;
         // The bridges still run, so the clients of this broker reach the successor.
         self.context.streams.store().retire().await;
         while self.context.counters.sessions.value() > 0 && tokio::time::Instant::now() < until {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(SESSION_POLL_INTERVAL).await;
         }
         drain::run(&self.context).await;
         let survey = self.context.streams.survey().await;
@@ -237,7 +243,7 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
         match with_reserve(&context.config().state_dir, || glocal_files::replace(file, &json, SECRET)) {
             Err(error) if is_no_space(&error) => {
                 tracing::warn!("ready_file: {}: {error}; it is written when there is room", file.display());
-                // The file of a killed broker has other addresses.
+                // A leftover file of a killed broker would show the wrong addresses.
                 let _ = std::fs::remove_file(file);
                 context.tasks.spawn(write_later(file.clone(), json, context.stop.clone()));
             }
@@ -248,7 +254,10 @@ fn announce(context: &Context, listening: &Listening) -> Result<(), StartError> 
         // Scripts for Cresco look for these words.
         tracing::info!("mutual-TLS ENABLED: every client and every broker needs a certificate");
     }
-    let ops = listening.ops.map_or_else(|| "off".to_owned(), |a| a.to_string());
+    let ops = match listening.ops {
+        Some(address) => address.to_string(),
+        None => "off".to_owned(),
+    };
     tracing::info!(
         node = %listening.node, tcp = %listening.native_tcp, quic = %listening.native_quic,
         bridge = %listening.bridge, %ops, incarnation = context.shared.incarnation(),

@@ -1,4 +1,4 @@
-//! Interfaces for operators: the local Unix socket, metrics, health checks, the web page, logs, and notifications for
+//! Interfaces for operators: the local Unix socket, metrics, health checks, the dashboard, logs, and notifications for
 //! systemd.
 
 pub mod admin;

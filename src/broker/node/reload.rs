@@ -39,7 +39,8 @@ pub use awaited::awaited;
 pub use configuration::reloadable_keys;
 pub(crate) use watch::watch;
 
-/// Maximum number of its own edges that a node numbers in one incarnation: fifty neighbours, changed often.
+/// Maximum number of keys that a node assigns to its own edges in one incarnation. It allows for fifty neighbours that
+/// change often.
 const EDGE_KEYS_MAX: usize = 4_096;
 
 impl Reloader {
@@ -84,7 +85,7 @@ impl Reloader {
         }
     }
 
-    /// Ends grants that have expired. Removes outdated sections that have no successors yet.
+    /// Removes grants that have expired, and outdated sections whose successors have not arrived.
     pub(crate) async fn expire(&self, context: &Context) {
         let mut held = self.held.lock().await;
         held.end_grants(context).await;
@@ -97,12 +98,13 @@ impl Reloader {
         let _ = self.record(&held, result, context, "outdated sections");
     }
 
-    /// Brings back the grants and the files that had expired only by a clock that was ahead.
+    /// Handles a wall clock that was set back: restores the grants and files that had expired only because it was
+    /// ahead.
     async fn follow_clock(&self, context: &Context) {
         tracing::info!("the clock was set back: reloading");
         let mut held = self.held.lock().await;
-        let has_end = |section: &Arc<Section>| section.grants.iter().any(|grant| grant.expires.is_some());
-        if held.holding.bundle().sections().any(has_end) {
+        let has_expiring_grant = |section: &Arc<Section>| section.grants.iter().any(|grant| grant.expires.is_some());
+        if held.holding.bundle().sections().any(has_expiring_grant) {
             held.renew_grants(context).await;
         }
         drop(held);
@@ -144,10 +146,10 @@ impl UpdateState {
         pieces: Vec<EncodedSection>,
         complete: bool,
     ) -> Result<bool, Refused> {
-        // This comes first, because the version of a bundle from an unlisted signer must not raise `newest_seen`, which
-        // would stop the re-signer.
-        let is_listed = check_signer(&signed, &context.trust().signers(), unix_now());
-        is_listed.map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
+        // The signer is checked first. A bundle from an unlisted signer must not raise `newest_seen`, which would stop
+        // the re-signer.
+        check_signer(&signed, &context.trust().signers(), unix_now())
+            .map_err(|error| Refused::new(BundleRefusal::of_file(&error), error))?;
         let standing = self.holding.standing(&signed.head, &signed.digest);
         if standing != HeadRelation::Foreign {
             self.newest_seen = self.newest_seen.max((signed.head.epoch, signed.head.version));
@@ -167,7 +169,7 @@ impl UpdateState {
         Ok(true)
     }
 
-    /// Describes a refused head beside the one in force. Heads of one version differ only in their digests.
+    /// Describes a refused head and the current one. Heads of the same version are told apart by their digests.
     fn compare_with(&self, refused: &SignedHead, reason: BundleRefusal) -> String {
         let name = |signed: &SignedHead| {
             let version = format!("{}.{}", signed.head.epoch, signed.head.version);
@@ -204,7 +206,7 @@ impl UpdateState {
             tracing::warn!(max_payload = head.max_payload_bytes, "the new max_payload takes effect at the next start");
         }
 
-        // Keys of edges, brokers and tenants are never used again while the node runs, so they can run out.
+        // Keys of edges, brokers and tenants are never reused while the node runs, so they can run out.
         let too_many =
             |what: &str| Refused::new(BundleRefusal::TooMany, format!("too many {what}: restart the broker"));
         let new_edges = config.edges.iter().filter(|edge| find_link(&self.links, edge).is_none()).count();
@@ -242,7 +244,7 @@ impl UpdateState {
         Ok(())
     }
 
-    /// Makes the next policy, and checks all sessions and bridges again.
+    /// Builds the next policy, and checks all sessions and bridges against it.
     async fn enforce(&mut self, context: &Context, bundle: &Arc<Bundle>, tenants: Arc<Tenants>, brokers: Arc<Brokers>) {
         self.epoch += 1;
         self.grant_end = tenants.next_grant_end();
@@ -253,7 +255,7 @@ impl UpdateState {
         context.control.apply(vec![Command::Change(Change::Renewal(Box::new(renewal)))]).await;
     }
 
-    /// Ends the grants that have expired since the last policy.
+    /// Removes the grants that have expired since the last policy.
     async fn end_grants(&mut self, context: &Context) {
         if self.grant_end.is_some_and(|end| unix_now() >= end) {
             self.renew_grants(context).await;
@@ -261,13 +263,13 @@ impl UpdateState {
         }
     }
 
-    /// Makes a policy with the grants that are valid now. This does not need a valid certificate of this node, as a
-    /// renewal of the trust does.
+    /// Builds a policy with the grants that are valid now. Unlike a new trust epoch, this does not need a valid
+    /// certificate of this node.
     async fn renew_grants(&mut self, context: &Context) {
         let now = unix_now();
         let shared = &context.shared;
         let bundle = Arc::clone(self.holding.bundle());
-        // All tenants have their numbers, so this cannot fail.
+        // All tenants already have their keys, so this cannot fail.
         let Ok(tenants) = shared.tenants().renew(start::sections(&context.config(), &bundle, now)) else { return };
         let brokers = Arc::clone(&shared.brokers());
         self.enforce(context, &bundle, Arc::new(tenants), brokers).await;
@@ -283,7 +285,7 @@ impl UpdateState {
         for edge in &config.edges {
             if let Some(link) = find_link(&self.links, edge) {
                 if link.edge().is_retired() {
-                    // The dialler has ended with the retired edge, or ends when it sees the new one.
+                    // The old dialler has stopped with the retired edge, or stops when it sees the new dialler.
                     dialled.push(Arc::clone(link));
                 }
                 let known = before.edges.iter().find(|known| known.name == edge.name);
@@ -347,7 +349,7 @@ fn next_trust(before: &Trust, bundle: &Arc<Bundle>, config: &Config) -> Result<T
     renewed
 }
 
-/// Stores a bundle. A failed attempt is repeated later.
+/// Stores a bundle. A failed attempt is retried later.
 fn store(context: &Context, config: &Config, holding: &HeldBundle) {
     let pending = &context.reloader.pending;
     let Err(error) = stored::store(config, holding) else {
@@ -363,7 +365,7 @@ fn store(context: &Context, config: &Config, holding: &HeldBundle) {
     }
 }
 
-/// Ends the bridge of an edge, if there is one.
+/// Closes the bridge of an edge, if there is one.
 fn end_bridge(context: &Context, link: &Link) {
     if let Some(status) = context.edges.get(link.edge().key()) {
         status.end_bridge();

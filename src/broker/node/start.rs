@@ -1,5 +1,5 @@
 //! Prepares the start of a broker: reads and checks all its files before the first port is opened. Each error names its
-//! file or configuration key.
+//! file or setting.
 
 mod check;
 mod edges;
@@ -43,8 +43,8 @@ pub(crate) use edges::{remarks, with_known_edges};
 pub use error::StartError;
 pub use stored::signers;
 
-/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. Faster packets would wait in the
-/// link, ahead of all later ones.
+/// Burst of a shaped edge, in milliseconds of its rate: twice the size of one write. A larger burst would queue in the
+/// link, where it delays all later packets.
 const EDGE_BURST_MS: u64 = 1;
 
 /// Node that has read all its files but not opened any port.
@@ -69,9 +69,9 @@ pub struct Prepared {
 /// Reads and checks all files of a node.
 ///
 /// # Errors
-/// The first error, with its file and key.
+/// The first error, with its file and setting.
 pub fn prepare(config: Config) -> Result<Prepared, StartError> {
-    // The files are noted before they are read, so that a change during the start causes a reload.
+    // The state of the files is recorded before they are read, so that a change during the start causes a reload.
     let mut files = Files::default();
     files.look(&config);
 
@@ -120,7 +120,7 @@ impl Prepared {
     }
 }
 
-/// Reads the configured roots, with those that have replaced them.
+/// Reads the configured root certificates, and their successors from rekeys.
 pub(crate) fn roots(config: &Config, now: UnixTime) -> Result<Roots, StartError> {
     let successors = trust::successors::read(&config.state_dir);
     trust::load_roots_with(&config.fabric_root, &successors, now).map_err(credential("fabric_root", "fabric_root"))
@@ -152,7 +152,10 @@ pub(crate) fn options(config: &Config) -> TrustOptions {
 /// Reads this node's certificate and key.
 pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
     let failed = credential("node_key", "node_certificate");
-    let name = config.node_key.path().map_or_else(|| "node_key".to_owned(), |file| file.display().to_string());
+    let name = match config.node_key.path() {
+        Some(file) => file.display().to_string(),
+        None => "node_key".to_owned(),
+    };
     let secret = config.node_key.read().map_err(|error| failed(Flaw::KeyUnreadable(error).of(&name)))?;
     let key = NamedPem { name: &name, pem: secret.reveal().as_bytes() };
     let certificate = config.certificate_file();
@@ -168,7 +171,10 @@ pub(crate) fn identity(config: &Config) -> Result<NodeIdentity, StartError> {
 pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Option<BundleSigner>, StartError> {
     let Some(signing) = &config.bundle_signing else { return Ok(None) };
     let failed = credential("bundle_signing_key", "bundle_signing_certificate");
-    let name = signing.key.path().map_or_else(|| "the text given".to_owned(), |file| file.display().to_string());
+    let name = match signing.key.path() {
+        Some(file) => file.display().to_string(),
+        None => "the text given".to_owned(),
+    };
     if let Some(file) = signing.key.path() {
         trust::check_private(file).map_err(failed)?;
     }
@@ -180,7 +186,7 @@ pub(crate) fn signer(config: &Config, roots: &Roots, head: &Head) -> Result<Opti
     signer.map(Some).map_err(failed)
 }
 
-/// Returns a function that adds the configuration key to the error of a private key or of its certificate.
+/// Returns a function that adds the setting's name to the error of a private key or of its certificate.
 fn credential(key: &'static str, certificate: &'static str) -> impl Fn(CredentialError) -> StartError + Copy {
     move |source| StartError::Credential { key: if source.is_of_key() { key } else { certificate }, source }
 }
@@ -192,8 +198,8 @@ pub(crate) fn log_remarks(config: &Config) {
     }
 }
 
-/// Returns a warning if the node's key is open to everybody. It is no error, because brokers already run with such
-/// files.
+/// Returns a warning if all users can access the node's key file. It is not an error, because existing brokers already
+/// run with such files.
 fn key_remark(config: &Config) -> Option<Note> {
     let file = config.node_key.path()?;
     let mode = file.metadata().ok()?.permissions().mode() & 0o7777;
@@ -279,7 +285,8 @@ fn assemble(
     let tenants = Arc::new(tenants.bounded(config.rates).holding(glocal_config::memory::bounds(config)));
     trust.unlock(&tenants, clock.now());
     let policy = Arc::new(policy(1, Arc::clone(&tenants), config, bundle));
-    let links: Vec<_> = config.edges.iter().zip(0..).map(|(e, key)| link(e, EdgeKey(key), &tenants, clock)).collect();
+    let links: Vec<_> =
+        config.edges.iter().zip(0..).map(|(edge, key)| link(edge, EdgeKey(key), &tenants, clock)).collect();
     let edges = links.iter().map(|link| Arc::clone(link.edge())).collect();
 
     let unknown = || {
@@ -313,6 +320,7 @@ fn assemble(
     Ok((Arc::clone(&shared), Driver::new(control, shared)))
 }
 
+/// Creates the link of a configured edge, with its limits and rates.
 pub(crate) fn link(edge: &EdgeConfig, key: EdgeKey, tenants: &Tenants, clock: Clock) -> Arc<Link> {
     let handle = Arc::new(Edge::new(key, edge.name.clone(), edge.peer.clone()));
     handle.set_stated_cost(edge.stated_cost());
@@ -350,7 +358,7 @@ pub(crate) fn shape(link: &Link, edge: &EdgeConfig, clock: Clock) {
     link.inbox().wake();
 }
 
-/// Sets the lines that an edge passes.
+/// Sets the rates of the lines through which an edge passes.
 pub(crate) fn attach_to_lines(link: &Link, edge: &EdgeConfig) {
     let StatedPath { own, peer } = edge.path;
     let rates = LineRates {

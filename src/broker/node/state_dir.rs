@@ -25,7 +25,7 @@ pub struct StateError {
 }
 
 impl StateError {
-    /// Returns the text without the configuration key.
+    /// Returns the text without the name of the setting.
     pub(crate) fn detail(&self) -> String {
         format!("{}: {}", self.path.display(), self.what)
     }
@@ -83,7 +83,7 @@ pub(crate) fn check(dir: &Path) -> Result<(), StateError> {
     version_set_aside(dir).map(drop)
 }
 
-/// Stores an incarnation. It must not be used before.
+/// Stores an incarnation. The node must not use the incarnation until this has succeeded.
 ///
 /// # Errors
 /// A [`StateError`] with the file. The node must then keep its current incarnation.

@@ -120,7 +120,7 @@ pub enum TrustError {
     },
 }
 
-/// Returns the cause of [`TrustError::Anonymous`] with the next step.
+/// Returns the cause of [`TrustError::Anonymous`], and its remedy.
 fn anonymous_obstacle(reason: Deny, is_superuser: bool) -> String {
     let cause = match reason {
         Deny::Role if is_superuser => "it is a superuser",
@@ -139,9 +139,9 @@ pub struct Trust {
     /// Links and roots that the controller has announced, see [`successors`].
     successors: Arc<[CertificateDer<'static>]>,
     bundle: Arc<Bundle>,
-    /// Time at which this node has taken the bundle. No step of the wall clock changes it.
+    /// Time at which this node adopted the bundle. No step of the wall clock changes it.
     bundle_since: Instant,
-    /// Age of the bundle of this node's start at that time, in seconds. It is 0 for later bundles.
+    /// Age of the initial bundle at `bundle_since`, in seconds. It is 0 for bundles that arrive while the node runs.
     bundle_age_seconds: u64,
     identity: NodeIdentity,
     /// Time at which the first certificate of this node's chain expires, including the root.
@@ -247,6 +247,7 @@ impl Trust {
         Some(Self { configured_roots, roots, successors: successors.into(), ..self.clone() })
     }
 
+    /// Checks that the bundle admits this node's certificate and the anonymous tenant. Updates `identity_ends`.
     fn check(&mut self, now: UnixTime) -> Result<(), TrustError> {
         let node = self.node().clone();
         // A broker both dials and accepts bridges, so its certificate must allow both.
@@ -302,13 +303,15 @@ impl Trust {
         if is_paused { Err(Deny::ShuttingDown) } else { Ok(()) }
     }
 
-    /// Checks that this broker is not confined, or that a client is of its region. A broker without security checks
-    /// nobody.
+    /// Checks that this broker is not confined, or that the client belongs to its region. A broker with security
+    /// disabled accepts every client.
     pub(crate) fn check_region(&self, client: &Principal) -> Result<(), Deny> {
         // The broker's own sessions have no certificate.
         let is_checked = client.issuer().is_some() && client.role() != Role::Unchecked;
-        let section = self.bundle.section(client.tenant().as_str()).filter(|_| is_checked);
-        section.map_or(Ok(()), |section| section.check_served_at(self.node(), client))
+        match self.bundle.section(client.tenant().as_str()) {
+            Some(section) if is_checked => section.check_served_at(self.node(), client),
+            _ => Ok(()),
+        }
     }
 
     /// Returns this node's certificate and key.
@@ -321,15 +324,16 @@ impl Trust {
         self.identity_ends
     }
 
-    /// Returns the start of this node's certificate if it lies after `now`. A clock was wrong then, or is wrong.
+    /// Returns the start of this node's certificate if it is after `now`. Either the issuer's clock was wrong, or this
+    /// node's clock is.
     pub(crate) fn identity_ahead(&self, now: UnixTime) -> Option<UnixTime> {
         let leaf = self.identity.chain().first()?;
         let begins = glocal_core::access::identity::certificate_facts(leaf).ok()?.not_before;
-        (begins > now).then_some(begins)
+        if begins > now { Some(begins) } else { None }
     }
 
-    /// Returns advice about this node's certificate before its start, and from the last third of its validity on. With
-    /// a controller, the advice begins in the last quarter.
+    /// Returns advice if this node's certificate is not valid yet, or is in the last third of its validity or beyond.
+    /// With a controller, the advice begins only in the last quarter.
     pub(crate) fn identity_remark(&self, now: UnixTime) -> Option<String> {
         if let Some(begins) = self.identity_ahead(now) {
             return Some(format!(
@@ -383,7 +387,7 @@ impl Trust {
         &self.refusals
     }
 
-    /// Returns the clients whose certificates end soon, or have ended. All epochs share them.
+    /// Returns the tracker of clients whose certificates expire soon, or have expired. All epochs share it.
     pub(crate) fn ending(&self) -> &ExpiryTracker {
         &self.ending
     }
@@ -404,10 +408,10 @@ impl Trust {
     }
 
     /// Returns the principal of an existing client session. It is called after changes and at intervals. The session
-    /// must end if it is refused, or if its principal has changed.
+    /// must be closed if it is refused, or if its principal has changed.
     ///
     /// # Errors
-    /// The reason why the session must end.
+    /// The reason why the session must be closed.
     pub fn retain_client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Principal, Deny> {
         self.client(chain, Connection::Existing, now)
     }
@@ -423,7 +427,7 @@ impl Trust {
     /// Returns the principal of the broker on an existing bridge. It is called after changes and at intervals.
     ///
     /// # Errors
-    /// The reason why the bridge must end.
+    /// The reason why the bridge must be closed.
     pub fn retain_node(&self, chain: &[CertificateDer<'_>], usage: Usage, now: UnixTime) -> Result<Principal, Deny> {
         self.neighbour(chain, usage, Connection::Existing, now, Bundle::admit_node)
     }
@@ -481,6 +485,7 @@ impl Trust {
         self.narrowed(tenant, if is_listed { Role::Superuser } else { Role::Tenant })
     }
 
+    /// Applies the local options to the role that the bundle gives a tenant.
     fn narrowed(&self, tenant: &TenantId, role: Role) -> Role {
         let narrowed = self.options.superusers.as_ref().is_some_and(|here| !here.contains(tenant));
         self.local_role(if role == Role::Superuser && narrowed { Role::Tenant } else { role })

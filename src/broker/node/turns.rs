@@ -2,9 +2,8 @@
 //! [`glocal_core::quota::turns`] decides the order.
 //!
 //! The task of each connection is wrapped. Every event for it passes through a waker of this module, which puts the
-//! connection into the queue of its tenant. The runtime is woken only when the connection gets one of the few places
-//! for connections that may run. Its own queue therefore stays short, and a tenant with many busy connections cannot
-//! fill it.
+//! connection into the queue of its tenant. The runtime is woken only when the connection gets one of the few run slots
+//! (*places*). The runtime's own queue therefore stays short, and a tenant with many busy connections cannot fill it.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -24,16 +23,15 @@ use smallvec::SmallVec;
 
 use crate::limits::TURN_PLACES_SPARE;
 
-/// Processor time between two polls of the sockets if no other connection has work, in nanoseconds.
-/// It exceeds the time of a single message with cold caches, for which an additional poll
-/// would also wake a second thread.
+/// Processor time between two polls of the sockets if no other connection has work, in nanoseconds. It exceeds the time
+/// that a single message takes with cold caches, because an additional poll would also wake a second thread.
 const TURNS_UNCONTESTED_NANOS_MAX: u64 = 300_000;
 
 /// The connection has no work.
 const IDLE: u8 = 0;
-/// The connection waits for a place.
+/// The connection waits for a run slot.
 const QUEUED: u8 = 1;
-/// The connection has a place, and the runtime was woken.
+/// The connection has a run slot, and the runtime was woken.
 const ADMITTED: u8 = 2;
 /// The connection runs.
 const RUNNING: u8 = 3;
@@ -113,7 +111,7 @@ impl Turns {
         self.change(|order| order.charge(usage));
     }
 
-    /// Changes the order, and wakes the connections that now have a place.
+    /// Changes the scheduling order, and wakes the connections that now have a run slot.
     fn change(&self, change: impl FnOnce(&mut Order<Arc<Connection>>)) {
         let mut admitted = SmallVec::<[Arc<Connection>; 4]>::new();
         let mut order = self.0.lock();
@@ -167,11 +165,12 @@ impl Connection {
         self.tenant.get().map(|tenant| tenant.key())
     }
 
+    /// Changes the state atomically. Returns false if it was not `from`.
     fn step(&self, from: u8, to: u8) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Ends a turn. `admitted` is the payer at its start, to which the place was given.
+    /// Ends a turn. `admitted` is the payer at the start of the turn, which holds the run slot.
     fn finish(self: &Arc<Self>, admitted: Payer, nanos: u64, has_ended: bool) {
         let is_woken = if has_ended {
             self.state.store(GONE, Ordering::Release);
@@ -186,21 +185,23 @@ impl Connection {
             meter.nanos.add(nanos);
         }
         let weight = self.tenant.get().map_or(1, |tenant| tenant.section().weight);
-        let since_look = SINCE_LOOK.get() + nanos;
-        let mut looks = false;
+        let since_poll = SINCE_LOOK.get() + nanos;
+        let mut polls_sockets = false;
         self.turns.change(|order| {
-            order.finish(admitted, Usage { payer: self.payer(), weight, nanos }, is_woken.then(|| Arc::clone(self)));
+            let requeued = if is_woken { Some(Arc::clone(self)) } else { None };
+            order.finish(admitted, Usage { payer: self.payer(), weight, nanos }, requeued);
             // After the last turn, the thread usually sleeps and polls its sockets anyway.
-            looks = since_look > if order.is_last() { TURNS_UNCONTESTED_NANOS_MAX } else { TURNS_NANOS_MAX };
-            if !looks {
+            let nanos_max = if order.is_last() { TURNS_UNCONTESTED_NANOS_MAX } else { TURNS_NANOS_MAX };
+            polls_sockets = since_poll > nanos_max;
+            if !polls_sockets {
                 order.release();
             }
         });
-        SINCE_LOOK.set(if looks { 0 } else { since_look });
-        if looks {
-            // The runtime drops the waker after it has polled its sockets. This frees the place.
-            let place = Waker::from(Arc::new(TurnGuard(self.turns.clone())));
-            let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&place));
+        SINCE_LOOK.set(if polls_sockets { 0 } else { since_poll });
+        if polls_sockets {
+            // The runtime drops the waker after it has polled its sockets. This frees the run slot.
+            let slot = Waker::from(Arc::new(TurnGuard(self.turns.clone())));
+            let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&slot));
         }
     }
 }
@@ -227,7 +228,7 @@ impl Wake for Connection {
     }
 }
 
-/// Place that is freed when this is dropped.
+/// Guard that frees a run slot when it is dropped.
 struct TurnGuard(Turns);
 
 impl Wake for TurnGuard {
@@ -240,7 +241,7 @@ impl Drop for TurnGuard {
     }
 }
 
-/// Task of a connection, which runs only when it has a place.
+/// Task of a connection, which runs only while it has a run slot.
 struct InTurns<F> {
     task: Pin<Box<F>>,
     connection: Arc<Connection>,
@@ -258,7 +259,7 @@ impl<F: Future> Future for InTurns<F> {
         }
         drop(task);
         if !this.connection.step(ADMITTED, RUNNING) {
-            // At the first poll, the task must request a place itself.
+            // At the first poll, the task must request a run slot itself.
             this.waker.wake_by_ref();
             return Poll::Pending;
         }

@@ -1,8 +1,8 @@
-//! Keeps the [records of usage](glocal_core::usage) in `state_dir/usage`, and reports from them.
+//! Keeps the [usage records](glocal_core::usage) in `state_dir/usage`, and builds reports from them.
 //!
-//! - `shelf` has the files of one broker.
+//! - `shelf` reads and writes the record files of one broker.
 //! - `meter` moves the counts of a running broker into its record.
-//! - `report` adds the records of this broker, and at a controller those of all.
+//! - `report` adds up the records of this broker, or those of all brokers at a controller.
 
 mod meter;
 mod report;

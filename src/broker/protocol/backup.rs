@@ -1,4 +1,4 @@
-//! Answer to [`super::streams::Action::Inventory`]: everything that `glocal backup` must save.
+//! Response to [`super::streams::Action::Inventory`]: everything that `glocal backup` must save.
 
 use std::path::PathBuf;
 
@@ -11,19 +11,19 @@ pub struct Inventory {
     pub node: String,
     /// Name of the fabric.
     pub fabric: String,
-    /// File of the configuration.
+    /// Path of the configuration file.
     pub config: PathBuf,
-    /// Each path that the configuration names, with its key. Defaults, `-D` and the environment count.
+    /// Each path that the configuration names, with its setting. This includes defaults, `-D` and the environment.
     pub paths: Vec<(String, PathBuf)>,
-    /// Other keys that have their value from `-D` or the environment.
+    /// Other settings whose values come from `-D` or the environment.
     pub outside: Vec<String>,
-    /// File of the bundle in force, in hexadecimal. On a full disk, the one in `state_dir` may be older.
+    /// Contents of the bundle in force, in hexadecimal. On a full disk, the file in `state_dir` may be older.
     pub bundle: String,
-    /// URL of the cell's database, which has the streams. It has no password.
+    /// URL of the cell's database, which stores the streams. The URL contains no password.
     pub database: Option<String>,
     /// Tenants of the embedded store.
     pub tenants: Vec<StoredTenant>,
-    /// A line for each sign that stored messages are missing.
+    /// A warning for each indication that stored messages are missing.
     pub warnings: Vec<String>,
 }
 
@@ -32,9 +32,9 @@ pub struct Inventory {
 pub struct StoredTenant {
     /// Tenant id.
     pub tenant: String,
-    /// Generation of the store that has written its rows.
+    /// Generation of the store that has written the tenant's rows.
     pub generation: u32,
-    /// True if it was closed for a move.
+    /// True if the tenant was closed for a move.
     pub closed: bool,
     /// False if there is nothing to export.
     pub has_rows: bool,

@@ -8,23 +8,23 @@ use crate::health::Problem;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BrokerState {
-    /// It calls, and reports no problem.
+    /// The broker calls the controller, and reports no problem.
     Ok,
-    /// It calls, and reports problems.
+    /// The broker calls the controller, and reports problems.
     Problems,
-    /// It has stopped calling.
+    /// The broker has stopped calling the controller.
     Silent,
-    /// The mesh does not reach it, and it is not silent yet.
+    /// The mesh does not reach the broker, but it does not count as silent yet.
     CutOff,
-    /// It calls, but sends no reports, as release 0.6.0 does.
+    /// The broker calls the controller, but sends no reports, like release 0.6.0.
     NoReport,
-    /// Its first report since the controller's start is still to come.
+    /// The broker has not sent a report since the controller started.
     Awaited,
-    /// It has not run yet, or has copied files and does not call.
+    /// The broker has not run yet, or was set up with copied files and does not call the controller.
     NeverCalled,
-    /// Its token is not used yet.
+    /// The broker's token is not used yet.
     NotJoined,
-    /// Its certificate is revoked.
+    /// The broker's certificate is revoked.
     Revoked,
     /// A state of a later release.
     #[serde(other)]
@@ -34,27 +34,27 @@ pub enum BrokerState {
 /// One broker, as its controller sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BrokerStatus {
-    /// Its name.
+    /// Name of the broker.
     pub broker: String,
-    /// Its state.
+    /// State of the broker.
     pub state: BrokerState,
     /// Remaining seconds of its grace period, while it is silent, cut off or awaited within that period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_left_s: Option<u64>,
     /// Seconds since the start of its last call; `null` without one since the controller's start.
     pub last_call_s: Option<u64>,
-    /// Numbers of its release; `null` without a report.
+    /// Major, minor and patch number of its release; `null` without a report.
     pub release: Option<[u16; 3]>,
     /// Seconds since its last backup; `null` without a backup or a report.
     pub backup_age_s: Option<u64>,
     /// Problems in its last report, the critical ones first.
     pub problems: Vec<Problem>,
-    /// Number of problems that it has left out.
+    /// Number of problems that the report has omitted.
     pub omitted: u32,
 }
 
 impl BrokerState {
-    /// Returns its word in JSON and in tables.
+    /// Returns the state's code in JSON and in tables.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -73,25 +73,25 @@ impl BrokerState {
 }
 
 impl BrokerStatus {
-    /// Returns true if it is silent, cut off or awaited within its grace period.
+    /// Returns true if the broker is silent, cut off or awaited within its grace period.
     #[must_use]
     pub const fn is_away(&self) -> bool {
         self.grace_left_s.is_some()
     }
 
-    /// Returns the word for its state in tables.
+    /// Returns the text of the broker's state in tables.
     #[must_use]
     pub const fn state_text(&self) -> &'static str {
         if self.is_away() { "away" } else { self.state.code() }
     }
 
-    /// Returns its release, such as `0.7.0`.
+    /// Returns the broker's release, such as `0.7.0`.
     #[must_use]
     pub fn release_text(&self) -> Option<String> {
         self.release.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"))
     }
 
-    /// Returns the number of its problems, with those that it has left out.
+    /// Returns the number of the broker's problems, including the omitted ones.
     #[must_use]
     pub fn problem_count(&self) -> u64 {
         self.problems.len() as u64 + u64::from(self.omitted)

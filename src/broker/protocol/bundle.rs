@@ -14,11 +14,10 @@ pub struct ReloadReport {
     pub bundle: (u64, u64),
     /// Descriptions of refused updates, which have no effect.
     pub refused: Vec<String>,
-    /// Descriptions of refusals that only another file can change. They are not tried again.
+    /// Descriptions of refusals that only another file can resolve. They are not retried.
     #[serde(skip)]
     pub outdated: Vec<String>,
-    /// Changed configuration keys that need a restart. If there are any, no other change of the configuration is
-    /// applied.
+    /// Changed settings that need a restart. If there are any, no other change of the configuration is applied.
     pub restart: Vec<String>,
     /// Warnings about the edges of the configuration in force.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -26,7 +25,7 @@ pub struct ReloadReport {
 }
 
 impl ReloadReport {
-    /// Returns true if nothing was refused, and no key waits for a restart.
+    /// Returns true if nothing was refused, and no setting waits for a restart.
     pub fn is_whole(&self) -> bool {
         self.refused.is_empty() && self.restart.is_empty()
     }
@@ -40,9 +39,9 @@ pub struct AwaitedSection {
     /// Neighbours that carry the tenant and may forward the section. Any broker can also read it from its own bundle
     /// file.
     pub from: Vec<String>,
-    /// Time at which the old section ends, in seconds since 1970.
+    /// Time at which the old section expires, in seconds since 1970.
     pub until: i64,
-    /// False if the old section has ended, so that this broker refuses the tenant.
+    /// False if the old section has expired, so that this broker refuses the tenant.
     pub in_force: bool,
 }
 

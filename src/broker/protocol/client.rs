@@ -1,4 +1,4 @@
-//! The commands' end of the operators' socket.
+//! Client side of the operators' socket, with which commands send requests to a broker.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::Request;
 
-/// Writes the line of a request.
+/// Writes a request as one line of text.
 ///
 /// # Errors
 /// The error of the socket.
@@ -17,7 +17,7 @@ pub fn send(stream: &mut UnixStream, request: &Request) -> io::Result<()> {
     stream.write_all(format!("{request}\n").as_bytes())
 }
 
-/// Sends a request, and returns the response. That is a report or a [`crate::Refusal`].
+/// Sends a request, and returns the response, which is a report or a [`crate::Refusal`].
 ///
 /// # Errors
 /// The error of the socket, which is [`io::ErrorKind::WouldBlock`] after `timeout`.

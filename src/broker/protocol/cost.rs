@@ -9,26 +9,26 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CostParts {
-    /// For the round trip.
+    /// Addition for the round-trip time.
     pub distance: u32,
     /// The setting `metric`.
     pub metric: u32,
-    /// For the lowest stated rate.
+    /// Addition for the lowest stated rate.
     pub rate: u32,
-    /// For a tunnel.
+    /// Addition for a TCP tunnel.
     pub tunnel: u32,
-    /// For a drain of this broker.
+    /// Addition for a drain of this broker.
     pub drain: u32,
     /// Penalty for packet loss.
     pub loss: u32,
     /// Penalty for repeated failures.
     pub flapping: u32,
-    /// Amount by which the peer's additions exceed these.
+    /// Amount by which the peer's additions exceed this end's.
     pub peer: u32,
     /// Recent loss of the packets that this end sends, in thousandths. Loss by congestion or in an outage does not
     /// count.
     pub loss_permille: u32,
-    /// Seconds until the penalties end if no further fault occurs; absent without a penalty.
+    /// Seconds until the penalties expire if no further fault occurs; absent without a penalty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub penalty_left_s: Option<u64>,
 }

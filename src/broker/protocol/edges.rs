@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::cost::CostParts;
 
-/// Brokers of a tenant behind an edge that does not carry it further.
+/// Brokers that a tenant cannot reach, because an edge on the path does not carry that tenant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Unreachable {
     /// Id of the tenant.
     pub tenant: String,
     /// Names of the brokers.
     pub brokers: Vec<String>,
-    /// Explanation for people.
+    /// Human-readable explanation.
     pub cause: String,
 }
 
@@ -24,14 +24,14 @@ pub struct Edges {
     /// Brokers to which a tenant has no path from here, although no edge is down.
     #[serde(default)]
     pub unreachable: Vec<Unreachable>,
-    /// Its edges, sorted by name.
+    /// The broker's edges, sorted by name.
     pub edges: Vec<Edge>,
-    /// Its edges in the bundle that its configuration omits.
+    /// The broker's edges in the bundle that its configuration omits.
     #[serde(default)]
     pub disabled: Vec<Disabled>,
-    /// Its messages of `ctrl` and `bulk` that are not acknowledged.
+    /// The broker's unacknowledged messages of the classes `ctrl` and `bulk`.
     pub windows: Vec<Window>,
-    /// Directions of its line that have a stated rate.
+    /// Directions of the broker's line that have a stated rate.
     #[serde(default)]
     pub lines: Vec<Line>,
 }
@@ -61,9 +61,9 @@ pub struct LineShare {
     pub tenant: String,
     /// Weight of the tenant.
     pub weight: u32,
-    /// Its part of the stated rate while all tenants of the line have a backlog.
+    /// The tenant's part of the stated rate while all tenants of the line have a backlog.
     pub guaranteed_bits_per_s: u64,
-    /// Rate that the line has recently granted to it.
+    /// Rate that the line has recently granted to the tenant.
     pub achieved_bits_per_s: u64,
 }
 
@@ -118,7 +118,7 @@ pub struct Edge {
     /// Limit for the data that this side sends; absent without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_bits_per_s: Option<u64>,
-    /// The same for each tenant.
+    /// Limit for the data that this side sends for each tenant; absent without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_rate_bits_per_s: Option<u64>,
     /// Traffic to the peer, sorted by tenant. An edge with many tenants omits the idle ones.
@@ -152,13 +152,13 @@ pub struct Share {
     pub tenant: String,
     /// Weight of the tenant in the scheduler.
     pub weight: u32,
-    /// Recent rate of its messages, with their headers.
+    /// Recent rate of the tenant's messages, including their headers.
     pub bytes_per_s: u64,
-    /// The same in messages.
+    /// Recent number of the tenant's messages per second.
     pub messages_per_s: f64,
-    /// Age of its oldest queued frame.
+    /// Age of the tenant's oldest queued frame.
     pub delay_ms: u64,
-    /// Payload that this broker has sent again as its origin, since the start.
+    /// Payload bytes that this broker has retransmitted as their origin, since the start.
     pub retransmitted_bytes: u64,
 }
 
@@ -243,12 +243,12 @@ pub struct Window {
     pub edge: Option<String>,
     /// Sent bytes without acknowledgement.
     pub in_flight_bytes: usize,
-    /// Limit of these bytes.
+    /// Limit of `in_flight_bytes`.
     pub window_bytes: usize,
     /// Messages without acknowledgement, including unsent ones.
     pub unacknowledged: usize,
-    /// Size of these messages.
+    /// Size of the unacknowledged messages.
     pub unacknowledged_bytes: usize,
-    /// Age of the oldest of them.
+    /// Age of the oldest unacknowledged message.
     pub oldest_ms: u64,
 }

@@ -1,8 +1,8 @@
 //! The health report that a broker sends to its *controller*, the broker that manages the fabric: its problems, its
 //! release, and the age of its backup.
 //!
-//! The sender may be hostile. So only the texts of problems are free-form, [`Health::bounded`] makes them short and
-//! printable, and nothing but their display depends on them.
+//! The sender may be hostile. Only the texts of problems are therefore free-form. [`Health::bounded`] makes them short
+//! and printable, and they are used only for display.
 
 mod reason;
 
@@ -12,38 +12,38 @@ use serde::{Deserialize, Serialize};
 
 pub use self::reason::Reason;
 
-/// Maximum number of problems in a broker's report. It has the critical ones first, and counts the others.
+/// Maximum number of problems in a broker's report. The critical ones are listed first, and the rest are only counted.
 pub const HEALTH_PROBLEMS_MAX: usize = 16;
-/// Longest text of a problem in a report, in bytes: a cause and its next step.
+/// Maximum length of a problem's text in a report, in bytes: enough for a cause and its remedy.
 const HEALTH_TEXT_BYTES_MAX: usize = 500;
 
 /// A broker's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// Major, minor and patch number of its program.
+    /// Major, minor and patch number of the broker's release.
     pub release: [u16; 3],
-    /// Seconds since its last backup. An age does not depend on the difference of two clocks.
+    /// Seconds since the last backup. Unlike a timestamp, an age is not affected by clock skew.
     pub backup_age_s: Option<u64>,
-    /// Its problems, the critical ones first.
+    /// The broker's problems, the critical ones first.
     pub problems: Vec<Problem>,
-    /// Number of further problems.
+    /// Number of omitted problems.
     #[serde(default)]
     pub omitted: u32,
 }
 
-/// Something that `glocal status` complains about.
+/// A problem that `glocal status` reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// Its subject.
+    /// Part of the system that the problem concerns.
     pub kind: Kind,
     /// True if messages are lost, or clients cannot work.
     pub critical: bool,
-    /// Its cause, and often the next step.
+    /// The cause, and often the remedy.
     pub text: String,
-    /// Its reason.
+    /// Reason from the catalogue.
     #[serde(default)]
     pub reason: Reason,
-    /// The tenant that it is about.
+    /// The affected tenant.
     #[serde(default)]
     pub tenant: Option<String>,
 }
@@ -90,7 +90,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns its word in JSON and in metrics.
+    /// Returns the kind's code in JSON and in metrics.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -116,26 +116,26 @@ impl Kind {
 }
 
 impl Health {
-    /// Returns the report within its limits, with texts that are one printable line each. Apart from the critical
-    /// problems, which come first, the sender's order decides which ones are left out.
+    /// Returns the report within its limits, with each text as one printable line. Critical problems are kept first,
+    /// and otherwise the sender's order decides which problems are omitted.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         self.problems.sort_by_key(|problem| !problem.critical);
-        let cut = u32::try_from(self.problems.len().saturating_sub(HEALTH_PROBLEMS_MAX)).unwrap_or(u32::MAX);
+        let excess = u32::try_from(self.problems.len().saturating_sub(HEALTH_PROBLEMS_MAX)).unwrap_or(u32::MAX);
         self.problems.truncate(HEALTH_PROBLEMS_MAX);
         for problem in &mut self.problems {
             problem.text = shortened(&problem.text);
             problem.tenant.take_if(|tenant| TenantId::parse(tenant).is_err());
         }
-        Self { omitted: self.omitted.saturating_add(cut), ..self }
+        Self { omitted: self.omitted.saturating_add(excess), ..self }
     }
 }
 
 fn shortened(text: &str) -> String {
     let mut text = printable(text.as_bytes());
     if text.len() > HEALTH_TEXT_BYTES_MAX {
-        let room = HEALTH_TEXT_BYTES_MAX - '…'.len_utf8();
-        text.truncate((0..=room).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0));
+        let kept_max = HEALTH_TEXT_BYTES_MAX - '…'.len_utf8();
+        text.truncate((0..=kept_max).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0));
         text.push('…');
     }
     text

@@ -1,4 +1,4 @@
-//! The age of this broker's last complete backup. `glocal backup` leaves its time in `state_dir`.
+//! Reads the age of this broker's last complete backup. `glocal backup` writes its time to a file in `state_dir`.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -8,7 +8,7 @@ use glocal_core::limits::BACKUP_AHEAD_SECONDS_MAX;
 use glocal_core::time::UnixTime;
 use serde::{Deserialize, Serialize};
 
-/// Number of bytes that are read of the file with the time of the last backup. It has one number.
+/// Maximum number of bytes that are read from the file. It contains one number.
 const LAST_BACKUP_BYTES_MAX: u64 = 64;
 
 /// Name of the file. It has the time in seconds since 1970, as decimal text.
@@ -17,16 +17,16 @@ pub const LAST_BACKUP_FILE: &str = "last-backup";
 /// The last complete backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// Its time, in seconds since 1970; `null` if there was none, or if that is not known.
+    /// Time of the backup, in seconds since 1970; `null` if there was none, or if the time is not known.
     pub at: Option<i64>,
-    /// Seconds since then.
+    /// Seconds since the backup.
     pub age_s: Option<u64>,
     /// Reason why the time is not known.
     pub problem: Option<String>,
 }
 
 impl LastBackup {
-    /// Reads the file.
+    /// Reads the time of the last backup. An unreadable or implausible file is reported in `problem`.
     #[must_use]
     pub fn read(state_dir: &Path, now: UnixTime) -> Self {
         let path = state_dir.join(LAST_BACKUP_FILE);

@@ -1,7 +1,7 @@
 //! Protocol of the operators' Unix socket, through which commands reach a broker on the same machine. The broker and
 //! the command line share these types.
 //!
-//! A connection carries one [`Request`] as a line of text. The broker answers with one line of JSON: the report that
+//! A connection carries one [`Request`] as a line of text. The broker responds with one line of JSON: the report that
 //! the request names, or a [`Refusal`].
 //!
 //! Commands print the broker's JSON for `--json`, so a field is never removed or renamed. A new field needs
@@ -35,10 +35,10 @@ use serde::{Deserialize, Serialize};
 pub use self::request::Request;
 pub use self::request::parse_question;
 
-/// Answer to a request that has failed. Inquiries over the mesh are refused in the same form.
+/// Response to a request that has failed. Inquiries over the mesh are refused in the same form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Text for people.
+    /// Human-readable text.
     pub error: String,
     /// Reason, if a command acts on it. Brokers before 0.6.0 send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,15 +51,15 @@ pub struct Refusal {
 pub enum RefusalCode {
     /// The broker does not understand the request.
     UnknownRequest,
-    /// The asker's role does not allow the question.
+    /// The requester's role does not allow the request.
     Role,
-    /// The broker has not started yet. The text says what it waits for.
+    /// The broker has not started yet. The text names the cause of the delay.
     Waiting,
     /// The broker's configuration does not let the controller's operator read its reports.
     NoConsent,
-    /// The broker runs a release that does not answer the controller's questions.
+    /// The broker runs a release that does not support remote queries from the controller.
     TooOld,
-    /// The broker does not call the controller, or has not answered in time.
+    /// The broker does not call the controller, or has not responded in time.
     Unreachable,
     /// A reason of a later release.
     #[serde(other)]
@@ -79,7 +79,7 @@ impl From<String> for Refusal {
     }
 }
 
-/// Answer to [`Request::Log`].
+/// Response to [`Request::Log`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Log {
     /// Name of the broker.
@@ -88,12 +88,12 @@ pub struct Log {
     pub lines: Vec<String>,
 }
 
-/// Answer to [`Request::Page`].
+/// Response to [`Request::Page`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Invitation {
     /// Name of the broker.
     pub node: String,
-    /// Address of the page with a new key; `null` if `ops_listen` is off.
+    /// URL of the dashboard with a new key; `null` if `ops_listen` is off.
     pub url: Option<String>,
     /// Address of the listener, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,7 +103,7 @@ pub struct Invitation {
     pub valid_s: Option<u64>,
 }
 
-/// Returns the JSON of an answer, without a line end. Keys are sorted, so the order of a struct's fields is no part of
+/// Returns the JSON of a response, without a newline. Keys are sorted, so the order of a struct's fields is not part of
 /// the protocol.
 pub fn encode(answer: &impl Serialize) -> String {
     // Only a map whose keys are not strings can fail, and no report has one.

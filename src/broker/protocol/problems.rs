@@ -1,4 +1,4 @@
-//! JSON types of a broker's list of problems. The operators' page gets the same.
+//! JSON types of a broker's list of problems, for `glocal status` and the dashboard.
 
 pub mod builder;
 
@@ -15,37 +15,37 @@ use crate::health::{Kind, Reason};
 pub enum Level {
     /// Messages are lost, or clients cannot work.
     Critical,
-    /// That is near or was lately so, or a client suffers from a limit of its own.
+    /// A critical failure is imminent or has recently occurred, or a client has hit its own limit.
     Warning,
-    /// Nobody needs to act.
+    /// No action is needed.
     Note,
 }
 
-/// Something that needs the operator's attention.
+/// A condition that needs the operator's attention.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Problem {
-    /// Its severity.
+    /// Severity of the problem.
     pub level: Level,
-    /// Its subject.
+    /// Part of the system that the problem concerns.
     pub kind: Kind,
-    /// Its reason.
+    /// Reason from the catalogue.
     pub reason: Reason,
-    /// The tenant that it is about.
+    /// The affected tenant.
     pub tenant: Option<String>,
-    /// The stream that it is about.
+    /// The affected stream.
     pub stream: Option<String>,
-    /// The clients that it is about, as `<region>/<name>`.
+    /// The affected clients, as `<region>/<name>`.
     pub clients: Vec<String>,
     /// Number of further clients, as far as the broker knows them.
     pub clients_omitted: usize,
-    /// At a controller, the other brokers that it is about. It is empty for a problem of this broker.
+    /// At a controller, the other brokers that are affected. Empty for a problem of this broker.
     pub brokers: Vec<String>,
-    /// Cause and next step in one line. Its figures change seldom, because each change costs a report to the
+    /// Cause and remedy in one line. Its figures rarely change, because each change triggers a report to the
     /// controller.
     pub text: String,
-    /// Headline for the page.
+    /// Headline for the dashboard.
     pub title: String,
-    /// Explanation for the page.
+    /// Explanation for the dashboard.
     pub cause: String,
     /// Next command, as a line for a shell.
     pub command: String,
@@ -75,7 +75,7 @@ pub struct Summary {
     pub critical: usize,
     /// Brokers with warnings only.
     pub warning: usize,
-    /// Brokers whose first report since the controller's start is still to come.
+    /// Brokers that have not sent a report since the controller started.
     pub awaited: usize,
     /// Brokers that send no reports: they have not joined, are revoked, have copied files, or run release 0.6.0.
     pub unwatched: usize,

@@ -12,22 +12,23 @@ use crate::conditions::ResourceState;
 use crate::failure::Failure;
 use crate::range::{self, ByteSelection};
 
-/// Description of a value or an object.
+/// Metadata of a key's value or of an object.
 pub(super) struct Stored {
     pub(super) tag: String,
     pub(super) size: u64,
     pub(super) encoding: Option<String>,
 }
 
-/// Way to answer a read.
+/// How to respond to a read.
 pub(super) enum Plan {
-    /// The answer needs none of the bytes.
+    /// The response is complete, because it needs none of the contents.
     Ready(Answer),
-    /// These bytes. `None` means all, without a range.
+    /// The response must carry this byte range, or the whole contents if the range is `None`.
     Send(Option<Range<u64>>),
 }
 
 impl Stored {
+    /// Evaluates the request's conditions, method and range, and decides which bytes to send.
     pub(super) fn plan(&self, call: &Call) -> Result<Plan, Failure> {
         if !call.conditions.is_modified(ResourceState::Tagged(&self.tag))? {
             return Ok(Plan::Ready(tagged(answer::empty(StatusCode::NOT_MODIFIED), &self.tag)));
@@ -47,7 +48,7 @@ impl Stored {
         })
     }
 
-    /// Completes an answer whose body has these bytes.
+    /// Adds the headers that describe the contents to a response. With a `range`, the status becomes 206.
     pub(super) fn describe(&self, answer: Answer, range: Option<Range<u64>>) -> Answer {
         let mut answer = answer::with(tagged(answer, &self.tag), ACCEPT_RANGES, "bytes");
         if let Some(encoding) = &self.encoding {
@@ -62,6 +63,7 @@ impl Stored {
     }
 }
 
+/// Adds the header `ETag` to a response.
 pub(super) fn tagged(answer: Answer, tag: &str) -> Answer {
     answer::with(answer, ETAG, &format!("\"{tag}\""))
 }

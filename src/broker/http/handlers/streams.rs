@@ -19,9 +19,10 @@ pub(crate) const OFFSET: Parameter = Parameter {
     doc: "Number of items to skip.",
 };
 
-/// Length of a pause without an end.
+/// Duration of an indefinite pause. The JetStream API needs a deadline for every pause.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
+/// Sends a request to the JetStream API, and returns the API's response as JSON.
 async fn ask(call: &Call, request: &str, body: Value) -> Outcome {
     let _gate = call.collect();
     call.json(&call.streams().api(request, body).await?)
@@ -69,9 +70,11 @@ pub(crate) async fn delete_stream(call: Call) -> Outcome {
 }
 
 pub(crate) async fn purge_stream(call: Call) -> Outcome {
-    // The home takes an empty filter and sequence 0 for none, and would delete everything.
+    // The home treats an empty filter and sequence 0 as absent, and would delete every message.
     let purge: Purge = call.read_object()?;
-    purge.filter.as_deref().map(names::filter).transpose()?;
+    if let Some(filter) = purge.filter.as_deref() {
+        names::filter(filter)?;
+    }
     if purge.seq == Some(0) {
         return Err(Failure::invalid("'seq' is at least 1"));
     }

@@ -30,9 +30,11 @@ pub(crate) const WAIT: Parameter = Parameter {
 
 /// Reason why a pull has ended.
 enum End {
+    /// The batch is complete, or the home has reported that it has no more messages.
     Answered,
-    /// This broker has ended it for a home that is silent, or that has restarted.
+    /// This broker has ended the pull, because the home is silent or has restarted.
     Unanswered,
+    /// This broker is shutting down.
     Leaving,
 }
 
@@ -47,11 +49,11 @@ pub(crate) async fn next(call: Call) -> Outcome {
     let ended = tokio::select! {
         biased;
         ended = pull(&call, stream, consumer, &mut deliveries) => ended,
-        // The connection closes after this answer, which ends the pull.
+        // The connection closes after this response, which cancels the pull.
         () = call.link.host.leaving.cancelled() => Ok(End::Leaving),
     };
     match ended {
-        // These messages are leased, however the pull has ended.
+        // The messages are already leased, so the worker must get them even if the pull has failed.
         _ if !deliveries.is_empty() => call.json(&deliveries),
         Ok(End::Answered) => Ok(answer::empty(StatusCode::NO_CONTENT)),
         Ok(End::Leaving) => Err(Failure::leaving()),
@@ -88,8 +90,8 @@ async fn pull(call: &Call, stream: &str, consumer: &str, deliveries: &mut Vec<De
     Ok(if pull.is_unanswered() { End::Unanswered } else { End::Answered })
 }
 
-/// Answers a pull that the home has not ended. Status 204 needs the home's word, or a worker would take an outage for
-/// an empty queue.
+/// Responds to a pull that the home has not completed. Status 204 requires the home to confirm that the consumer is
+/// empty. Otherwise a worker would mistake an outage for an empty queue.
 async fn explain_silence(call: &Call, stream: &str, consumer: &str) -> Outcome {
     let info = call.streams().consumer_info(stream, consumer).await?;
     if info.num_pending == 0 && info.num_ack_pending == 0 {
@@ -120,12 +122,15 @@ pub(crate) async fn acknowledge(mut call: Call) -> Outcome {
         ));
     }
     let streams = call.streams();
-    // All are sent at once, so that they share a commit.
+    // The acknowledgements are sent concurrently, so that they share a commit.
     let answers = join_all(checked.into_iter().map(|(subject, how)| streams.acknowledge_subject(subject, how))).await;
-    let result = |answer| match answer {
-        Ok(()) => Ok(AckResult::Ok),
-        Err(StreamError::Stale) => Ok(AckResult::Stale),
-        Err(error) => Err(error),
-    };
-    call.json(&answers.into_iter().map(result).collect::<Result<Vec<_>, _>>()?)
+    let mut results = Vec::with_capacity(answers.len());
+    for answer in answers {
+        match answer {
+            Ok(()) => results.push(AckResult::Ok),
+            Err(StreamError::Stale) => results.push(AckResult::Stale),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    call.json(&results)
 }

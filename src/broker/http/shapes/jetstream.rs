@@ -1,7 +1,8 @@
-//! JSON of the JetStream API, which passes unchanged. These types only describe its main keys in the OpenAPI document.
+//! Schemas of the JetStream API's JSON, which the HTTP API passes through unchanged. These types only describe its main
+//! fields in the OpenAPI document.
 //!
-//! The client's types cannot serve for that: every program would depend on utoipa, and their keys have other forms in
-//! Rust.
+//! The client library's types are not reused: every application would then depend on utoipa, and their Rust fields
+//! differ from the JSON.
 #![expect(dead_code, reason = "only their schemas are used")]
 
 use std::collections::BTreeMap;

@@ -7,8 +7,8 @@
 //! - It dials only the address at which this broker itself calls the controller. The requested target only has to be
 //!   one of the controller's addresses, so a device keeps working with a former one.
 //! - The controller's port also serves sessions and tunnels, and may be behind an ingress that routes by server name.
-//!   So no byte is passed on before a TLS hello has arrived that asks for HTTP at the requested host.
-//! - Each connection has a time limit and a place in a small pool, and [`budget`] limits each address and each day.
+//!   So nothing is forwarded before a TLS hello has arrived that requests HTTP from the requested host.
+//! - Each connection has a timeout and a slot in a small pool, and [`budget`] limits the traffic per address and day.
 
 mod budget;
 mod request;
@@ -33,23 +33,23 @@ use super::accepted;
 use crate::context::Context;
 use crate::context::controller::enroll_proxy::Outcome;
 
-/// Maximum number of open connections. At the controller they all come from this broker's address, and must leave room
-/// for its own calls.
+/// Maximum number of open connections. The controller attributes them all to this broker's address, so they must leave
+/// capacity for this broker's own calls.
 const CONNECTIONS_MAX: usize = 32;
-/// Time limit for the request, for the dial and for the TLS hello, each.
+/// Timeout for each of three steps: the request, the dial and the TLS hello.
 const STEP_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
-/// Time limit for the exchange with the controller. The controller itself gives a stranger less.
+/// Timeout for the exchange with the controller. The controller's own timeout for unverified clients is shorter.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of one read, in bytes.
 const READ_BYTES: usize = 4 * 1024;
 /// Protocols that HTTP clients offer in their hellos.
 const HTTP_PROTOCOLS: [&[u8]; 3] = [b"http/1.1", b"http/1.0", b"h2"];
-/// Name under which the status shows that a budget is used up.
+/// Key of the status warning that a budget is used up.
 const WARNING: &str = "enroll proxy";
-/// Interval at which an idle port checks whether that warning has ended.
+/// Interval at which an idle port checks whether the status warning can be cleared.
 const WARNING_CHECK: Duration = Duration::from_secs(10);
 
-/// Serves the port until the node ends.
+/// Serves the port until the node stops.
 pub(crate) async fn serve(context: Context, listener: TcpListener) {
     let budget = Arc::new(Mutex::new(Budget::new(context.clock.now())));
     let pool = Handshakes::new(context.clock);
@@ -58,7 +58,7 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         update_warning(&context, &budget);
         let Ok(next) = next else { continue };
         let Some((stream, remote)) = next else { return };
-        // The limit of the address comes first, so that a flood from it evicts nobody.
+        // The per-address limit is checked first, so that a flood from one address evicts no other connection.
         let Some(caller) = Caller::enter(&context, &budget, remote.ip()) else {
             context.controller.enroll_proxy.count(Outcome::Limited);
             continue;
@@ -82,7 +82,7 @@ fn update_warning(context: &Context, budget: &Mutex<Budget>) {
     context.controller.enrolment.set_warning(WARNING, warning);
 }
 
-/// An open connection, which counts for its address until it is dropped.
+/// An open connection, which counts against its address until it is dropped.
 struct Caller {
     context: Context,
     budget: Arc<Mutex<Budget>>,
@@ -98,8 +98,10 @@ impl Drop for Caller {
 impl Caller {
     /// Returns `None` if the address has too many connections.
     fn enter(context: &Context, budget: &Arc<Mutex<Budget>>, address: IpAddr) -> Option<Self> {
-        let is_admitted = budget.lock().open(address);
-        is_admitted.then(|| Self { context: context.clone(), budget: Arc::clone(budget), address })
+        if !budget.lock().open(address) {
+            return None;
+        }
+        Some(Self { context: context.clone(), budget: Arc::clone(budget), address })
     }
 
     async fn serve(self, stream: TcpStream, place: Box<HandshakeSlot>) {
@@ -114,7 +116,7 @@ impl Caller {
         let (target, mut upstream) = match self.connect(&mut stream, place).await {
             Ok(connected) => connected,
             Err(refusal) => {
-                // The caller may have left.
+                // The caller may have disconnected.
                 let _ = within(place, STEP_TIMEOUT, request::respond(&mut stream, refusal)).await;
                 return Err(refusal);
             }
@@ -149,12 +151,13 @@ impl Caller {
         }
         self.charge(budget::CONNECTION_BYTES)?;
         let dial = dial::connect(controller.host(), controller.port(), config.proxy.as_ref());
-        // The dial has a time limit of its own.
+        // The dial has its own timeout, which should expire first.
         let upstream = within(place, 2 * STEP_TIMEOUT, dial).await?.map_err(|_| Outcome::Unreachable)?;
         Ok((target, upstream))
     }
 
-    /// Copies one direction until its end. A reset ends it, too, because many clients close that way.
+    /// Forwards one direction until the end of the stream. A reset is not an error, because many clients close with
+    /// one.
     async fn pass(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), Outcome> {
         let mut buffer = vec![0; READ_BYTES];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
@@ -180,7 +183,7 @@ impl Caller {
     }
 }
 
-/// Runs a step that ends at its time limit, or when a new connection takes its place.
+/// Runs a step that is aborted at its timeout, or when a new connection takes over its slot.
 async fn within<T>(place: &HandshakeSlot, timeout: Duration, step: impl Future<Output = T>) -> Result<T, Outcome> {
     place.step(timeout, step).await.map_err(|_| Outcome::Limited)
 }
@@ -188,7 +191,10 @@ async fn within<T>(place: &HandshakeSlot, timeout: Duration, step: impl Future<O
 /// Returns true if a hello offers no other protocol than HTTP, and names no other server than the target.
 fn is_http_for(hello: &ClientHello<'_>, target: &HostPort) -> bool {
     let is_http = hello.alpn().into_iter().flatten().all(|protocol| HTTP_PROTOCOLS.contains(&protocol));
-    // A hello cannot name an IP address (RFC 6066, section 3).
-    let is_address = || target.host().parse::<IpAddr>().is_ok();
-    is_http && hello.server_name().map_or_else(is_address, |name| name.eq_ignore_ascii_case(target.host()))
+    let is_for_target = match hello.server_name() {
+        Some(name) => name.eq_ignore_ascii_case(target.host()),
+        // A hello cannot name an IP address (RFC 6066, section 3).
+        None => target.host().parse::<IpAddr>().is_ok(),
+    };
+    is_http && is_for_target
 }

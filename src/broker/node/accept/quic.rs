@@ -10,11 +10,11 @@ use super::canonical;
 use crate::context::Context;
 use crate::limits::QUIC_HANDSHAKE_BYTES;
 
-/// Maximum time for which a refused QUIC connection keeps its place and repeats the reason, in milliseconds.
+/// Maximum time for which a refused QUIC connection keeps its slot and retransmits the reason, in milliseconds.
 const QUIC_REFUSAL_MS: u64 = 1_000;
 
-/// Returns the next connection, with one of at most `places_max` handshake slots (*places*). Returns `None` when
-/// `until` is cancelled.
+/// Returns the next connection, with one of at most `places_max` handshake slots. Returns `None` when `until` is
+/// cancelled.
 pub(crate) async fn accepted(
     context: &Context,
     endpoint: &quinn::Endpoint,
@@ -26,23 +26,23 @@ pub(crate) async fn accepted(
     loop {
         let incoming = until.run_until_cancelled(endpoint.accept()).await??;
         if handshakes.held() >= handshakes.places(places_max) / 2 && !incoming.remote_address_validated() {
-            // Packets with forged source addresses must not use up the places.
+            // Require address validation, so that packets with forged source addresses cannot use up the slots.
             drop(incoming.retry());
             continue;
         }
-        let Some(place) = handshakes.enter(canonical(incoming.remote_address()), places_max).await else {
+        let Some(slot) = handshakes.enter(canonical(incoming.remote_address()), places_max).await else {
             context.counters.connections_refused.add(1);
             incoming.refuse();
             continue;
         };
         // The first packet has arrived.
-        place.on_data();
-        return Some((incoming, place));
+        slot.on_data();
+        return Some((incoming, slot));
     }
 }
 
-/// Frees a connection whose handshake has failed. The connection first keeps its place for a moment, and repeats the
-/// reason of the refusal. Otherwise late packets would get a stateless reset, which can hide this reason from the peer.
+/// Frees a connection whose handshake has failed. The connection first keeps its slot for a moment, and retransmits the
+/// reason for the refusal. Otherwise late packets would get a stateless reset, which can hide the reason from the peer.
 pub(crate) async fn free_refused(driver: Driver, place: Box<HandshakeSlot>) {
     let _ = place.step(Duration::from_millis(QUIC_REFUSAL_MS), driver.ended()).await;
 }

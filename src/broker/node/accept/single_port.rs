@@ -1,9 +1,9 @@
-//! Serves several protocols on one TCP port, by the ALPN in each TLS ClientHello. Such ports are `single_port`, and the
-//! controller's `enroll_port`.
+//! Serves several protocols on one TCP port, selected by the ALPN in each TLS ClientHello. `single_port` and the
+//! controller's `enroll_port` use this module.
 //!
-//! The port only sorts connections. Each service does the whole handshake itself, with its own verifier, its own limit
-//! of handshakes and only its own protocols. So a wrong choice here gives nobody a role, and a flood of one service
-//! does not use up the others' handshakes.
+//! The port only dispatches connections. Each service does the whole handshake itself, with its own verifier, its own
+//! handshake limit and only its own protocols. A wrong dispatch therefore grants no role, and a flood of one service
+//! does not use up the handshake slots of the others.
 
 use std::time::Duration;
 
@@ -17,18 +17,19 @@ use crate::context::Context;
 use crate::limits::HELLOS_MAX;
 use crate::trust::tls::{ALPN_HTTP, ALPN_NATIVE, ALPN_NATS, ALPN_TUNNEL};
 
-/// Sorts the connections of a port until the node ends.
+/// Dispatches the connections of a port until the node stops.
 pub async fn serve(context: Context, listener: TcpListener) {
     let hellos = Handshakes::new(context.clock).charged_to(context.shared.tenants().memory(), HELLO_BYTES_MAX);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
-        let places_max = context.ports.descriptors.places().handshakes.min(HELLOS_MAX);
-        match hellos.enter(remote, places_max).await {
-            Some(place) => drop(tokio::spawn(sort(context.clone(), stream, place))),
+        let slots_max = context.ports.descriptors.places().handshakes.min(HELLOS_MAX);
+        match hellos.enter(remote, slots_max).await {
+            Some(slot) => drop(tokio::spawn(sort(context.clone(), stream, slot))),
             None => context.counters.connections_refused.add(1),
         }
     }
 }
 
+/// Peeks at a connection's ClientHello, and queues the connection for the service that its ALPN selects.
 async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
     let arrivals = &*context.ports.arrivals;
     let is_controller = context.config().controller.is_some();
@@ -38,7 +39,7 @@ async fn sort(context: Context, stream: TcpStream, place: Box<HandshakeSlot>) {
         ALPN_HTTP if is_controller => Some(&arrivals.enrolments),
         _ => None,
     };
-    // Many HTTP clients name no protocol. Both services refuse all else with the proper alert.
+    // Many HTTP clients send no ALPN. Either fallback service refuses unknown protocols with the proper TLS alert.
     let otherwise = if is_controller { &arrivals.enrolments } else { &arrivals.sessions };
     let sorted = async {
         let (stream, queue) = hello::peek(stream, || place.on_data(), |hello| hello.alpn()?.find_map(queue_of)).await?;

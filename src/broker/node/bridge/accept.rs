@@ -27,8 +27,8 @@ use crate::trust::{PeerChain, Usage, tls};
 
 pub(crate) use self::tunnels::TunnelServer;
 
-/// Accepts bridges until the node ends. Their handshakes have a limit of their own, so that many new clients cannot
-/// keep brokers out.
+/// Accepts bridges until the node stops. Their handshakes have a separate limit, so that many new clients cannot keep
+/// brokers out.
 pub(crate) async fn serve(context: Context, endpoint: quinn::Endpoint, server: quinn::ServerConfig) {
     let handshakes = Handshakes::new(context.clock);
     let next = || quic::accepted(&context, &endpoint, &handshakes, BRIDGE_HANDSHAKES_MAX, &context.stop);
@@ -55,7 +55,7 @@ async fn carry(
     Box::pin(take(&context, connection, Carrier::UDP, chain, principal, place)).await;
 }
 
-/// Returns the connection of an identified broker. Counts and logs a failure.
+/// Completes the QUIC handshake and authenticates the peer broker. Counts and logs a failure.
 async fn shake_hands(
     context: &Context,
     driver: &Driver,
@@ -64,14 +64,16 @@ async fn shake_hands(
     place: &HandshakeSlot,
 ) -> Option<(quinn::Connection, PeerChain, Principal)> {
     let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let failed = |why: &dyn std::fmt::Display| {
-        count_failure(context, place.remote(), why);
-        None
-    };
     let connection = match place.step(timeout, driver.accept(incoming, Some(config))).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return failed(&error),
-        Err(unfinished) => return failed(&unfinished),
+        Ok(Err(error)) => {
+            count_failure(context, place.remote(), &error);
+            return None;
+        }
+        Err(unfinished) => {
+            count_failure(context, place.remote(), &unfinished);
+            return None;
+        }
     };
     let (chain, principal) = identify(context, &connection)?;
     Some((connection, chain, principal))
@@ -82,12 +84,17 @@ fn count_failure(context: &Context, remote: SocketAddr, why: &dyn std::fmt::Disp
     tracing::debug!(%remote, "bridge handshake failed: {why}");
 }
 
-/// Returns the broker of a connection, or refuses it.
+/// Returns the peer's certificate chain and principal. Closes the connection if the certificate is refused.
 fn identify(context: &Context, connection: &quinn::Connection) -> Option<(PeerChain, Principal)> {
     let chain = PeerChain::of_quic(connection);
     let identified = context.trust().identify_dialler(chain.certificates(), unix_now());
-    let principal = identified.inspect_err(|reason| refuse_certificate(context, connection, *reason)).ok()?;
-    Some((chain, principal))
+    match identified {
+        Ok(principal) => Some((chain, principal)),
+        Err(reason) => {
+            refuse_certificate(context, connection, reason);
+            None
+        }
+    }
 }
 
 fn refuse_certificate(context: &Context, connection: &quinn::Connection, reason: Deny) {
@@ -136,10 +143,10 @@ async fn take(
     };
 
     // If the edge is not known yet, report the reason for any edge to this peer.
-    let of_peer = || context.edges.list().into_iter().find(|s| Some(s.edge().peer()) == peer.as_ref());
+    let of_peer = || context.edges.list().into_iter().find(|status| Some(status.edge().peer()) == peer.as_ref());
     match ended.edge.and_then(|edge| context.edges.get(edge)).or_else(of_peer) {
         Some(status) => {
-            *status.peer_failed_at.lock() = (!ended.lacks_packets()).then(|| context.clock.now());
+            *status.peer_failed_at.lock() = if ended.lacks_packets() { None } else { Some(context.clock.now()) };
             note(context, &status, &ended, Some(remote));
         }
         None => tracing::warn!(%remote, "bridge refused: {}", ended.detail),

@@ -1,7 +1,7 @@
-//! Exchanges, between two connected brokers, the sets of tenants whose messages each of them allows on the connection.
+//! Exchanges the *allowed sets* of two connected brokers: the tenants whose messages each broker allows on the bridge.
 //!
-//! A set contains HMACs instead of names, under a key that TLS exports. So an end recognises only tenants whose ids it
-//! knows.
+//! A set contains HMACs instead of names, under a key that TLS exports. A broker therefore recognises only the tenants
+//! whose ids it already knows.
 
 use aws_lc_rs::hmac;
 use glocal_core::keys::TenantKey;
@@ -52,7 +52,7 @@ pub(super) fn own_macs(
     let name = link.edge().name();
     let config = context.config();
     let trust = context.trust();
-    let configured = config.edges.iter().find(|e| e.name == *name);
+    let configured = config.edges.iter().find(|edge| edge.name == *name);
     let tenants = context.shared.tenants();
     let allowed = tenants.iter().filter(|tenant| {
         trust.bundle().edge_allows(name, tenant.id().as_str())

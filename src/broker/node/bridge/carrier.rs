@@ -8,7 +8,7 @@ use glocal_net::tunnel::Tunnel;
 use super::ended::{Cause, Ended, of_stream};
 use crate::context::edges::status::Transport;
 
-/// UDP or a tunnel. A tunnel closes when its last carrier is dropped.
+/// Transport of one QUIC connection: UDP or a tunnel. A tunnel closes when its last `Carrier` is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Carrier {
     pub(super) transport: Transport,
@@ -20,8 +20,7 @@ pub(super) struct Carrier {
 impl Carrier {
     pub(super) const UDP: Self = Self { transport: Transport::Udp, tunnel: None, address: None };
 
-    /// Replaces the reason with the error of the tunnel's TCP stream, if the end of that stream has closed the
-    /// connection.
+    /// Returns `ended`, or the error of the tunnel's TCP stream if losing that stream is what closed the connection.
     pub(super) fn explain(&self, ended: Ended) -> Ended {
         match self.tunnel.as_ref().and_then(|tunnel| tunnel.end()) {
             Some(error) if ended.cause == Cause::ClosedHere => Ended { edge: ended.edge, ..of_stream(error) },
@@ -29,7 +28,8 @@ impl Carrier {
         }
     }
 
-    /// Returns true if the connection has ended because its tunnel has. A peer that stops closes the connection first.
+    /// Returns true if the connection was lost because its tunnel broke. A peer that shuts down closes the QUIC
+    /// connection before the tunnel, so it does not count.
     pub(super) fn has_broken(&self, ended: &Ended) -> bool {
         ended.cause == Cause::ClosedHere && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.end().is_some())
     }

@@ -1,5 +1,5 @@
-//! Reads and writes frames on the QUIC control stream between two brokers. It carries hellos, allowed tenants, link
-//! state and the bundle. It has the highest priority and small frames.
+//! Reads and writes frames on the QUIC control stream between two brokers. The stream carries hellos, allowed tenants,
+//! link state and the bundle. Its frames are small, and have priority over all data streams.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -115,7 +115,8 @@ impl ControlReader {
         self.receive_slowly(|| ()).await
     }
 
-    /// Does the same, and calls `on_part` whenever the frame has grown, but is still incomplete.
+    /// Returns the next frame like [`Self::receive`], and calls `on_part` whenever only a part of the frame has
+    /// arrived.
     pub(super) async fn receive_slowly(&mut self, on_part: impl Fn()) -> Result<Control, Ended> {
         loop {
             match next_frame(&self.buffer, &self.limits).map_err(|error| version::of_bad_frame(&error))? {
@@ -144,7 +145,7 @@ impl ControlReader {
     }
 }
 
-/// Converts a frame that arrived in place of a hello.
+/// Returns the error for a frame that arrived instead of a hello.
 pub(super) fn not_a_hello(control: &Control) -> Ended {
     match control {
         Control::BridgeError(error) => reported_by_peer(error),
@@ -158,6 +159,7 @@ fn lost(error: &quinn::ConnectionError) -> Ended {
     if deny_of_quic(error).is_some() { refusal(error) } else { closed(error) }
 }
 
+/// Converts an error from reading the control stream.
 fn unread(error: &std::io::Error) -> Ended {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(quinn::ReadError::ConnectionLost(error)) => lost(error),

@@ -1,9 +1,9 @@
 //! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is
 //! up.
 //!
-//! Four parts run concurrently. One reads frames, one answers the peer's probes, one sends requests and grants for
-//! lines, and one does the slow work. A busy control task therefore delays neither the answer to a probe nor a grant,
-//! in either direction.
+//! Four parts run concurrently. One reads frames, one acknowledges the peer's probes, one sends credit requests and
+//! grants for lines, and one does the slow work. A busy control task therefore delays neither a probe's acknowledgement
+//! nor a grant, in either direction.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -31,16 +31,17 @@ use crate::context::Context;
 use crate::context::edges::status::{EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage};
 
-/// Maximum number of a peer's control frames that wait for the task of its bridge: at most 64 KiB each.
+/// Maximum number of a peer's control frames that are queued for the bridge's task. Each has at most 64 KiB.
 const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_MS: u64 = 1_000;
-/// The same for a calm edge. A cost follows the least of several reports, so a minute of overload at a hub changes
-/// none. The new costs of all its edges would go to all sites, and add to that load.
+/// Reporting interval for a calm edge, in milliseconds. An edge's cost follows the minimum of several reports, so with
+/// this interval a minute of overload at a hub changes no cost. Otherwise new costs for all of the hub's edges would be
+/// flooded to all sites, and add to the load.
 const CALM_RTT_MS: u64 = 15_000;
 
-/// Parts of a bridge that the exchange of frames only reads.
+/// Read-only state of a bridge that the exchange of control frames needs.
 pub(super) struct Conversation<'b> {
     pub(super) context: &'b Context,
     pub(super) status: &'b EdgeStatus,
@@ -53,7 +54,8 @@ pub(super) struct Conversation<'b> {
 }
 
 impl Conversation<'_> {
-    /// Exchanges frames with the peer until one side ends the bridge. `to_answer` has the peer's probes.
+    /// Exchanges frames with the peer until one side closes the bridge. `to_answer` yields the ids of the peer's
+    /// probes.
     pub(super) async fn run(
         &self,
         follower: &mut Follower<'_>,
@@ -70,7 +72,7 @@ impl Conversation<'_> {
             ended = self.converse(follower, &writer, arrived) => ended,
         };
         if ended.failure == Failure::Clock {
-            // The peer's operator needs both times, too.
+            // Send the details, because the peer's operator also needs to see both clock readings.
             let body = BridgeError { code: ended.failure.code().to_owned(), text: ended.detail.clone() };
             writer.send_last(&body.into()).await;
         }
@@ -133,7 +135,7 @@ impl Conversation<'_> {
     }
 }
 
-/// Reads frames. Answers to probes, and requests and grants for lines, are handled at once.
+/// Reads frames. Handles probe acknowledgements and credit frames at once, and queues the others in `arrivals`.
 async fn read(
     context: &Context,
     link: &Link,
@@ -157,7 +159,7 @@ async fn read(
     }
 }
 
-/// Answers the peer's probes.
+/// Acknowledges the peer's probes.
 async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> Result<Infallible, Ended> {
     while let Some(id) = to_answer.recv().await {
         writer.send(&PathProbeAck { id }.into()).await?;
@@ -165,7 +167,7 @@ async fn answer(writer: &ControlWriter, mut to_answer: mpsc::Receiver<u64>) -> R
     std::future::pending().await
 }
 
-/// Sends this end's requests for the peer's downlink, and the grants of its own.
+/// Sends this broker's credit requests for the peer's downlink, and its grants for its own downlink.
 async fn send_credit_frames(context: &Context, link: &Link, writer: &ControlWriter) -> Result<Infallible, Ended> {
     let take = |frames: &mut CreditFrames| Some(frames.take(&context.shared.tenants()));
     while let Some(mut frames) = poll_fn(|cx| link.credit_frames().poll_drain(cx, take)).await {
@@ -174,12 +176,13 @@ async fn send_credit_frames(context: &Context, link: &Link, writer: &ControlWrit
     std::future::pending().await
 }
 
-/// Exchange of the link state of the fabric's edges.
+/// State of the link-state exchange with one peer.
 struct LinkStateStream<'l> {
     link: &'l Link,
+    /// Number of the peer's records that have failed verification.
     refusals: u64,
     reported_at: Option<Time>,
-    /// Totals of the connection at that time.
+    /// Totals of the connection at `reported_at`.
     reported: PathReport,
     /// True if the log already contains the warning about records from the future.
     has_warned: bool,

@@ -1,18 +1,19 @@
-//! Manages the connections of a *dedicated edge*: a link between two brokers on which each tenant has a QUIC connection
-//! of its own, beside the main one, the *bridge*.
+//! Manages the connections of a *dedicated edge*: a link between two brokers on which each tenant has its own QUIC
+//! connection, in addition to the main connection, the *bridge*.
 //!
-//! The bridge itself carries no *lanes*, the queues of tenants' messages. The end that dialled it opens a further
-//! connection for each tenant that both ends allow. Its first frame proves that the dialler also holds the bridge. It
-//! carries only lanes of that tenant. It may end while the bridge and the other connections go on. All of them end with
-//! the bridge.
+//! The bridge itself carries no *lanes*, the queues of tenants' messages. The broker that dialled the bridge opens one
+//! more connection for each tenant that both ends allow. The first frame of a tenant's connection proves that the
+//! dialler also holds the bridge. The connection carries only lanes of that tenant, and may close without affecting the
+//! others. All tenants' connections close with the bridge.
 //!
-//! [`TenantConnections`] belongs to the task of the bridge, and admits connections. Each connection has a task of its
-//! own, which runs only after it was admitted.
+//! [`TenantConnections`] belongs to the bridge's task, and admits connections. Each connection has its own task, which
+//! carries traffic only after the admission.
 //!
 //! The edge carries the tenants that both ends allow and that have a connection. Messages of other tenants do not wait:
-//! they use another path if there is one. Control treats a connection that comes or goes like a tenant that is added to
-//! or removed from a live bridge. Routing changes before a connection begins, and again after it has ended. Only then
-//! may the next one begin. Only at the start of a bridge are lanes kept for a tenant without a connection.
+//! they use another path if there is one. The control task treats a connection that opens or closes like a tenant that
+//! is added to or removed from a live bridge. Routes are updated before a connection starts, and again after it has
+//! closed. Only then may the tenant's next connection start. Lanes are kept for a tenant without a connection only at
+//! the start of a bridge.
 
 mod attach;
 mod codes;
@@ -43,13 +44,14 @@ use crate::limits::TENANT_ATTACHES_MAX;
 pub(super) use attach::accept;
 pub(super) use pump::run as pump;
 
-/// Maximum number of connections of one tenant that a bridge accepts in a minute: far above any back-off of redials,
-/// and low enough that routes do not change all the time.
+/// Maximum number of connections of one tenant that a bridge accepts in a minute. It is far above the rate of redials
+/// with back-off, and low enough to keep routes from flapping.
 const TENANT_ATTACHES_PER_MINUTE_MAX: u32 = 60;
 
 /// One minute, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
 
+/// The current connection of one tenant.
 #[derive(Debug)]
 struct Slot {
     number: u64,
@@ -173,7 +175,7 @@ impl TenantConnections {
                     if is_there && let Some(slot) = self.slots.remove(&tenant) {
                         has_changed |= self.carried.down(tenant);
                         if let Some(next) = slot.next {
-                            // The routes must learn of the end first, so the successor waits for the next round.
+                            // The routes must be updated first, so the successor waits for the next round.
                             self.waiting.push(next);
                         }
                     }
@@ -186,12 +188,13 @@ impl TenantConnections {
     /// Starts the admitted connections. Returns true if [`Self::gather`] must be called again.
     pub(super) fn start(&mut self) -> bool {
         for (attach, cancel) in self.starting.drain(..) {
-            // A connection that has ended meanwhile sends an event of its own.
+            // The send fails if the connection has closed meanwhile. That connection sends its own event.
             let _ = attach.answer.send(Ok(Admission { cancel, _token: self.tasks.token() }));
         }
         !self.waiting.is_empty()
     }
 
+    /// Refuses, defers or admits a new connection. Returns true if the set of carried tenants has changed.
     fn on_attach(&mut self, attach: Attach, accepts: &TenantSet) -> bool {
         let tenant = attach.tenant;
         let refusal = if !accepts.contains(tenant) {
@@ -233,6 +236,7 @@ impl TenantConnections {
         !was_carried
     }
 
+    /// Counts a new connection, and returns true if the tenant exceeds [`TENANT_ATTACHES_PER_MINUTE_MAX`].
     fn is_too_often(&mut self, tenant: TenantKey) -> bool {
         let now = self.context.clock.now();
         let pace = self.paces.entry(tenant).or_default();
@@ -308,14 +312,14 @@ impl TenantConnections {
         }
     }
 
-    /// Ends every connection. Returns when no connection reads data any more.
+    /// Closes every tenant's connection. Returns when none of them reads data any more.
     pub(super) async fn end(mut self) {
         self.status.attach.lock().take_if(|point| point.dial == self.point.dial);
         self.cancel.cancel();
         self.starting.clear();
         self.waiting.clear();
         self.slots.clear();
-        // Drop the waiting requests, so that their connections learn of the end.
+        // Drop the queued requests, so that their connections see that the bridge has closed.
         self.events.close();
         while self.events.try_recv().is_ok() {}
         for name in self.names.values() {

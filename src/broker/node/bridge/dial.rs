@@ -56,8 +56,8 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
     let number = status.dialler.fetch_add(1, Ordering::Relaxed) + 1;
     loop {
         let configured = configured(&context, status);
-        // An edge that was removed and added again during a pause has a new dialler. Two would replace each other's
-        // bridges.
+        // An edge that was removed and added again during a pause has a new dialler. Two diallers would keep replacing
+        // each other's bridges.
         let is_replaced = status.dialler.load(Ordering::Relaxed) != number;
         if status.edge().is_retired() || is_replaced {
             return;
@@ -99,11 +99,15 @@ async fn keep_dialled(context: Context, edge: EdgeKey) {
 fn configured(context: &Context, status: &EdgeStatus) -> Option<EdgeConfig> {
     let config = context.config();
     let edge = status.edge();
-    config.edges.iter().find(|e| e.name == *edge.name() && e.peer == *edge.peer() && e.has_address()).cloned()
+    config
+        .edges
+        .iter()
+        .find(|candidate| candidate.name == *edge.name() && candidate.peer == *edge.peer() && candidate.has_address())
+        .cloned()
 }
 
-/// Dials once, and runs the connection as a bridge until it ends. Returns the cause of its end, or `None` if this
-/// broker has given the attempt up.
+/// Dials once, and runs the connection as a bridge until it closes. Returns the cause, or `None` if this broker has
+/// abandoned the attempt.
 async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     let Dial { context, status, .. } = *dial;
     let dialled = Box::pin(dial.any(redial.prefers_tunnel(context.clock.now())));
@@ -123,7 +127,8 @@ async fn attempt(dial: &Dial<'_>, redial: &mut Redial) -> Option<Failure> {
     Some(ended.failure)
 }
 
-/// Runs a bridge until it ends. If the edge gets other addresses, a bridge to those replaces it: make before break.
+/// Runs a bridge until it closes. If the edge's addresses change, a bridge to the new addresses replaces it (make
+/// before break).
 async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Redial) -> Failed {
     let Dial { context, status, .. } = *dial;
     let mut bridge = Box::pin(hold_any(context, status, candidate, *redial));
@@ -133,7 +138,7 @@ async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Red
             ended = &mut bridge => break ended,
             found = Box::pin(dial_new_address(context, status, &dialled)) => found,
         };
-        // The new bridge takes the edge only after the hellos, so the old one outlasts one that fails earlier.
+        // The new bridge takes the edge only after the hellos. If it fails before that, the old bridge stays.
         let mut successor = Box::pin(hold_any(context, status, candidate, Redial::default()));
         tokio::select! {
             _ = &mut bridge => {}
@@ -146,7 +151,7 @@ async fn hold_and_follow(dial: &Dial<'_>, candidate: Candidate, redial: &mut Red
     failed
 }
 
-/// Waits until the edge has lost an address of `dialled`, and dials until one of its present addresses answers.
+/// Waits until an address of `dialled` is removed from the edge, and then dials until a current address responds.
 async fn dial_new_address(context: &Context, status: &EdgeStatus, dialled: &EdgeConfig) -> (Candidate, EdgeConfig) {
     let mut changes = context.changes.subscribe();
     let mut redial = Redial::default();
@@ -195,7 +200,8 @@ async fn hold_any(
     (failed, redial)
 }
 
-/// Runs a bridge in a tunnel until it ends, or until one over UDP has replaced it and has ended, too.
+/// Runs a bridge in a tunnel, and periodically tries to replace it with a bridge over UDP. Returns when the bridge that
+/// holds the edge closes.
 async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
     let mut tunnelled = pin!(hold(context, candidate));
     let mut trials = 0;
@@ -208,7 +214,7 @@ async fn hold_tunnel(context: &Context, status: &EdgeStatus, candidate: Candidat
         };
         let Some(candidate) = found else { continue };
         redial.leaves_tunnel();
-        // The new bridge takes the edge only after the hellos, so the tunnel outlasts one that fails earlier.
+        // The new bridge takes the edge only after the hellos. If it fails before that, the tunnel stays.
         let mut over_udp = Box::pin(hold_udp(context, status, candidate, redial));
         tokio::select! {
             _ = &mut tunnelled => return over_udp.await,
@@ -226,7 +232,7 @@ async fn try_udp(context: &Context, status: &EdgeStatus, pause: Duration) -> Opt
     Dial::new(context, status, &configured).udp_again().await
 }
 
-/// Runs a bridge over UDP until it ends, and notes how long it has lived.
+/// Runs a bridge over UDP until it closes, and records its lifetime in `redial`.
 async fn hold_udp(context: &Context, status: &EdgeStatus, candidate: Candidate, redial: &mut Redial) -> Failed {
     let began = context.clock.now();
     let failed = hold(context, candidate).await;
@@ -244,8 +250,8 @@ async fn hold(context: &Context, candidate: Candidate) -> Failed {
     Failed { ended, remote }
 }
 
-/// Returns true if this side cannot reach a peer whose own dials arrive, as from behind a firewall. These dials tell
-/// the edge's state.
+/// Returns true if this broker cannot reach a peer whose own dials arrive, for example a peer behind a firewall. The
+/// peer's dials then determine the edge's reported state.
 fn is_superseded(context: &Context, status: &EdgeStatus, ended: &Ended) -> bool {
     let is_recent = |at: Time| context.clock.now() < at.plus_millis(2 * REDIAL_MS_MAX);
     let peer_failed_at = *status.peer_failed_at.lock();
@@ -253,7 +259,7 @@ fn is_superseded(context: &Context, status: &EdgeStatus, ended: &Ended) -> bool 
     peer_dials && matches!(ended.failure, Failure::Unreachable | Failure::Proxy)
 }
 
-/// Opens a connection. Returns `None` without an answer within [`DIAL_MS_MAX`].
+/// Opens a connection. Returns `None` if the peer does not respond within [`DIAL_MS_MAX`].
 async fn connect(
     endpoint: &quinn::Endpoint,
     config: quinn::ClientConfig,
@@ -268,7 +274,7 @@ async fn connect(
     Some(connected.map_err(|error| refusal(&error)))
 }
 
-/// Opens a connection over UDP. `advice` ends the text for a peer that does not answer.
+/// Opens a connection over UDP. `advice` is appended to the error text if the peer does not respond.
 pub(super) async fn connect_udp(
     endpoint: &quinn::Endpoint,
     mut config: quinn::ClientConfig,

@@ -1,9 +1,12 @@
 //! Detects two running brokers with the same name, which compete for one *edge*, a link to this broker.
 //!
-//! If their private keys differ, the duplicate is obvious. With the same key, as after a copy of a directory, the
-//! broker that started later takes the edge, as it would after a restart. The earlier one then dials again. A broker
-//! that has restarted with its clock set back does the same, so the earlier *incarnation* (run of the broker) counts as
-//! a duplicate only if the broker that holds the edge has acknowledged packets since the earlier one first dialled.
+//! If their private keys differ, the duplicate is obvious. If they share a key, for example after a directory was
+//! copied, the broker that started later takes the edge, as it would after a restart. The earlier broker then dials
+//! again.
+//!
+//! A broker that has restarted with its clock set back also dials with an earlier *incarnation* (run of the broker). An
+//! earlier incarnation therefore counts as a duplicate only if the edge's holder is still alive: it has acknowledged
+//! packets since the earlier incarnation first dialled.
 
 use super::Candidate;
 use super::ended::Ended;
@@ -11,7 +14,7 @@ use crate::accept::canonical;
 use crate::context::Context;
 use crate::context::edges::status::{EdgeStatus, Failure, Holder};
 
-/// Refuses a candidate that is another running broker than the edge's holder.
+/// Refuses a candidate if it and the edge's holder are two different running brokers.
 pub(super) fn check(
     context: &Context,
     status: &EdgeStatus,
@@ -26,21 +29,22 @@ pub(super) fn check(
     } else {
         return Ok(());
     };
-    let [holder, refused] =
-        [&held.connection, &candidate.connection].map(|connection| canonical(connection.remote_address()));
-    let sign = format!("the one at {holder} has the edge, and the one at {refused} is refused; they have {keys}");
+    let holder = canonical(held.connection.remote_address());
+    let refused = canonical(candidate.connection.remote_address());
+    let evidence = format!("the one at {holder} has the edge, and the one at {refused} is refused; they have {keys}");
     context.counters.duplicate_nodes.add(1);
-    context.bridges.duplicates.note(status.edge().peer(), &sign, context.clock.now());
-    Err(Ended::new(Failure::DuplicateNode, sign))
+    context.bridges.duplicates.note(status.edge().peer(), &evidence, context.clock.now());
+    Err(Ended::new(Failure::DuplicateNode, evidence))
 }
 
-/// Notes that the peer has refused this broker, because another one with its name holds the edge.
+/// Records that the peer has refused this broker, because another broker with the same name holds the edge.
 pub(super) fn note_refusal(context: &Context, status: &EdgeStatus) {
-    let sign = format!("{} is connected to the other one, and refuses this one", status.edge().peer());
+    let evidence = format!("{} is connected to the other one, and refuses this one", status.edge().peer());
     context.counters.duplicate_nodes.add(1);
-    context.bridges.duplicates.note(&context.shared.node, &sign, context.clock.now());
+    context.bridges.duplicates.note(&context.shared.node, &evidence, context.clock.now());
 }
 
+/// Returns true if the holder has acknowledged packets since the first call for it. The first call returns false.
 fn has_answered_since_contest(held: &mut Holder) -> bool {
     let acks = held.connection.stats().frame_rx.acks;
     acks > *held.acks_when_contested.get_or_insert(acks)

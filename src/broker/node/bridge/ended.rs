@@ -26,18 +26,18 @@ pub(crate) struct Ended {
     pub(super) cause: Cause,
 }
 
-/// Distinction within [`Failure::Closed`] for the dialler and for tunnels.
+/// Detailed cause of a [`Failure::Closed`], which the dialler and the tunnels need to distinguish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// This end has closed the connection, which a tunnel does when its stream ends.
+    /// This broker has closed the connection. A tunnel does so when its TCP stream ends.
     ClosedHere,
-    /// The peer has closed it because the packets of this end do not arrive.
+    /// The peer has closed the connection, because this broker's packets do not arrive.
     Unheard,
     Other,
 }
 
 impl Ended {
-    /// Creates a reason. `detail` may quote the peer, so control characters are replaced, and long texts are cut.
+    /// Creates a reason. `detail` may quote the peer, so control characters are replaced, and long texts are truncated.
     pub(crate) fn new(failure: Failure, detail: impl ToString) -> Self {
         let detail = clip(detail.to_string().as_bytes(), TEXT_BYTES_MAX);
         Self { failure, detail: detail.replace(char::is_control, "\u{fffd}"), edge: None, cause: Cause::Other }
@@ -124,11 +124,10 @@ fn of_certificate(refusing: Side, reason: Deny) -> Ended {
 
 /// Converts the error of a tunnel's TLS handshake.
 pub(super) fn of_handshake(error: &io::Error) -> Ended {
-    let other = || {
+    of_tls(error).unwrap_or_else(|| {
         let text = format!("the TLS handshake has failed ({error}); check the port, and ask if a firewall filters TLS");
         Ended::new(Failure::Unreachable, text)
-    };
-    of_tls(error).unwrap_or_else(other)
+    })
 }
 
 /// Converts the error that has ended a tunnel's stream. A dialler learns only here that its certificate was refused.
@@ -179,7 +178,7 @@ pub(super) fn closed(error: &quinn::ConnectionError) -> Ended {
     }
 }
 
-/// Returns the close reason of the connection in place of a stream's error, because it is more exact.
+/// Replaces a stream's error with the close reason of its connection, which is more specific.
 pub(super) fn refined(connection: &quinn::Connection, ended: Ended) -> Ended {
     match connection.close_reason() {
         Some(reason) if ended.failure == Failure::Closed => closed(&reason),
@@ -187,7 +186,7 @@ pub(super) fn refined(connection: &quinn::Connection, ended: Ended) -> Ended {
     }
 }
 
-/// Closes a connection, and tells the peer the code of the failure.
+/// Closes a connection, and sends the code of the failure to the peer.
 pub(super) fn close(connection: &quinn::Connection, ended: &Ended) {
     connection.close(quinn::VarInt::from_u32(ended.failure as u32), ended.failure.code().as_bytes());
 }

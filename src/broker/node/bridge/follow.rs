@@ -38,7 +38,7 @@ const PAUSE_MS: u64 = 2_000;
 /// Bytes that keep-alives and probes may take in a pause.
 const PAUSE_BYTES_MAX: u64 = 3_000;
 
-/// Changing state of one bridge.
+/// State of one bridge that follows changes of the bundle and the configuration.
 pub(super) struct Follower<'b> {
     context: &'b Context,
     link: &'b Link,
@@ -51,10 +51,11 @@ pub(super) struct Follower<'b> {
     config: Arc<Config>,
     /// Bundle at the last check.
     holding: Weak<HeldBundle>,
+    /// Received sections that are not applied yet.
     pieces: Vec<EncodedSection>,
-    /// Version of this end's bundle for which the peer's claim of a newer one was accepted once.
+    /// Version of this broker's bundle at which the peer last claimed a newer one. One claim is accepted per version.
     excused: Option<(u64, u64)>,
-    /// Timers that this end has asked for in its dial; `None` if the peer has dialled.
+    /// Timers that this broker has requested in its dial, or `None` if the peer has dialled.
     asked: Option<Timers>,
     /// Start of the wait for a pause, with the bytes that the connection had carried by then.
     watched: Option<(Time, u64)>,
@@ -112,7 +113,7 @@ impl<'b> Follower<'b> {
         }
     }
 
-    /// Ends the tenants' connections. Returns when they read no more data.
+    /// Closes the tenants' connections. Returns when they read no more data.
     pub(super) async fn end(self) {
         if let Some(tenants) = self.tenants {
             tenants.end().await;
@@ -141,8 +142,8 @@ impl<'b> Follower<'b> {
         self.link
     }
 
-    /// Applies changes of bundle and configuration, then announces them. Without a change, a shared edge visits no
-    /// tenant.
+    /// Applies changes of the bundle and the configuration, and then announces them to the peer. If nothing has
+    /// changed, the cost on a shared edge does not depend on the number of tenants.
     pub(super) async fn look(&mut self, control: &ControlWriter) -> Result<(), Ended> {
         let context = self.context;
         self.flush().await;
@@ -177,7 +178,7 @@ impl<'b> Follower<'b> {
         Ok(())
     }
 
-    /// Queues what the peer must hear of the bundle in force.
+    /// Queues the announcements of the current bundle for the peer.
     fn tell_of(&mut self, holding: &Arc<HeldBundle>, now: Time) {
         self.gossip.look(holding, configured(self.context, self.link), now);
         if self.peer_takes_patches {
@@ -203,7 +204,8 @@ impl<'b> Follower<'b> {
     /// Rare acknowledgements do no harm on a symmetric link, so the opposite change ends no bridge.
     fn check_acks(&mut self, now: Time) -> Result<(), Ended> {
         let has_frequent_acks = self.asked.is_some_and(|timers| !timers.has_rare_acks);
-        // The traffic of a dedicated edge is on other connections, each of which asks for itself at its next dial.
+        // A dedicated edge has its traffic on the tenants' connections, which request rare acknowledgements when they
+        // are next dialled.
         if !has_frequent_acks || self.tenants.is_some() || !self.config.path_of(self.link.edge().name()).is_asymmetric()
         {
             return Ok(());
@@ -249,7 +251,8 @@ impl<'b> Follower<'b> {
                 self.gossip.on_notice(notice, &holding, now);
                 let ours = context.shared.bundle();
                 if self.gossip.is_behind(&holding) && self.excused != Some(ours) {
-                    // Once for each of our bundles, so a false claim has little effect.
+                    // The claim is accepted once per version of this broker's bundle, so a false claim has little
+                    // effect.
                     self.excused = Some(ours);
                     self.link.edge().excuse(now);
                 }
@@ -301,6 +304,7 @@ impl<'b> Follower<'b> {
         Command::Change(Change::Edge { edge, sends, accepts, now })
     }
 
+    /// Handles a completely received head or section. A section is queued until [`Self::flush`].
     async fn on_arrival(&mut self, arrival: Arrival) {
         let Arrival { digest, is_head, bytes } = arrival;
         let from = self.link.edge().peer().to_string();

@@ -1,4 +1,5 @@
-//! Runs the tasks that issue the grants of this broker's line, one for each direction.
+//! Runs the tasks that grant credit on this broker's *line*, a link of a stated rate that several edges share. There is
+//! one task for each direction.
 
 use std::future::poll_fn;
 
@@ -22,7 +23,7 @@ pub(crate) fn start_lines(context: &Context) {
 }
 
 async fn issue_grants(context: &Context, direction: Direction) {
-    // The timer needs a file descriptor, so a broker without a line never makes one.
+    // The timer needs a file descriptor, so it is created on first use. A broker without a line never needs it.
     let mut timer = None;
     loop {
         poll_fn(|cx| context.shared.lines.poll_requests(direction, cx)).await;

@@ -1,16 +1,16 @@
 //! Checks the liveness of a connection to another broker. It detects silent and dead peers, and *half-dead* ones, which
 //! respond but do not read a data stream.
 //!
-//! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and answers keep-alives in a task
-//! of its own, so neither a blocked write nor a busy control task delays the decision, at either end.
+//! [`Path::watch`] uses the clock and the frames that QUIC has received. QUIC sends and acknowledges keep-alives in its
+//! own task, so neither a blocked write nor a busy control task delays the detection, at either end.
 //!
 //! Probes in the data streams detect half-dead peers. The writer puts them into the streams that it uses. The peer's
-//! readers pass them to its control stream, which answers. A peer that does not support probes receives none.
+//! readers acknowledge them on the control stream. A peer that does not support probes receives none.
 //!
-//! An overdue probe first makes the peer count as silent, so that routes take a detour. The bridge ends much later.
+//! An overdue probe first marks the peer as silent, so that routes avoid the edge. The bridge is closed much later.
 //!
-//! On a slow link, an answer can wait for seconds behind link state. So the probes' clock pauses while other control
-//! frames arrive.
+//! On a slow link, an acknowledgement can be queued for seconds behind link state. The probes' timeout therefore pauses
+//! while other control frames arrive.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ use crate::context::Context;
 use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::limits::SILENCE_LOG_MS;
 
-/// Interval in which a broker checks whether a peer is dead, in milliseconds: detection is late by this much at most.
+/// Interval between checks for a dead peer, in milliseconds. It is also the maximum delay of the detection.
 const LIVENESS_CHECK_MS: u64 = 100;
 /// Size of the headers of Ethernet, IP and UDP before each datagram, in bytes.
 const IPV4_HEADERS_BYTES: u64 = 42;
@@ -78,11 +78,11 @@ pub(super) struct Path {
     probes: Option<Mutex<PathProbes>>,
     answers: mpsc::Sender<u64>,
     is_silent: watch::Sender<bool>,
-    /// True if the control stream has brought other bytes than answers since the last check.
+    /// True if the control stream has delivered anything except probe acknowledgements since the last check.
     has_advanced: AtomicBool,
     /// True while the control stream is not read, because too many of its frames wait.
     is_unread: AtomicBool,
-    /// `bridge_grace_ms`.
+    /// Value of the setting `bridge_grace_ms`.
     grace_ms: u64,
     pace: Pace,
     window: Option<Window>,
@@ -93,7 +93,7 @@ pub(super) struct Path {
 
 impl Path {
     /// Creates the probes for a peer with these features. Also returns the queue of the peer's probes that must be
-    /// answered.
+    /// acknowledged.
     pub(super) fn new(
         connection: &quinn::Connection,
         features: u64,
@@ -104,7 +104,7 @@ impl Path {
         let (answers, to_answer) = mpsc::channel(PATH_ANSWERS_MAX);
         let transmitted = connection.stats().udp_tx.bytes;
         let probes = PathProbes::new(transmitted, tenants).with_grace(grace_ms).with_pace(pace);
-        let probes = (features & FEATURE_PATH_PROBE != 0).then(|| Mutex::new(probes));
+        let probes = if features & FEATURE_PATH_PROBE != 0 { Some(Mutex::new(probes)) } else { None };
         let is_silent = watch::Sender::new(false);
         let path = Self {
             connection: connection.clone(),
@@ -143,7 +143,8 @@ impl Path {
             let rtt_micros = micros(stats.path.rtt);
             let earlier = std::mem::replace(&mut remote, self.connection.remote_address());
             let is_capped = self.window.as_ref().is_some_and(Window::is_capped);
-            update(Measured { rtt_micros, is_capped, moved_to: (remote != earlier).then_some(remote) });
+            let moved_to = if remote == earlier { None } else { Some(remote) };
+            update(Measured { rtt_micros, is_capped, moved_to });
             let before = std::mem::replace(&mut counted, stats);
             count_traffic(context, edge, [&before, &stats], remote, now);
             self.follow_config(context, edge, &mut config);
@@ -171,7 +172,7 @@ impl Path {
         }
     }
 
-    /// Adapts the probes and the send window to the stated rates, if the configuration is no longer the `known` one.
+    /// Adapts the probes and the send window to the stated rates, if the configuration has changed since `known`.
     fn follow_config(&self, context: &Context, edge: &EdgeStatus, known: &mut Weak<Config>) {
         let config = context.config();
         if known.as_ptr() == Arc::as_ptr(&config) {
@@ -187,7 +188,8 @@ impl Path {
         }
     }
 
-    /// Returns the state of the peer by its answers to probes. `liveness` must not have had this check yet.
+    /// Returns the state of the peer according to its probe acknowledgements. Call it before `liveness` is updated for
+    /// this check.
     fn check_probes(&self, liveness: &Liveness, [before, stats]: [&ConnectionStats; 2], now: Time) -> Pulse {
         let Some(probes) = &self.probes else { return Pulse::Heard };
         let is_queued = self.has_advanced.swap(false, Ordering::Relaxed) || self.is_unread.load(Ordering::Relaxed);
@@ -200,8 +202,8 @@ impl Path {
         probes.check(stats.udp_tx.bytes, micros(stats.path.rtt), now)
     }
 
-    /// Tells the routes and the operator when the peer falls silent, and when it answers again. This is no part of
-    /// [`Self::watch`], which must not wait for the control task. The log has at most one silence in
+    /// Reports to the routing and to the log when the peer falls silent, and when it responds again. This is separate
+    /// from [`Self::watch`], which must not wait for the control task. At most one silence is logged per
     /// [`SILENCE_LOG_MS`].
     pub(super) async fn report_silence(&self, context: &Context, status: &EdgeStatus) -> Infallible {
         let edge = status.edge();
@@ -264,12 +266,13 @@ impl Path {
         }
     }
 
-    /// Notes that the control stream has brought a part of a frame that is no answer.
+    /// Records progress of a control frame other than a probe acknowledgement.
     pub(super) fn note_advance(&self) {
         self.has_advanced.store(true, Ordering::Relaxed);
     }
 
-    /// Awaits the passing on of such a frame. No answer is read meanwhile.
+    /// Awaits `passing`, which queues a control frame. No probe acknowledgement can be read meanwhile, so the probes'
+    /// timeout pauses.
     pub(super) async fn pass_on(&self, passing: impl Future) {
         self.is_unread.store(true, Ordering::Relaxed);
         passing.await;
@@ -277,15 +280,15 @@ impl Path {
         self.note_advance();
     }
 
-    /// Handles the peer's answer to a probe.
+    /// Handles the peer's acknowledgement of a probe.
     pub(super) fn on_answer(&self, id: u64, now: Time) {
         if let Some(probes) = &self.probes {
             probes.lock().on_answer(id, now);
         }
     }
 
-    /// Queues the answer to a probe of the peer. An honest peer has at most one unanswered probe per stream, so the
-    /// queue has room. If the queue is full, the probe stays unanswered.
+    /// Queues the acknowledgement of a peer's probe. A well-behaved peer has at most one outstanding probe per stream,
+    /// which the queue can hold. If the queue is full, the probe is not acknowledged.
     pub(super) fn answer(&self, id: u64) {
         let _ = self.answers.try_send(id);
     }
@@ -313,14 +316,14 @@ fn count_traffic(
     }
 }
 
-/// Returns the number of frames that prove the peer alive: QUIC has authenticated them, and a keep-alive brings an ACK
-/// at least.
+/// Returns the number of received frames that prove the peer alive. QUIC has authenticated them, and every keep-alive
+/// causes at least an ACK.
 const fn received(frames: &FrameStats) -> u64 {
     frames.acks + frames.ping + frames.stream
 }
 
-/// Returns the number of frames that the peer must acknowledge: data, keep-alives, and the probes that QUIC sends
-/// without an answer.
+/// Returns the number of sent frames that the peer must acknowledge: data, keep-alives, and the probes that QUIC sends
+/// when acknowledgements are overdue.
 const fn awaiting_acks(frames: &FrameStats) -> u64 {
     frames.stream + frames.ping + frames.immediate_ack
 }

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 /// slow link.
 const UDP_HEAD_START_MS: u64 = 1_000;
 
-/// Returns the first success, or all errors in the order of their arrival. The next attempt begins when one has failed,
-/// or when the last one has had its head start.
+/// Returns the first success, or all errors in the order of their arrival. The next attempt starts when an attempt has
+/// failed, or when the previous attempt has had its head start.
 pub(super) async fn race<T, E, F>(attempts: Vec<F>) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
@@ -36,9 +36,9 @@ where
 
 /// Tries UDP, and a tunnel when UDP has failed or has had its head start. Returns a success, or both errors.
 ///
-/// A later change of the transport needs a new connection, so the tunnel must not win only because the peer or the
-/// network came back between two UDP attempts. Therefore UDP is repeated while the tunnel waits, and gets a last
-/// attempt of `grace` when the tunnel is ready.
+/// Changing the transport later needs a new connection, so the tunnel must not win only because the peer or the network
+/// recovered between two UDP attempts. UDP is therefore retried while the tunnel connects, and gets a last attempt of
+/// duration `grace` when the tunnel is ready.
 pub(super) async fn udp_first<T, E, U>(
     udp: impl Fn() -> U,
     tunnel: impl Future<Output = Result<T, E>>,

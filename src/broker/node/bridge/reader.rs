@@ -19,7 +19,7 @@ use crate::context::edges::status::Failure;
 
 mod input;
 
-/// Number of announced senders that the thread of a bridge frees itself, in about 200 µs.
+/// Maximum number of announced senders that a bridge's thread frees itself. Freeing this many takes about 200 µs.
 const FREED_SENDERS_MAX: usize = 500;
 
 /// Time for which a reader works without yielding, in microseconds. With less, QUIC would receive faster than the
@@ -84,7 +84,7 @@ async fn read(context: Context, mut stream: quinn::RecvStream, incoming: Arc<Inc
         if let Err(fault) = read.and(carry_out(&context, &incoming, &mut arrivals).await) {
             return Ended::new(Failure::Fault, format!("{}: {fault}", fault.code()));
         }
-        // The next round may not wait, and would keep the other streams and bridges from this thread.
+        // The next round may find input ready, and would then starve the other streams and bridges on this thread.
         busy_micros += context.clock.now().micros_since(now);
         if busy_micros >= BUSY_MICROS_MAX || reader.is_behind() || arrivals.batch.is_behind() {
             busy_micros = 0;
@@ -106,7 +106,7 @@ async fn carry_out(context: &Context, incoming: &Incoming, arrivals: &mut Arriva
     commit(context, incoming, arrivals).await
 }
 
-/// Gives the commands to the control task, and waits until they are in force.
+/// Passes the commands to the control task, and waits until they are applied.
 async fn commit(context: &Context, incoming: &Incoming, arrivals: &mut Arrivals) -> Result<(), BridgeFault> {
     let mut commands = std::mem::take(&mut arrivals.commands);
     commands.extend(Command::end_finished(&mut arrivals.batch));
@@ -131,10 +131,10 @@ impl Drop for Reader {
     }
 }
 
-/// Frees senders. Many senders are freed on a thread of their own, because all bridges share this one.
+/// Frees senders. A large number is freed on a separate thread, because all bridges share the current thread.
 fn free(forgotten: Forgotten) {
     if forgotten.count() > FREED_SENDERS_MAX {
-        // If the system has no thread left, they are freed here.
+        // If the thread cannot be started, the senders are freed here.
         drop(std::thread::Builder::new().name("free".to_owned()).spawn(move || drop(forgotten)));
     }
 }

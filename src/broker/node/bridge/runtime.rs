@@ -1,10 +1,10 @@
 //! A separate async runtime for *bridges*, the connections between brokers, so that they share no threads with client
 //! sessions.
 //!
-//! A bridge must react to acknowledgements several times in a millisecond. On the threads of busy sessions, it would
-//! wait for all of them each time, and use only a fraction of its path. On threads of its own, the system wakes it as
-//! soon as data arrives. While the broker is idle, a [direct handoff](handoff) saves the switch between the two
-//! runtimes.
+//! A bridge must react to acknowledgements several times per millisecond. On the threads of busy sessions, it would
+//! wait for all of them each time, and use only a fraction of its path's bandwidth. On separate threads, the system
+//! wakes the bridge as soon as data arrives. While the broker is idle, a [direct handoff](handoff) saves the switch
+//! between the two runtimes.
 
 use std::num::NonZeroUsize;
 
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 /// Number of tasks that run before sockets are polled again. It is low because bridges depend on fast input.
 const EVENT_INTERVAL: u32 = 16;
 
-/// Runtime of bridges. All its tasks end when it is dropped.
+/// Runtime of bridges. Dropping it cancels all its tasks.
 #[derive(Debug)]
 pub struct BridgeRuntime {
     handle: Handle,

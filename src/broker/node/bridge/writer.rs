@@ -92,7 +92,10 @@ fn fit(window: &Window, lanes: &mut EdgeLanes) -> usize {
     window.set_rate(sched.shaped_rate());
     // A slice with its header must fit, or each one would need a second, tiny packet.
     sched.set_packet_bytes(window.packet_data_bytes().saturating_sub(SLICE_HEADER_BYTES));
-    let bytes = window.rate().map_or_else(|| window.bytes(), |rate| sched.set_rate(rate));
+    let bytes = match window.rate() {
+        Some(rate) => sched.set_rate(rate),
+        None => window.bytes(),
+    };
     bytes.clamp(1, FILL_BYTES)
 }
 
@@ -115,7 +118,7 @@ pub(super) async fn next(
                 Poll::Ready(None) => return Poll::Pending,
                 Poll::Pending => {}
             }
-            // Lanes above their cap go on at this time. New frames wake this task earlier.
+            // Lanes that exceed their rate cap may resume at this time. New frames wake this task earlier.
             let Some(until) = link.inbox().with(|lanes| lanes.sched().wakes_at()) else { return Poll::Pending };
             rest.set(Some(tokio::time::sleep_until(context.clock.instant(until))));
             if rest.as_mut().as_pin_mut().is_some_and(|rest| rest.poll(cx).is_pending()) {

@@ -20,7 +20,7 @@ pub struct NodeCounters {
     pub protocol_errors: Counter,
     /// Bridges closed because the peer broke the protocol or the edge's set of tenants.
     pub bridge_faults: Counter,
-    /// Later incarnations of this node that were reported and exceeded.
+    /// Times that this node has advanced past a later incarnation of itself that other brokers reported.
     pub incarnations_exceeded: Counter,
     /// Bridges and calls to the controller that have ended because two brokers have one name.
     pub duplicate_nodes: Counter,

@@ -59,7 +59,7 @@ pub struct Streams {
     pub(crate) failed_commits: Counter,
     /// Times that the store has fallen behind.
     pub(crate) late_checkpoints: Counter,
-    /// Usage at the last request that the task has answered.
+    /// Usage as of the last completed [`Request::Figures`].
     pub(crate) figures: Mutex<Figures>,
 }
 
@@ -90,20 +90,21 @@ impl fmt::Display for HomeRefusal {
 /// Size of the stored messages of each open tenant whose site this broker is; `None` while its rows are not read.
 pub(crate) type SiteBytes = BTreeMap<TenantKey, Option<u64>>;
 
+/// Request to the home's task.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// Answered when the subjects of all stored streams have their subscriptions.
+    /// Completes when the subjects of all stored streams have their subscriptions.
     Started(oneshot::Sender<()>),
     Reopen(TenantKey, oneshot::Sender<()>),
-    /// Answered when [`Streams::figures`] is up to date.
+    /// Completes when [`Streams::figures`] is up to date.
     Figures(oneshot::Sender<()>),
     Refusals(oneshot::Sender<Vec<HomeRefusal>>),
     SiteBytes(oneshot::Sender<Option<SiteBytes>>),
-    /// Asks for the first MQTT sessions of a tenant.
+    /// Lists the first MQTT sessions of a tenant.
     Sessions(TenantKey, Query, oneshot::Sender<Option<SessionsReport>>),
-    /// Ends MQTT sessions. The answer goes to [`Streams::endings`].
+    /// Deletes MQTT sessions. The response goes to [`Streams::endings`].
     End(EndCommand),
-    /// Answered after the next step of this survey.
+    /// Completes after the next step of this survey.
     Survey(Survey, oneshot::Sender<Option<Survey>>),
 }
 
@@ -133,7 +134,8 @@ impl Streams {
         &self.store
     }
 
-    /// Returns a line for each sign that stored messages are missing. With `only`, no line concerns another tenant.
+    /// Returns a warning for each indication that stored messages are missing. With `only`, the warnings are limited to
+    /// that tenant.
     pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<String> {
         let of_tenants =
             self.missing.warning(|tenant| only.is_none_or(|only| only == tenant) && is_store_of(trust, tenant));
@@ -146,13 +148,13 @@ impl Streams {
         *self.store.role().borrow() != glocal_store::Role::Embedded
     }
 
-    /// Sets the memory of the open store aside.
+    /// Reserves the memory that the open store needs.
     pub(crate) fn set_aside(&self, shared: &Shared) -> SetAside {
         shared.tenants().memory().set_aside(self.store_bytes)
     }
 
-    /// Makes the home forget what it knows of a tenant, and read the rows again. Returns when the subjects of the
-    /// tenant's streams have their subscriptions, or after [`HOME_START_MS_MAX`].
+    /// Makes the home discard its state of a tenant, and read the rows again. Returns when the subjects of the tenant's
+    /// streams have their subscriptions, or after [`HOME_START_MS_MAX`].
     pub async fn reopen(&self, tenant: TenantKey) {
         self.ask(|done| Request::Reopen(tenant, done)).await;
     }
@@ -162,7 +164,7 @@ impl Streams {
         self.ask(Request::Started).await;
     }
 
-    /// Returns the usage of all tenants together. If the task does not answer in time, it is the last known one.
+    /// Returns the total usage of all tenants. Returns the last known usage if the task does not respond in time.
     pub(crate) async fn figures(&self) -> Figures {
         self.ask(Request::Figures).await;
         *self.figures.lock()
@@ -173,12 +175,12 @@ impl Streams {
         self.ask(Request::Refusals).await
     }
 
-    /// Returns the usage of the sites here, or `None` if the task does not answer in time.
+    /// Returns the usage of this broker's sites, or `None` if the task does not respond in time.
     pub(crate) async fn site_bytes(&self) -> Option<SiteBytes> {
         self.ask(Request::SiteBytes).await
     }
 
-    /// Returns the storage and the backlog of the open tenants, or `None` if the task does not answer in time.
+    /// Returns the storage and the backlog of the open tenants, or `None` if the task does not respond in time.
     pub(crate) async fn survey(&self) -> Option<Survey> {
         let mut survey = Survey::default();
         while !survey.is_complete() {
@@ -187,24 +189,28 @@ impl Streams {
         Some(survey)
     }
 
-    /// Returns the figures of a tenant's MQTT sessions, or `None` if its store has not read them or does not answer in
-    /// time.
+    /// Returns the report on a tenant's MQTT sessions, or `None` if its store has not loaded them or does not respond
+    /// in time.
     pub(crate) async fn sessions(&self, tenant: TenantKey, query: Query) -> Option<SessionsReport> {
         self.ask(|done| Request::Sessions(tenant, query, done)).await
     }
 
-    /// Passes an order to the task. The order is dropped if the task has ended.
+    /// Passes a command to the task. The command is dropped if the task has stopped.
     pub(crate) async fn end_sessions(&self, order: EndCommand) {
         _ = self.requests.send(Request::End(order)).await;
     }
 
+    /// Sends a request to the task. Returns the default value if no response arrives within [`HOME_START_MS_MAX`].
     async fn ask<T: Default>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
-        let (done, answer) = oneshot::channel();
-        let answer = async {
+        let (done, response) = oneshot::channel();
+        let exchange = async {
             self.requests.send(request(done)).await.ok()?;
-            answer.await.ok()
+            response.await.ok()
         };
-        tokio::time::timeout(Duration::from_millis(HOME_START_MS_MAX), answer).await.ok().flatten().unwrap_or_default()
+        match tokio::time::timeout(Duration::from_millis(HOME_START_MS_MAX), exchange).await {
+            Ok(Some(response)) => response,
+            Ok(None) | Err(_) => T::default(),
+        }
     }
 }
 
@@ -229,7 +235,7 @@ pub fn database(config: &Config) -> Option<Database> {
     config.stream_store.clone().map(|store| database_with(store, Leniency::default(), &SettingNames::CELL))
 }
 
-/// Returns the means to connect to a database, without I/O. Their errors name the settings with this wording.
+/// Returns the connection parameters of a database, without I/O. Errors use the setting names in `wording`.
 #[must_use]
 pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static SettingNames) -> Database {
     let (url, password_file) = (store.url.clone(), store.password_file.clone());
@@ -237,7 +243,7 @@ pub fn database_with(store: StreamStore, leniency: Leniency, wording: &'static S
     Database { url, password_file, tls: Arc::new(tls), wording }
 }
 
-/// Reads the files for TLS to the database. An error has the key of its file.
+/// Reads the files for TLS to the database. An error includes the name of the setting that caused it.
 pub(crate) fn database_tls(
     store: &StreamStore,
     leniency: Leniency,
@@ -270,5 +276,5 @@ pub(crate) fn store_mismatch(store: &Store<'_>, has_database: bool) -> Option<&'
         "the plan lists this broker in a cell, but it has no stream_store; set the key and restart it, or remove it from \
          the list"
     };
-    (store.terms.home.is_cell() != has_database).then_some(reason)
+    if store.terms.home.is_cell() == has_database { None } else { Some(reason) }
 }

@@ -1,8 +1,8 @@
-//! Authentication for the operators' web page: one-time keys, and the session secrets for which browsers exchange them.
+//! Authentication for the dashboard: one-time keys, and the session secrets for which browsers exchange them.
 //!
-//! Whoever may open the local socket gets a *key*. A browser exchanges it, once, for a *secret* that it sends with each
-//! request. So an address in a terminal's scrollback or a browser's history is worthless after its first use. A restart
-//! invalidates both kinds.
+//! Any user who may open the local socket can get a *key*. A browser exchanges the key once for a *secret*, which it
+//! sends with each request. A URL in a terminal's scrollback or a browser's history is thus worthless after its first
+//! use. A restart invalidates all keys and secrets.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -18,14 +18,14 @@ use crate::limits::PAGE_KEY_MS_MAX;
 
 /// Time for which the secret of a browser is valid, in milliseconds: one shift.
 const PAGE_SECRET_MS_MAX: u64 = 12 * 60 * 60 * 1000;
-/// Maximum number of unused keys, and of secrets: a team's browsers. A further one replaces the oldest.
+/// Maximum number of unused keys, and of secrets: enough for a team's browsers. One more evicts the oldest.
 const PAGE_KEYS_MAX: usize = 16;
 /// Requests per second with one secret: enough for a search while the operator types.
 const PAGE_REQUESTS_PER_SECOND: u64 = 5;
-/// Requests with one secret at once, after a pause.
+/// Maximum burst of requests with one secret.
 const PAGE_REQUESTS_BURST: u64 = 30;
 
-/// Access to the page of one node.
+/// Keys and secrets for the dashboard of one node.
 #[derive(Debug)]
 pub struct PageKeys {
     /// Address of `ops_listen`; `None` if it is off.
@@ -39,9 +39,9 @@ pub struct PageKeys {
 /// Reason why a secret gives no access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoAccess {
-    /// It was never issued, has expired, or was replaced.
+    /// The secret was never issued, has expired, or was evicted.
     Unknown,
-    /// It has made too many requests.
+    /// The secret has exceeded its rate limit.
     TooFast,
 }
 
@@ -116,7 +116,7 @@ impl Tokens {
         self.0.push_back(Issued { token, ends: now.plus_millis(lifetime_ms), requests });
     }
 
-    /// Returns the index of a valid token. The time of the search says nothing about how much of a guess was right.
+    /// Returns the index of a valid token. Tokens are compared in constant time, so timing reveals no matching prefix.
     fn find(&mut self, given: &[u8], now: Time) -> Option<usize> {
         self.0.retain(|issued| now < issued.ends);
         self.0.iter().position(|issued| verify_slices_are_equal(issued.token.0.as_bytes(), given).is_ok())

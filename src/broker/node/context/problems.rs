@@ -1,5 +1,5 @@
-//! Keeps what a broker must remember between two looks at its problems: when its counters grew, and the last
-//! answer of its store.
+//! Keeps the state that a broker needs between two checks for problems: when its counters last grew, and the latest
+//! survey of its store.
 
 pub(crate) mod absences;
 pub(crate) mod incidents;
@@ -14,22 +14,22 @@ use self::absences::Absences;
 use self::incidents::Incidents;
 use super::home::recent::RecentCounts;
 
-/// Memory of the earlier looks.
+/// Results of the earlier checks for problems.
 #[derive(Debug, Default)]
 pub(crate) struct ProblemHistory {
     /// `None` until the saved absences are read.
     pub(crate) absences: Mutex<Option<Absences>>,
     pub(crate) incidents: Mutex<Incidents>,
-    /// Missed messages of each copy.
+    /// Missed messages of each source or mirror.
     pub(crate) missed: RecentCounts,
     /// Losses of each queue of MQTT messages for another store.
     pub(crate) peer_losses: RecentCounts,
-    /// The latest survey, and the time at which it was asked for.
+    /// The latest survey, and the time at which it was requested.
     survey: Mutex<(Time, Arc<Survey>)>,
 }
 
 impl ProblemHistory {
-    /// Keeps a survey that was asked for at `began`, unless a later one has overtaken it.
+    /// Keeps a survey that was requested at `began`, unless a later survey has already arrived.
     pub(crate) fn note_survey(&self, survey: Survey, began: Time) {
         let mut latest = self.survey.lock();
         if began >= latest.0 {
@@ -37,7 +37,8 @@ impl ProblemHistory {
         }
     }
 
-    /// Returns the latest survey with its time. Before the first one, it is an empty one from the broker's start.
+    /// Returns the latest survey with its time. Until the first one arrives, it is empty and dated at the broker's
+    /// start.
     pub(crate) fn survey(&self) -> (Time, Arc<Survey>) {
         self.survey.lock().clone()
     }

@@ -9,7 +9,8 @@ use glocal_core::name::TenantId;
 use glocal_stream::key::{Key, Kind};
 use glocal_stream::store::{KeyRange, Store};
 
-/// Returns all rows of a tenant if its commits are to be audited. A tenant with an unreadable row is not.
+/// Returns all rows of a tenant if its commits are to be audited. Returns `None` if auditing is off, or if a row cannot
+/// be read.
 pub(super) async fn rows_to_audit(store: &impl Store, tenant: &TenantId) -> Option<BTreeMap<Key, Bytes>> {
     if !cfg!(debug_assertions) || std::env::var_os("GLOCAL_AUDIT").is_none_or(|value| value != "1") {
         return None;

@@ -29,17 +29,17 @@ pub(super) enum JobResult {
     /// The tables of these tenants are marked as unopened.
     Marked(Vec<TenantKey>),
     Unmarked,
-    /// A term has begun. All rows come with it if its commits are audited.
+    /// A term has begun. The last field has all rows of the tenant if its commits are audited.
     Owned(TenantKey, Result<Term, OwnError>, Option<BTreeMap<Key, Bytes>>),
     Read(TenantKey, Result<Rows, ReadError>),
     Stored(Track, Result<(), CommitError>),
     /// The store is not behind any more.
     CaughtUp,
-    /// The subscriptions that these answers need are in force on this broker.
+    /// The subscriptions that these responses need are in effect on this broker.
     Subscribed(TenantKey, Vec<Answer>),
-    /// Other brokers know them, too.
+    /// Other brokers also know the subscriptions that these responses need.
     Announced(TenantKey, Vec<Answer>),
-    /// The routing table has the filters of an MQTT session store, so these answers may be sent.
+    /// The routing table has the filters of an MQTT session store, so these responses may be sent.
     Interested(TenantKey, Vec<(Attachment, Event)>),
     TermAnnounced,
     Nothing,
@@ -56,7 +56,7 @@ impl Task {
         self.context.streams.store().set_shared(self.home.is_shared(now.time));
         self.follow_lag();
         let mut actions = self.allowed_actions(now);
-        // The disk works while the answers are sent. Answers may also wait for new subscriptions.
+        // Send last: the disk then works while the responses are sent, and responses can wait for new subscriptions.
         actions.sort_by_key(|action| matches!(action, Action::Send(..)));
         for action in actions {
             self.carry_out(action);
@@ -73,7 +73,7 @@ impl Task {
         }
     }
 
-    /// Tells the home if the store has fallen behind, and waits for the end of that.
+    /// Notifies the home if the store has fallen behind, and starts a job that waits until it has caught up.
     fn follow_lag(&mut self) {
         let store = self.context.streams.store();
         if self.is_behind || !store.is_behind() {
@@ -107,11 +107,13 @@ impl Task {
                     .spawn(async move { JobResult::Read(tenant, store.read(&id, &ranges, STREAM_READ_BYTES).await) });
             }
             Action::Commit(track, changes) => {
-                let named = |Changes { tenant, term, deleted, written }| {
-                    Some(TenantChanges { tenant: self.id(tenant)?, term, deleted, written })
-                };
-                // A tenant keeps its number until the node ends, so each has an id.
-                let changes: Vec<_> = changes.into_iter().filter_map(named).collect();
+                // A tenant keeps its key until the node stops, so each has an id, and no changes are skipped.
+                let changes: Vec<_> = changes
+                    .into_iter()
+                    .filter_map(|Changes { tenant, term, deleted, written }| {
+                        Some(TenantChanges { tenant: self.id(tenant)?, term, deleted, written })
+                    })
+                    .collect();
                 self.begin_commit(
                     async move { JobResult::Stored(track, store.commit_in(track, changes).await) }.boxed(),
                 );
@@ -129,8 +131,8 @@ impl Task {
         }
     }
 
-    /// Hands a commit to the store's thread at once. A task of its own would wake another worker at its start and at
-    /// its end.
+    /// Hands a commit to the store's thread at once, by polling it here. A separate task would wake another worker both
+    /// when it starts and when it completes.
     fn begin_commit(&mut self, commit: BoxFuture<'static, JobResult>) {
         self.commits.push(commit);
         if let Some(Some(done)) = self.commits.next().now_or_never() {
@@ -138,7 +140,7 @@ impl Task {
         }
     }
 
-    /// Applies commands at a tenant's expense. `done` follows when they have taken effect.
+    /// Applies commands in a tenant's turn. The job returns `done` when they have taken effect.
     pub(super) fn command(&mut self, tenant: TenantKey, commands: Vec<Command>, done: JobResult) {
         let control = self.context.control.clone();
         self.jobs.spawn(async move {
@@ -165,7 +167,8 @@ impl Task {
                 if rows.is_err() {
                     self.subscribe(tenant, Subjects::Unreadable);
                 }
-                // A failed read makes the home forget the counts. A successful one may give the ledger its first ones.
+                // Update the ledger twice: a failed read discards the counts, and a successful read may load the first
+                // counts.
                 self.count(tenant);
                 self.home.read(tenant, rows, self.now());
                 self.count(tenant);

@@ -1,8 +1,8 @@
 //! Turns the statistics that are stored with each tenant's streams into monotonic counters for metrics.
 //!
-//! A tenant's counts are stored with its rows. They fall when the rows are erased or replaced, when a commit fails, and
-//! when a delivery is taken back. The ledger adds only the growth above the highest count that it has seen. So work
-//! that is repeated after a failure counts once.
+//! A tenant's counts are stored with its rows. They decrease when the rows are erased or replaced, when a commit fails,
+//! and when a delivery is rolled back. The ledger adds only the growth above the highest count that it has seen, so
+//! work that is repeated after a failure counts once.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ struct Counts {
     rolled: u64,
 }
 
-/// Counts of one tenant that are in the sums.
+/// High-water marks of one tenant's counts, up to which they are included in the sums.
 #[derive(Debug, Default)]
 struct SummedCounts {
     highest: Counts,

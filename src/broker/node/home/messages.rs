@@ -21,9 +21,9 @@ use super::Task;
 use crate::context::Context;
 
 impl Task {
-    /// Returns true if a tenant's messages can be taken: the home has room for them, or they are refused.
+    /// Returns true if a tenant's messages can be dequeued: the home has capacity for them, or they will be refused.
     pub(super) fn has_capacity(&self, tenant: TenantKey) -> bool {
-        // Take nothing while earlier refusals wait to be sent, because nothing else bounds their queue.
+        // Dequeue nothing while earlier refusals wait to be sent, because nothing else limits their queue.
         let is_behind = self.refusing.get(&tenant).is_some_and(Port::is_behind);
         !is_behind && (self.home.has_capacity(tenant) || !self.served.contains_key(&tenant) || !self.may_answer())
     }
@@ -38,7 +38,7 @@ impl Task {
         }
     }
 
-    /// Tells the home about changed routes to brokers with pulls, and to the origins of sources and mirrors (*copies*).
+    /// Reports changed routes to the home: routes to brokers with pulls, and to the origins of sources and mirrors.
     pub(super) fn follow_routes(&mut self) {
         for tenant in std::mem::take(&mut self.routed) {
             let Some(served) = self.served.get_mut(&tenant) else { continue };
@@ -49,7 +49,8 @@ impl Task {
         }
     }
 
-    /// Gives a copy the answer of its origin. The home needs no room for it, because its requests limit the answers.
+    /// Passes an origin's response to its source or mirror. No capacity check is needed, because the home's own
+    /// requests limit these responses.
     fn take_stream_copy(&mut self, answer: StreamCopyAnswer) {
         let shared = &self.context.shared;
         if let Some(served) = self.served.get(&answer.tenant) {
@@ -61,7 +62,7 @@ impl Task {
         }
     }
 
-    /// Gives the home some messages of each tenant for which it has room.
+    /// Passes a batch of queued messages to the home, for each tenant for which it has capacity.
     pub(super) fn take_messages(&mut self) {
         let mut backlog = std::mem::take(&mut self.backlog);
         backlog.retain(|&tenant| {
@@ -70,7 +71,7 @@ impl Task {
             }
             let TenantArrivals { arrivals, since, left_since, is_left, is_overfull } =
                 self.context.shared.reliable.home.take(tenant);
-            // The tenant may have got another home since the messages were queued.
+            // The tenant may have moved to another home since the messages were queued.
             let is_served = self.served.contains_key(&tenant) || self.open(tenant);
             let is_answering = is_served && self.may_answer();
             // Tell the home when the oldest queued message arrived, so that no lease expires while its acknowledgement
@@ -87,8 +88,8 @@ impl Task {
         self.backlog = backlog;
     }
 
-    /// Gives the home one message. While it cannot answer, only acknowledgements and pulls wait for it, as far as it
-    /// has room.
+    /// Passes one message to the home. While the home cannot respond, it queues only acknowledgements and pulls, up to
+    /// its capacity, and other requests are refused.
     fn offer(&mut self, tenant: TenantKey, arrival: Arrival, is_answering: bool) {
         match arrival {
             Arrival::Request(Request { subject, headers, payload, reply, caller, mqtt }) => {
@@ -113,7 +114,7 @@ impl Task {
         }
     }
 
-    /// Follows the route to a broker with pulls, so that no job is leased to it while it is gone.
+    /// Watches the route to a broker with pulls, so that no job is leased to that broker while it is unreachable.
     fn watch(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         served.port.watch(&self.context.shared, origin);
@@ -121,9 +122,10 @@ impl Task {
         self.report(tenant);
     }
 
+    /// Dispatches the home's responses and deliveries to their targets.
     pub(super) fn send(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
-        for own in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_) | Target::Log(_))) {
-            match own.target {
+        for internal in answers.extract_if(.., |answer| matches!(answer.target, Target::Broker(_) | Target::Log(_))) {
+            match internal.target {
                 Target::Broker(notice) => self.on_notice(tenant, notice),
                 Target::Log(removal) => {
                     if let Some(id) = self.id(tenant) {
@@ -133,7 +135,8 @@ impl Task {
                 _ => {}
             }
         }
-        // These follow the deliveries, or a publisher's next live message could overtake its queued one.
+        // Publishers are notified after the deliveries above, or a publisher's next live message could overtake its
+        // queued one.
         for answer in answers.extract_if(.., |answer| matches!(answer.target, Target::Publisher(..))) {
             if let Target::Publisher(to, queued) = answer.target {
                 self.context.shared.tell_publisher(&to, queued);
@@ -176,8 +179,8 @@ impl Task {
         self.report(tenant);
     }
 
-    /// Sends answers that need no open tenant: refusals, and those of a commit that has ended after the tenant was
-    /// closed.
+    /// Sends responses that need no open tenant: refusals, and the responses of a commit that completed after the
+    /// tenant was closed.
     pub(super) fn send_unserved(&mut self, key: TenantKey, answers: impl IntoIterator<Item = Response>) {
         let shared = &self.context.shared;
         let Some(tenant) = shared.tenants().by_key(key).cloned() else { return };
@@ -191,12 +194,12 @@ impl Task {
 
     fn report_unserved(&mut self, tenant: TenantKey) {
         let Some(port) = self.refusing.get_mut(&tenant) else { return };
-        // No keeper here has leased these deliveries any more. Their leases expire.
+        // No keeper on this broker tracks these deliveries any more, so the reports are discarded. The leases expire.
         port.take_reports();
         self.retries.note(tenant, port, false);
     }
 
-    /// Sends answers that were held back until other brokers knew the subscriptions.
+    /// Sends responses that were held back until other brokers knew the subscriptions.
     pub(super) fn release(&mut self, tenant: TenantKey, mut answers: Vec<Answer>) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         for answer in &mut answers {
@@ -206,7 +209,7 @@ impl Task {
         self.send(tenant, answers);
     }
 
-    /// Sends the answers of a tenant that have waited for room or for the processor, and looks at its other unsent
+    /// Sends a tenant's responses that have waited for queue space or for processor time, and checks its other unsent
     /// messages.
     pub(super) fn retry(&mut self, tenant: TenantKey) {
         if let Some(port) = self.refusing.get_mut(&tenant) {
@@ -218,7 +221,7 @@ impl Task {
         self.report(tenant);
     }
 
-    /// Tells the home about messages that wait or are lost, and about the origins of copies.
+    /// Reports to the home which messages are waiting or lost, and the state of the origins of sources and mirrors.
     fn report(&mut self, tenant: TenantKey) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         let unpublished_bytes = self.context.advisor.unsent_bytes(tenant);
@@ -243,12 +246,12 @@ fn response(Answer { target, reply, headers, payload, is_delivery, .. }: Answer)
     Some(Response { to, shown, reply, headers, payload, is_delivery })
 }
 
-/// Returns the rights of the store that has this port.
+/// Returns the permissions of the store that owns this port.
 pub(super) fn permissions_of(context: &Arc<Context>, port: &Port) -> Arc<dyn Permissions> {
     Arc::new(Checks { context: Arc::clone(context), caller: port.caller(), subject: Arc::default() })
 }
 
-/// Rights of the sender of one message. Each refusal of a check is counted and logged.
+/// Permissions of the sender of one message. Each failed check is counted and logged.
 struct Checks {
     context: Arc<Context>,
     caller: Caller,

@@ -6,23 +6,25 @@ use glocal_core::keys::TenantKey;
 use glocal_core::time::Time;
 use glocal_engine::session::home_port::Port;
 
-/// Interval at which a home looks for room for waiting answers, in milliseconds.
+/// Interval at which a home retries responses that wait for queue space, in milliseconds.
 const HOME_RETRY_MS: u64 = 2;
 
+/// Tenants that have unsent messages, and the schedule of their retries.
 #[derive(Default)]
 pub(super) struct Retries {
-    /// Tenants with messages that wait for room, or for the tenant's own turns.
+    /// Tenants with messages that wait for queue space, or for the tenant's own turns.
     waiting: BTreeSet<TenantKey>,
-    /// Time of the next look at these tenants.
+    /// Time of the next retry for the tenants in `waiting`.
     looks_at: Time,
-    /// Tenants with answers that wait for this task. One of them is served in each turn.
+    /// Tenants with responses that wait only for this task. Each turn serves one of them, round-robin.
     behind: BTreeSet<TenantKey>,
     /// Tenant that was served last.
     last: Option<TenantKey>,
 }
 
 impl Retries {
-    /// Plans the next look at a tenant. `is_publishing` is true while it has unsent advisories or republished messages.
+    /// Schedules the next retry of a tenant. `is_publishing` is true while it has unsent advisories or republished
+    /// messages.
     pub(super) fn note(&mut self, tenant: TenantKey, port: &Port, is_publishing: bool) {
         if port.is_behind() {
             self.behind.insert(tenant);
@@ -31,7 +33,7 @@ impl Retries {
         }
     }
 
-    /// Takes the tenants of this turn.
+    /// Removes and returns the tenants that are retried in this turn.
     pub(super) fn take_due(&mut self, now: Time) -> BTreeSet<TenantKey> {
         let mut due = BTreeSet::new();
         if now >= self.looks_at {
@@ -49,10 +51,12 @@ impl Retries {
 
     /// Returns the time of the next call of [`Self::take_due`].
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        if self.behind.is_empty() {
-            (!self.waiting.is_empty()).then_some(self.looks_at)
-        } else {
+        if !self.behind.is_empty() {
             Some(Time::IMMEDIATELY)
+        } else if !self.waiting.is_empty() {
+            Some(self.looks_at)
+        } else {
+            None
         }
     }
 }

@@ -2,10 +2,10 @@
 //! store between active and standby, announces its *term* (the number of its takeover), and responds only while it
 //! holds the lease.
 //!
-//! Another broker may take the database over as soon as the lease has ended. An answer from this broker's memory could
-//! then be stale. So the lease is checked *after* the *home*, the state machine of streams, has decided, and the
-//! actions wait until it is renewed in the same term. With the embedded store, the role never changes and the lease
-//! never ends.
+//! Another broker may take over the database as soon as the lease has expired. A response from this broker's memory
+//! could then be stale. The lease is therefore checked *after* the *home*, the state machine of streams, has decided,
+//! and the actions wait until the lease is renewed in the same term. With the embedded store, the role never changes
+//! and the lease never expires.
 
 use std::time::Duration;
 
@@ -37,7 +37,8 @@ impl Task {
         if self.may_answer() {
             allowed.append(&mut self.withheld);
         } else if self.role == Role::Standby {
-            // The home waits for the results of its other actions, which the store refuses.
+            // A standby sends nothing. The other actions still run, because the home waits for their results. The store
+            // refuses them.
             allowed.extend(self.withheld.drain(..).filter(|action| !matches!(action, Action::Send(..))));
         }
         allowed
@@ -106,7 +107,9 @@ impl Task {
             if cell.is_none() && store.terms.home.is_cell() {
                 cell = Some(store.terms.home.clone());
             }
-            unfit.extend(store_mismatch(&store, has_database).map(|reason| (tenant.key(), reason)));
+            if let Some(reason) = store_mismatch(&store, has_database) {
+                unfit.push((tenant.key(), reason));
+            }
         }
         // A broker that no cell lists must not take the database over, because it would get no messages.
         self.context.streams.store().set_candidate(cell.is_some());
@@ -120,15 +123,15 @@ impl Task {
         self.unfit = unfit;
     }
 
-    /// Returns a line for operators if a broker outside this one's cell holds the database. Nobody serves this cell's
-    /// tenants then.
+    /// Returns a warning if a broker outside this broker's cell holds the database. In that case, no broker serves this
+    /// cell's tenants.
     pub(super) fn foreign_holder(&self) -> Option<String> {
         let cell = self.cell.as_ref()?;
         let active = self.context.streams.store().cell_status()?.active?;
-        let is_foreign = cell.brokers().iter().all(|broker| broker.to_string() != active);
-        is_foreign.then(|| {
-            format!("'{active}' holds the database, but is not in {cell}; give each cell a database of its own")
-        })
+        if cell.brokers().iter().any(|broker| broker.to_string() == active) {
+            return None;
+        }
+        Some(format!("'{active}' holds the database, but is not in {cell}; give each cell a database of its own"))
     }
 
     /// Returns the tenants whose home or site names this broker but does not fit its store, with the reason.

@@ -13,15 +13,15 @@ use glocal_stream::keeper::SessionsReport;
 
 use super::{JobResult, Task};
 
-/// Changes of one session store's subscription filters (*interests*) on their way into the routing table.
+/// Changes of one session store's subscription filters (*interests*) that are not in the routing table yet.
 #[derive(Default)]
 pub(super) struct Interests {
     commands: Vec<Command>,
-    /// True while the control task applies earlier ones.
+    /// True while the control task applies earlier commands.
     is_applying: bool,
-    /// Answers to subscriptions. A client may publish as soon as it has one.
+    /// Subscription acknowledgements that wait for the commands, because a client may publish as soon as it gets one.
     answers: Vec<(Attachment, Event)>,
-    /// True if the store is open as soon as the table has its interests.
+    /// True if the store becomes open as soon as the routing table has its interests.
     opens: bool,
 }
 
@@ -50,7 +50,8 @@ impl Task {
         }
     }
 
-    /// Notes that the tenants without rows have no sessions, so that their messages need not open them.
+    /// Marks the session stores of tenants without rows as open. They have no sessions, so a message need not load
+    /// them.
     pub(super) fn open_empty_session_stores(&self, stored: &[TenantKey]) {
         let is_empty = |tenant: &&Arc<Tenant>| {
             let key = tenant.key();
@@ -108,7 +109,7 @@ impl Task {
                 }
                 tenant.set_session_store(state);
                 if state == StoreState::Open {
-                    shared.wake_devices(|of| of == tenant.id());
+                    shared.wake_devices(|id| id == tenant.id());
                 }
             }
             (Notice::Loaded(_) | Notice::Interest(..) | Notice::State(_), None) => {}
@@ -119,7 +120,7 @@ impl Task {
     pub(super) fn apply_interests(&mut self, key: TenantKey) {
         let Some(interests) = self.served.get_mut(&key).map(|served| &mut served.interests) else { return };
         if interests.is_applying {
-            // One change runs at a time. Its end leads here again.
+            // One change runs at a time. This function is called again when it completes.
             return;
         }
         let answers = std::mem::take(&mut interests.answers);

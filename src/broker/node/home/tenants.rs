@@ -37,9 +37,9 @@ pub(super) struct Served {
     is_subscribing: bool,
     /// Subjects for the next change of the subscriptions. Only the latest ones count.
     wanted: Option<Subjects>,
-    /// Deliver subjects for the next change, each with true if a consumer has it.
+    /// Deliver subjects for the next change. The value is true if a consumer uses the subject.
     deliver_subjects: BTreeMap<Arc<str>, bool>,
-    /// Answers that wait until other brokers know the subscriptions.
+    /// Responses that wait until other brokers know the subscriptions.
     pub(super) held: Vec<Answer>,
     pub(super) interests: Interests,
 }
@@ -65,8 +65,10 @@ impl Task {
 
     /// Returns the store of a tenant that this broker serves. It serves none while it stands by.
     pub(super) fn store_in<'s>(&self, section: &'s Section) -> Option<Store<'s>> {
+        if self.role == Role::Standby {
+            return None;
+        }
         served_store(section, &self.context.shared.node, self.role != Role::Embedded)
-            .filter(|_| self.role != Role::Standby)
     }
 
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
@@ -114,8 +116,8 @@ impl Task {
         }
     }
 
-    /// Returns true if an open tenant has left the bundle and come back since, or if its store here has got another
-    /// name. This task can miss the bundle in between.
+    /// Returns true if an open tenant was removed from the bundle and added again, or if its store on this broker was
+    /// renamed. This task can miss the intermediate bundle.
     fn was_away(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
         let site = self.store_in(&tenant.section()).and_then(|store| store.site.cloned());
@@ -134,12 +136,12 @@ impl Task {
         });
         // After a rekey, a broker may still have a certificate that is older than the root.
         let roots_from = trust.roots().dates().map(|(from, _)| from.0).min();
-        let certified_from =
-            roots_from.filter(|_| bundle.head().epoch == glocal_core::access::bundle::Head::FIRST_EPOCH);
+        let is_first_epoch = bundle.head().epoch == glocal_core::access::bundle::Head::FIRST_EPOCH;
+        let certified_from = if is_first_epoch { roots_from } else { None };
         Sites { own, all, confinement: section.confinement().map(Arc::new), brokers: brokers.collect(), certified_from }
     }
 
-    /// Opens a tenant, or gives it its current terms. Returns false if this broker is none of its stores.
+    /// Opens a tenant, or updates its terms if it is open. Returns false if this broker is not one of its stores.
     pub(super) fn open(&mut self, key: TenantKey) -> bool {
         self.skip_unopened(key);
         let Some((tenant, terms)) = self.terms(key) else { return false };
@@ -212,9 +214,11 @@ impl Task {
     /// Subscribes to the subjects of a tenant's streams. If they cannot be read, the subscriptions to known subjects
     /// stay.
     pub(super) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
-        let of_bundle = self.context.shared.tenants().by_key(tenant).cloned();
-        if let Some(of) = of_bundle.filter(|of| matches!(subjects, Subjects::Unreadable) && self.stores_sessions(of)) {
-            of.set_session_store(StoreState::Degraded);
+        if matches!(subjects, Subjects::Unreadable)
+            && let Some(state) = self.context.shared.tenants().by_key(tenant)
+            && self.stores_sessions(state)
+        {
+            state.set_session_store(StoreState::Degraded);
         }
         let Some(served) = self.served.get_mut(&tenant) else { return };
         match subjects {
@@ -229,7 +233,7 @@ impl Task {
         self.announce(tenant);
     }
 
-    /// Tells all brokers of deliver subjects that have come or gone.
+    /// Announces added and removed deliver subjects to all brokers.
     pub(super) fn announce_deliver_subjects(&mut self, tenant: TenantKey, subjects: Vec<(Arc<str>, bool)>) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         served.deliver_subjects.extend(subjects);
@@ -244,11 +248,12 @@ impl Task {
         self.announce(tenant);
     }
 
-    /// Begins the next change of a tenant's subscriptions. The held answers follow when other brokers know it.
+    /// Starts the next change of a tenant's subscriptions. The held responses are sent when other brokers know the
+    /// change.
     pub(super) fn announce(&mut self, tenant: TenantKey) {
         let Some(served) = self.served.get_mut(&tenant) else { return };
         if served.is_subscribing {
-            // One change runs at a time. Its end leads here again.
+            // One change runs at a time. This function is called again when it completes.
             return;
         }
         let held = std::mem::take(&mut served.held);
@@ -260,7 +265,7 @@ impl Task {
         match served.wanted.take() {
             Some(Subjects::Known(filters)) => {
                 let are_lost =
-                    shared.tenants().by_key(tenant).is_some_and(|of| self.context.streams.missing.has(of.id()));
+                    shared.tenants().by_key(tenant).is_some_and(|state| self.context.streams.missing.has(state.id()));
                 commands.extend(served.port.set_lost_streams(are_lost));
                 commands.extend(served.port.subscribe(shared, Some(&filters)));
             }
@@ -274,7 +279,7 @@ impl Task {
         self.command(tenant, commands, JobResult::Subscribed(tenant, held));
     }
 
-    /// Sends answers when other brokers know the current subscriptions of a tenant.
+    /// Sends responses once other brokers know the current subscriptions of a tenant.
     pub(super) fn await_interest(&mut self, tenant: TenantKey, answers: Vec<Answer>) {
         if !answers.is_empty() {
             let until = self.context.clock.now().plus_millis(HOME_INTEREST_MS_MAX);

@@ -1,8 +1,9 @@
 //! Loads the tenants that have stored data in the background, so that the *home*, which serves their streams, misses no
 //! message meanwhile.
 //!
-//! Opening 100,000 tenants takes about 20 s. Meanwhile nobody knows the subjects of their streams. So their routing
-//! tables are marked: the home gets every message that a stream could store, and the first one opens its tenant.
+//! Opening 100,000 tenants takes about 20 s, during which the subjects of their streams are unknown. Their routing
+//! tables are therefore marked: the home gets every message that a stream could store, and the first message opens its
+//! tenant.
 
 use std::sync::Arc;
 
@@ -16,14 +17,15 @@ use super::{JobResult, Task};
 use crate::limits::HOME_OPENING_MAX;
 
 impl Task {
-    /// Marks the tenants that have rows. If the store cannot list them, each tenant reports the reason and tries again.
+    /// Marks the tenants that have rows. If the store cannot list them, all tenants are marked, and each reports the
+    /// error and retries.
     pub(super) fn on_listed(&mut self, listed: Result<Vec<TenantId>, OwnError>) {
         let tenants = self.context.shared.tenants();
         let mut stored: Vec<_> = match listed {
             Ok(ids) => ids.iter().filter_map(|id| tenants.by_id(id.as_str())).map(|tenant| tenant.key()).collect(),
             Err(_) => tenants.iter().map(|tenant| tenant.key()).collect(),
         };
-        // After a move, a tenant is opened even without rows, so that the log asks for the import.
+        // After a move, a tenant is opened even without rows, so that the log reports the missing import.
         let node = &self.context.shared.node;
         let moved = tenants
             .iter()
@@ -55,7 +57,7 @@ impl Task {
     /// follows.
     fn mark(&mut self, mut stored: Vec<TenantKey>) {
         self.listings += 1;
-        // A message may have begun to open a tenant meanwhile. Its subjects are just as unknown.
+        // A tenant that a message has begun to open is marked, too, because its subjects are still unknown.
         let is_open = |key: &TenantKey| self.served.contains_key(key) && !self.opening.contains(key);
         stored.retain(|key| !is_open(key) && !self.unopened.contains(key));
         stored.retain(|key| self.terms(*key).is_some());
@@ -94,7 +96,7 @@ impl Task {
             self.open(tenant);
         }
 
-        // A tenant that has got another home meanwhile is not opening either.
+        // This includes tenants that have moved to another home meanwhile, because they are not opening either.
         let known: Vec<_> = self.marked.iter().copied().filter(|tenant| !self.opening.contains(tenant)).collect();
         if known.is_empty() {
             return;
@@ -109,6 +111,7 @@ impl Task {
     }
 }
 
+/// Returns the commands that set or remove the marks of these tenants.
 fn marks(tenants: &[TenantKey], is_unopened: bool) -> Vec<Command> {
     tenants.iter().map(|&tenant| Command::SetUnopened { tenant, is_unopened }).collect()
 }

@@ -1,4 +1,4 @@
-//! Lets a stopping broker wait until other brokers have the messages that it has accepted.
+//! Delays the shutdown of a broker until other brokers have acknowledged the messages that it has accepted.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use glocal_engine::deliver::drain::{Drain, Unacknowledged};
 
 use crate::context::Context;
 
+/// Interval between checks for unacknowledged messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Wait after which the log explains the delay, in milliseconds.
 const EXPLAINED_AFTER_MS: u64 = 1_000;

@@ -1,4 +1,5 @@
-//! The ports of a node. All are opened before any is served, so a broker that lacks one port accepts no connection.
+//! Opens and serves the ports of a node. All ports are opened before any is served, so a broker that cannot open one
+//! port accepts no connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

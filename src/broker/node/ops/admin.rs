@@ -25,8 +25,11 @@ use super::{inquiry, page, reports, telemetry};
 use crate::context::Context;
 use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX};
 
-/// Time limit for receiving a request, and for answering one that is not about streams.
+/// Timeout for receiving a request, and for responding to any request that is not about streams.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Pause after the system has failed to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Opens the socket. Replaces a socket file on which no process listens.
 ///
@@ -45,7 +48,7 @@ pub fn bind(path: &Path) -> std::io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-/// Answers requests until the node ends.
+/// Serves requests until the node stops.
 pub async fn serve(context: Context, listener: UnixListener) {
     let requests = Arc::new(Semaphore::new(ADMIN_REQUESTS_MAX));
     loop {
@@ -54,8 +57,8 @@ pub async fn serve(context: Context, listener: UnixListener) {
             () = context.stop.cancelled() => return,
         };
         let Ok((stream, _)) = accepted else {
-            // An error such as a lack of file descriptors would return at once, again and again.
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            // An error such as a lack of file descriptors would otherwise cause a busy loop.
+            tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let Ok(permit) = Arc::clone(&requests).try_acquire_owned() else { continue };
@@ -73,18 +76,18 @@ async fn answer(context: &Context, stream: UnixStream) -> std::io::Result<()> {
     let mut line = String::new();
     tokio::time::timeout(DEADLINE, (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut line)).await??;
     let request = line.parse();
-    // These commands have no time limit, and use the connection for more than their answer.
+    // Stream commands have no timeout, and also transfer exports and progress over the connection.
     if let Ok(Request::Stream(command)) = request {
         return streams::answer(context, command, stream).await;
     }
     let respond = async {
-        let answer = report(context, request).await.unwrap_or_else(|refusal| encode(&refusal));
-        stream.write_all(format!("{answer}\n").as_bytes()).await
+        let response = report(context, request).await.unwrap_or_else(|refusal| encode(&refusal));
+        stream.write_all(format!("{response}\n").as_bytes()).await
     };
     tokio::time::timeout(DEADLINE, respond).await?
 }
 
-/// Returns the JSON of the answer to a request that is not about streams.
+/// Returns the JSON response to a request that is not about streams.
 async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<String, Refusal> {
     Ok(match request? {
         Request::Status(tenant) => {
@@ -116,10 +119,11 @@ async fn report(context: &Context, request: Result<Request, Refusal>) -> Result<
     })
 }
 
+/// Authorises the operator to administer one tenant, or the whole broker. The error is a text for the operator.
 fn permit<'t>(context: &Context, tenant: Option<&'t str>) -> Result<Permit<Administer<'t>>, String> {
     let operator = Arc::new(Principal::operator(context.config().tenant_id.clone()));
-    let asked = context.shared.policy().authorize(&operator, Administer { tenant });
-    asked.map_err(|reason| match (reason, tenant) {
+    let authorized = context.shared.policy().authorize(&operator, Administer { tenant });
+    authorized.map_err(|reason| match (reason, tenant) {
         (Deny::UnknownTenant, Some(tenant)) => {
             format!("it serves no tenant '{}'; 'glocal status' lists its tenants", Escaped(tenant.as_bytes()))
         }

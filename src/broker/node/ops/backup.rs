@@ -42,7 +42,8 @@ pub(super) async fn inventory(context: &Context) -> Result<Inventory, StoreError
     })
 }
 
-/// Reads the configuration as the next start would. A backup with a faulty one would give a broker that does not start.
+/// Returns the paths that the configuration names. It reads the file as the next start would, and refuses an invalid
+/// one, because a broker restored from that backup would not start.
 fn named(file: &Path, overrides: &[(String, String)]) -> Result<NamedPaths, StoreError> {
     let faulty =
         |errors: glocal_config::ConfigErrors| StoreError::Command(format!("correct the configuration first: {errors}"));
@@ -53,8 +54,8 @@ fn named(file: &Path, overrides: &[(String, String)]) -> Result<NamedPaths, Stor
     glocal_config::named(&text, file, overrides, glocal_config::environment()).map_err(faulty)
 }
 
-/// Embedded store of a broker that does not run. Its threads run as the user who makes the first call. Dropping it
-/// closes the files.
+/// Embedded store of a stopped broker. Its threads run as the user who makes the first call. Dropping it closes the
+/// files.
 #[derive(Debug)]
 pub struct OfflineStore(Local);
 

@@ -1,8 +1,8 @@
-//! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. Loopback by default, read-only, without
-//! credentials. It also serves the [`page`], which needs a key.
+//! HTTP listener for operators: `/metrics`, `/healthz` and `/readyz`. These routes are read-only and need no
+//! credentials, and the listener is on loopback by default. It also serves the dashboard ([`page`]), which needs a key.
 //!
 //! Each connection serves one request within [`OPS_REQUEST_MS_MAX`]. There are at most [`OPS_CONNECTIONS_MAX`]
-//! connections. A further one replaces a silent one, as in [`glocal_net::handshakes`].
+//! connections. Beyond that, a new connection evicts a silent one, as in [`glocal_net::handshakes`].
 
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ use crate::reload::awaited;
 
 /// Content type of the OpenMetrics text format.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// Content type of the text format of Prometheus, which every reader of metrics knows.
+/// Content type of the Prometheus text format, which every scraper supports.
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Answers requests until the node ends.
+/// Serves requests until the node stops.
 pub(crate) async fn serve(context: Context, listener: TcpListener) {
     let router = Router::new()
         .route("/metrics", get(metrics_page))
@@ -47,7 +47,7 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
     let service = TowerToHyperService::new(router);
     let connections = Handshakes::new(context.clock);
     while let Some((stream, remote)) = accepted(&context, &listener, &context.stop).await {
-        let Some(place) = connections.enter(remote, OPS_CONNECTIONS_MAX).await else {
+        let Some(slot) = connections.enter(remote, OPS_CONNECTIONS_MAX).await else {
             context.counters.connections_refused.add(1);
             continue;
         };
@@ -55,7 +55,7 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
         context.tasks.spawn(async move {
             let request = async {
                 stream.peek(&mut [0]).await?;
-                place.on_data();
+                slot.on_data();
                 let local = page::LocalAddress(stream.local_addr()?.ip());
                 let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
                     request.extensions_mut().insert(local);
@@ -64,8 +64,8 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
                 let http = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
                 http.await.map_err(std::io::Error::other)
             };
-            // A client that has disconnected or was too slow needs no answer.
-            let _ = place.step(Duration::from_millis(OPS_REQUEST_MS_MAX), request).await;
+            // A client that has disconnected or was too slow needs no response.
+            let _ = slot.step(Duration::from_millis(OPS_REQUEST_MS_MAX), request).await;
         });
     }
 }
@@ -74,15 +74,15 @@ pub(crate) async fn serve(context: Context, listener: TcpListener) {
 async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Response {
     static RENDERING: Semaphore = Semaphore::const_new(1);
     let mut accepted = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
-    let is_open = accepted.any(|types| types.contains("application/openmetrics-text"));
-    let content_type = if is_open { OPENMETRICS } else { PROMETHEUS };
+    let is_openmetrics = accepted.any(|types| types.contains("application/openmetrics-text"));
+    let content_type = if is_openmetrics { OPENMETRICS } else { PROMETHEUS };
     let permit = RENDERING.acquire().await;
     let (figures, look) = tokio::join!(context.streams.figures(), look(&context, None, StoreWait::Long));
     let Some(look) = look else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
     // The job holds the permit, because it continues if the client disconnects.
     let render = move || {
         let page = metrics::render(&context, figures, look);
-        (page.map(|page| if is_open { page } else { metrics::for_prometheus(&page) }), permit)
+        (page.map(|page| if is_openmetrics { page } else { metrics::for_prometheus(&page) }), permit)
     };
     match tokio::task::spawn_blocking(render).await {
         Ok((Ok(text), _)) => ([(header::CONTENT_TYPE, content_type)], text).into_response(),
@@ -90,13 +90,13 @@ async fn metrics_page(State(context): State<Context>, headers: HeaderMap) -> Res
     }
 }
 
-/// Reports that the node is ready while it accepts sessions. The answer also lists edges that are down, and tenants
+/// Reports that the node is ready while it accepts sessions. The response also lists edges that are down, and tenants
 /// whose newer sections have not arrived. Neither makes the node unready, because its own clients can still reach each
-/// other. A node whose certificate has expired is not ready.
+/// other.
 ///
-/// Nor is a home that refuses the streams of a tenant, or a broker of a cell that could not serve its streams. A
-/// standby is ready. The query `exclude=streams` leaves these checks out, for a readiness probe whose failure would
-/// divert all clients from the broker.
+/// The node is not ready if its certificate has expired, if it is a home that refuses the streams of a tenant, or if it
+/// is in a cell and could not serve its streams. A standby is ready. The query `exclude=streams` skips the checks of
+/// streams, for a readiness probe whose failure would divert all clients from the broker.
 async fn ready(State(context): State<Context>, uri: Uri) -> Response {
     if context.lame_duck.is_cancelled() {
         return (StatusCode::SERVICE_UNAVAILABLE, "leaving\n").into_response();
@@ -107,13 +107,13 @@ async fn ready(State(context): State<Context>, uri: Uri) -> Response {
             .into_response();
     }
     let excludes_streams = uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "exclude=streams"));
-    // A busy home must not delay such a probe either.
+    // With `exclude=streams`, the home is not queried at all, so a busy home cannot delay the probe.
     let streams = if excludes_streams { Ok(String::new()) } else { streams_ready(&context).await };
     let cell = match streams {
         Ok(cell) => cell,
         Err(lines) => return (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
     };
-    let down = context.edges.list().iter().filter(|s| !s.edge().is_up()).count();
+    let down = context.edges.list().iter().filter(|status| !status.edge().is_up()).count();
     let awaited = awaited(&context).iter().map(|section| format!("section awaited: {section}\n")).collect::<String>();
     (StatusCode::OK, format!("ready, edges down: {down}\n{cell}{awaited}")).into_response()
 }

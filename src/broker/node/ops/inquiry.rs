@@ -27,7 +27,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::context::Context;
 
-/// Returns the JSON of the answer to a question on the operators' socket.
+/// Returns the JSON response to an inquiry on the operators' socket.
 ///
 /// # Errors
 /// A text for the operator.
@@ -63,7 +63,7 @@ fn own_site(context: &Context, tenant: &Tenant) -> OwnSite {
     OwnSite { serves_mqtt, ..OwnSite::of(tenant, &context.shared.node) }
 }
 
-/// Returns the operator's report about all connections. Waits for a second reading if nobody has asked lately.
+/// Returns the operator's report about all connections. Without a recent sample, it waits for a second one.
 ///
 /// # Errors
 /// A text for the operator.
@@ -90,7 +90,7 @@ pub(crate) async fn trace_as_operator(context: &Context, tenant: &Arc<Tenant>, p
     Job::free(context).trace(tenant, Asker::operator(tenant), probe).await
 }
 
-/// Ends a session of one tenant, or of any. `by` names the asker in the log.
+/// Closes a session of one tenant, or of any tenant. `by` names the requester in the log.
 fn disconnect(
     context: &Context,
     tenant: Option<&Arc<Tenant>>,
@@ -105,7 +105,7 @@ fn disconnect(
     }
     let session_registry = &context.shared.session_registry;
     let tenants = session_registry.tenants(tenant.map(|tenant| tenant.key()));
-    // The answer is the same for a session of another tenant.
+    // A session of another tenant gets the same error as an unknown one, so that its existence is not revealed.
     let found = tenants.into_iter().find_map(|tenant| session_registry.find(tenant, session));
     let among = tenant.map(|tenant| format!(" of '{}'", tenant.id())).unwrap_or_default();
     let (handle, since) = found.ok_or_else(|| format!("there is no session {session}{among}"))?;
@@ -116,14 +116,15 @@ fn disconnect(
     Ok(Row::of_session(&context.shared, &handle, since, context.clock.now()))
 }
 
-/// Work for one question.
+/// Work for one inquiry.
 struct Job<'j> {
     context: &'j Context,
-    /// Tenant that pays, and the thread that all tenants share. `None` for the operator.
+    /// Tenant that is charged for the work, and the semaphore that all tenants share. `None` for the operator.
     payer: Option<(&'j Arc<Tenant>, &'j Semaphore)>,
 }
 
 impl<'j> Job<'j> {
+    /// Returns a job of the operator, which is charged to no tenant and does not wait for a turn.
     const fn free(context: &'j Context) -> Self {
         Self { context, payer: None }
     }
@@ -154,9 +155,11 @@ impl<'j> Job<'j> {
 
         let mut sessions: Vec<_> = report.sessions.iter_mut().filter_map(|row| row.session.as_mut()).collect();
         let _turn = self.turn().await;
-        let subscriptions = self.context.control.subscriptions(sessions.iter().map(|one| one.id).collect()).await;
-        for (session, subs) in sessions.iter_mut().zip(subscriptions) {
-            session.filters = subs.iter().map(|sub| shown_filter(sub, self.payer.is_some())).collect();
+        let subscriptions =
+            self.context.control.subscriptions(sessions.iter().map(|session| session.id).collect()).await;
+        for (session, subscriptions) in sessions.iter_mut().zip(subscriptions) {
+            session.filters =
+                subscriptions.iter().map(|subscription| shown_filter(subscription, self.payer.is_some())).collect();
         }
         Ok(report)
     }
@@ -203,7 +206,7 @@ impl<'j> Job<'j> {
         let session = self.context.shared.numbers.session(tenant.id());
         let control = self.context.control.clone();
         let tenant = tenant.key();
-        // The task completes both commands, even if the asker has left.
+        // A separate task completes both commands, even if the requester has disconnected.
         let learn = self.context.tasks.spawn(async move {
             control.apply_for(tenant, vec![Command::PublishFrom { session, tenant }]).await;
             control.apply_for(tenant, vec![Command::CloseSession { session }]).await;

@@ -1,7 +1,7 @@
 //! Metrics in the OpenMetrics text format. They are rendered from the counters on request, so messages need no lookups.
 //! Labels with tenants appear on the operators' listener only.
 //!
-//! No counter falls while the broker runs. Tenants and edges that were removed keep their counters, but lose their
+//! No counter decreases while the broker runs. Tenants and edges that were removed keep their counters, but lose their
 //! gauges.
 
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ pub(crate) fn render(context: &Context, streams: Figures, look: Inspection) -> R
     registry.register_collector(Box::new(NodeCollector {
         context: context.clone(),
         streams,
-        // A store that does not answer has no figures.
+        // Report no figures instead of stale ones if the store does not respond.
         survey: if facts.store.silent_ms.is_none() { facts.store.survey } else { Arc::default() },
         outlook: facts.store.outlook,
         refusals,
@@ -69,9 +69,8 @@ pub(crate) fn render(context: &Context, streams: Figures, look: Inspection) -> R
     Ok(out)
 }
 
-/// Converts a page to the text format of Prometheus, in which a counter is described under its name with `_total`. The
-/// descriptions under the shorter name stay for programs that read them. Parsers drop these, because they have no
-/// samples.
+/// Converts a page to the Prometheus text format, in which a counter is described under its name with `_total`. The
+/// descriptions under the shorter name stay for tools that read them. Parsers drop them, because they have no samples.
 pub(crate) fn for_prometheus(page: &str) -> String {
     let mut out = String::with_capacity(page.len());
     let mut help = "";
@@ -118,6 +117,7 @@ fn gauges(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, samples: 
     Ok(())
 }
 
+/// Returns a single sample without labels.
 fn one(value: u64) -> Samples {
     vec![(Vec::new(), value)]
 }
@@ -200,7 +200,8 @@ impl NodeCollector {
         )?;
         let reload = &context.reloader.refusals;
         counters(e, "bundle_alarms", "Different bundles with the same version", one(reload.alarms.value()))?;
-        let refused = BundleRefusal::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], reload.count(*r)));
+        let refused =
+            BundleRefusal::ALL.iter().map(|reason| (vec![("reason", reason.code().to_owned())], reload.count(*reason)));
         counters(e, "bundle_refused", "Refused bundles and rules of tenants", happened(refused))?;
         let pending = u64::try_from(context.reloader.pending.texts().len()).unwrap_or(u64::MAX);
         gauges(e, "files_pending", "Files that were refused or not stored, and are tried again", one(pending))?;
@@ -217,7 +218,8 @@ impl NodeCollector {
         self.enrolment(e)?;
         self.ending_certificates(e)?;
         let refusals = trust.refusals();
-        let refused = Deny::ALL.iter().map(|r| (vec![("reason", r.code().to_owned())], refusals.count(*r)));
+        let refused =
+            Deny::ALL.iter().map(|reason| (vec![("reason", reason.code().to_owned())], refusals.count(*reason)));
         counters(e, "handshakes_refused", "Refused certificates", happened(refused))
     }
 
@@ -279,7 +281,9 @@ impl NodeCollector {
         let each = |needed: Read, read: Read| -> Samples {
             let shown = self.survey.tenants.iter().filter(|(_, storage)| needed(storage) > 0);
             shown
-                .filter_map(|(key, of)| Some((vec![("tenant", tenants.by_key(*key)?.id().to_string())], read(of))))
+                .filter_map(|(key, storage)| {
+                    Some((vec![("tenant", tenants.by_key(*key)?.id().to_string())], read(storage)))
+                })
                 .collect()
         };
         let bytes: Read = |storage| storage.bytes;
@@ -319,8 +323,7 @@ impl NodeCollector {
         counters(e, "enrolment_requests", "Requests on enroll_port, by result", results.to_vec())
     }
 
-    /// Adds the clients whose certificates end soon. Everybody who reaches the listener can read this, so no label
-    /// names a client.
+    /// Adds the clients whose certificates expire soon. The listener needs no credentials, so no label names a client.
     fn ending_certificates(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let reports = &self.ending;
         let each = |read: fn(&EndingCertificates) -> usize| -> Samples {
@@ -405,10 +408,10 @@ impl NodeCollector {
         let ever = self.context.edges.list_ever();
         let of = |value: fn(&EdgeStatus) -> u64| -> Samples {
             let dedicated = ever.iter().filter(|status| status.edge().is_dedicated() || value(status) > 0);
-            summed(dedicated.map(|s| (vec![("edge", s.edge().name().to_string())], value(s))))
+            summed(dedicated.map(|status| (vec![("edge", status.edge().name().to_string())], value(status))))
         };
-        let ups = of(|s| s.tenant_ups.value());
-        let failures = of(|s| s.tenant_failures.value());
+        let ups = of(|status| status.tenant_ups.value());
+        let failures = of(|status| status.tenant_failures.value());
         counters(e, "edge_tenant_ups", "Dedicated connections of tenants that came up", ups)?;
         counters(e, "edge_tenant_failures", "Dedicated connections of tenants that ended or failed", failures)?;
         let refused = AttachRefusal::ALL.iter().zip(&self.context.counters.attaches_refused);
@@ -435,12 +438,13 @@ impl NodeCollector {
         gauges(e, "tenant_memory_max_bytes", "Memory limit of each tenant's queued messages", of_tenant)?;
         let tenants: Vec<_> = tenants.iter().collect();
         let each = |read: fn(&Tenant) -> u64| of_tenants(&tenants, read);
-        let used = each(|t| t.memory().used() as u64);
-        let reserved = each(|t| t.memory().reserved() as u64);
+        let used = each(|tenant| tenant.memory().used() as u64);
+        let reserved = each(|tenant| tenant.memory().reserved() as u64);
         gauges(e, "tenant_memory_used_bytes", "Memory of a tenant's queued messages", used)?;
         gauges(e, "tenant_memory_reserved_bytes", "Reserved memory of a tenant", reserved)?;
-        let own = each(|t| t.section().memory_bytes.map_or(0, |_| t.memory().max() as u64));
-        gauges(e, "tenant_memory_bound_bytes", "Memory limit of a tenant with its own limit", own)
+        let limits =
+            each(|tenant| if tenant.section().memory_bytes.is_some() { tenant.memory().max() as u64 } else { 0 });
+        gauges(e, "tenant_memory_bound_bytes", "Memory limit of a tenant with its own limit", limits)
     }
 
     fn tenants(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -477,9 +481,9 @@ impl NodeCollector {
             }
             counters(e, name, help, samples)?;
         }
-        let published = each(|t| t.counters().foreign_published.value());
+        let published = each(|tenant| tenant.counters().foreign_published.value());
         counters(e, "foreign_published", "Messages accepted from other tenants: grants and superusers", published)?;
-        let subscribed = each(|t| t.counters().foreign_subscribed.value());
+        let subscribed = each(|tenant| tenant.counters().foreign_subscribed.value());
         counters(e, "foreign_subscribed", "Subscriptions of other tenants: grants and superusers", subscribed)?;
         counters(e, "dropped", "Accepted messages that this broker dropped", dropped(&tenants))?;
         counters(e, "denied", "Operations refused by policy", denied(&tenants))?;
@@ -487,9 +491,11 @@ impl NodeCollector {
     }
 }
 
-/// Labels for every counter of 100,000 tenants would take seconds, so zeros are skipped first.
+/// Returns one sample for each tenant with a non-zero value. Zeros are skipped before the labels are built, which would
+/// take seconds for all counters of 100,000 tenants.
 fn of_tenants(tenants: &[&Arc<Tenant>], read: fn(&Tenant) -> u64) -> Samples {
-    tenants.iter().filter(|t| read(t) > 0).map(|t| (vec![("tenant", t.id().to_string())], read(t))).collect()
+    let nonzero = tenants.iter().filter(|tenant| read(tenant) > 0);
+    nonzero.map(|tenant| (vec![("tenant", tenant.id().to_string())], read(tenant))).collect()
 }
 
 fn dropped(tenants: &[&Arc<Tenant>]) -> Samples {

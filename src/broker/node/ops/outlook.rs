@@ -20,12 +20,12 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Sizes of the store at one time.
 #[derive(Debug, Default)]
 struct Sizes {
-    /// `None` if the task of the home has not answered.
+    /// Stored bytes of each site, or `None` if the home's task has not responded.
     sites: Option<SiteBytes>,
     disk: Option<DiskUse>,
 }
 
-/// Returns the outlook for one tenant or for all, or `None` if this broker is no site of them.
+/// Returns the forecast for one tenant or for all, or `None` if this broker is not a site of any of them.
 pub(super) async fn outlook(context: &Context, only: Option<&TenantId>) -> Option<Outlook> {
     if context.streams.has_database() || !is_site(context, only) {
         return None;
@@ -55,7 +55,8 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
     let mut growth = context.streams.growth.lock();
     let now = context.clock.now();
     if let Some(open) = &sizes.sites {
-        // Forget the sizes of tenants whose rows are not read: an import may replace them, which is no growth.
+        // Discard the sizes of tenants whose rows are not loaded. An import may replace the rows, which must not count
+        // as growth.
         growth.tenants.retain(|tenant, _| open.get(tenant).is_some_and(Option::is_some));
     }
     let tenants = context.shared.tenants();
@@ -63,7 +64,8 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
         tenants.iter().filter_map(|tenant| site(context, tenant, sizes, &mut growth, now)).collect();
     sites.sort_by_key(|site| site.quota_lasts_s.unwrap_or(u64::MAX));
 
-    // The files are larger than their messages, but show the newest ones only after a checkpoint.
+    // The faster of two rates counts: files are larger than their messages, but include the newest ones only after a
+    // checkpoint.
     let of_files = sizes.disk.and_then(|disk| growth.files.note(now, disk.used_bytes));
     let of_messages = sites.iter().filter_map(|site| site.growth_bytes_per_hour).fold(0, u64::saturating_add);
     let bytes_per_hour = of_files.map_or(0, Rate::bytes_per_hour).max(of_messages);
@@ -82,25 +84,28 @@ fn report(context: &Context, sizes: &Sizes) -> Outlook {
     }
 }
 
-/// Returns the outlook of a tenant's site here, if it has one, and notes its size.
+/// Returns the forecast for a tenant's site on this broker, if it has one, and records the site's size.
 fn site(context: &Context, tenant: &Tenant, sizes: &Sizes, growth: &mut Growth, now: Time) -> Option<SiteOutlook> {
     let section = tenant.section();
     let store = section.store_at(&context.shared.node)?;
     let name = store.site?;
     let quota_bytes = store.terms.stream_bytes;
-    let open = sizes.sites.as_ref().map(|sites| sites.get(&tenant.key()).copied());
-    let rate =
-        open.flatten().flatten().and_then(|bytes| growth.tenants.entry(tenant.key()).or_default().note(now, bytes));
-    // A tenant with rows is opened at the start, so one that is not open stores nothing.
-    let stored_bytes = open.and_then(|open| open.unwrap_or(Some(0)));
-    let room_bytes = quota_bytes.saturating_sub(stored_bytes.unwrap_or(0));
+    // `None` means that the size is unknown.
+    let (stored_bytes, rate) = match sizes.sites.as_ref().map(|sites| sites.get(&tenant.key()).copied()) {
+        Some(Some(Some(bytes))) => (Some(bytes), growth.tenants.entry(tenant.key()).or_default().note(now, bytes)),
+        // A tenant with rows is opened at the start, so a tenant that is not open stores nothing.
+        Some(None) => (Some(0), None),
+        // The rows are not loaded yet, or the home has not responded.
+        Some(Some(None)) | None => (None, None),
+    };
+    let free_bytes = quota_bytes.saturating_sub(stored_bytes.unwrap_or(0));
     Some(SiteOutlook {
         tenant: tenant.id().to_string(),
         site: name.to_string(),
         stored_bytes,
         quota_bytes,
         growth_bytes_per_hour: rate.map(Rate::bytes_per_hour),
-        quota_lasts_s: rate.and_then(|rate| lasts_s(room_bytes, rate.bytes_per_hour())),
+        quota_lasts_s: rate.and_then(|rate| lasts_s(free_bytes, rate.bytes_per_hour())),
         settled: rate.is_some_and(Rate::is_settled),
     })
 }

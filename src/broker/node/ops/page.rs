@@ -1,14 +1,14 @@
-//! The operators' web page on `ops_listen`. It only reads, and none of its answers contains a payload.
+//! The dashboard, a web page for operators on `ops_listen`. It is read-only, and no response contains a payload.
 //!
-//! | route | needs | answer |
+//! | route | needs | response |
 //! | --- | --- | --- |
 //! | `GET /`, `GET /page/FILE` | | the files of `web/`. They are the same on all brokers, and contain no data |
 //! | `POST /page/secret` | a key | a secret, see [`crate::context::page_keys`] |
 //! | `GET /page/state` | a secret | problems, charts, the map and one table |
 //! | `GET /page/trace` | a secret | this broker's step in the trace of a message |
 //!
-//! Keys and secrets travel in `Authorization`, and not in a cookie: browsers send a cookie to all ports of a host, and
-//! add it to the requests of other sites. The page keeps its secret in `sessionStorage`, which belongs to one origin
+//! Keys and secrets are sent in `Authorization`, not in a cookie: browsers send a cookie to all ports of a host, and
+//! add it to requests from other sites. The dashboard keeps its secret in `sessionStorage`, which belongs to one origin
 //! and one tab.
 
 mod brokers;
@@ -67,7 +67,7 @@ struct TraceQuery {
     agent: Option<String>,
 }
 
-/// Returns the routes of the page, and starts the task that takes samples. Each request must have a [`LocalAddress`].
+/// Returns the dashboard's routes, and starts the task that takes samples. Each request must have a [`LocalAddress`].
 pub(crate) fn start(context: &Context) -> Router {
     let page = Page { context: context.clone(), sampler: Arc::default() };
     context.tasks.spawn(Arc::clone(&page.sampler).run(context.clone()));
@@ -81,7 +81,7 @@ pub(crate) fn start(context: &Context) -> Router {
         .with_state(page)
 }
 
-/// Returns the address of the page with a new key, for `glocal page`.
+/// Returns the dashboard's URL with a new key, for `glocal page`.
 pub(crate) fn invite(context: &Context, _operator: &Permit<Administer<'_>>) -> Result<Invitation, String> {
     let node = context.shared.node.to_string();
     let Some(mut address) = context.ops.page_keys.address else {

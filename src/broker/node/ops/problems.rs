@@ -1,9 +1,10 @@
-//! The one list of a broker's problems. `glocal status`, the web page, the report to the *controller* (the broker that
-//! manages the fabric) and the gauge `glocal_problems` only render it.
+//! Builds the single list of a broker's problems. `glocal status`, the dashboard, the report to the *controller* (the
+//! broker that manages the fabric) and the gauge `glocal_problems` only render this list.
 //!
-//! [`look`] gathers the broker's state as [`Facts`], and [`find`] turns these into problems without I/O. Outcomes come
-//! first: a problem is critical if work that the rules allow fails now, and a warning if that is only near, or if a
-//! client suffers from its own limit. [`glocal_core::outcome`] has the meaning of each refusal and drop.
+//! [`look`] gathers the broker's state as [`Facts`], and [`find`] turns these into problems without I/O. The effect
+//! decides the level. A problem is critical if work that the rules allow is failing now. It is a warning if such a
+//! failure is only imminent, or if a client has hit its own limit. [`glocal_core::outcome`] classifies each refusal and
+//! drop.
 
 mod brokers;
 pub(crate) mod copies;
@@ -39,22 +40,22 @@ use crate::context::Context;
 /// Result of [`find`].
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// The problems, the worst first. Tenants take turns, so the list can be cut anywhere.
+    /// The problems, the most severe first. Tenants are interleaved, so the list can be truncated fairly at any point.
     pub problems: Vec<Problem>,
-    /// Events that need no action, such as the refusal of a stranger. Only the page shows them.
+    /// Events that need no action, such as the refusal of an unknown client. Only the dashboard shows them.
     pub notes: Vec<Problem>,
     /// At a controller, the numbers of brokers by their states.
     pub summary: Option<Summary>,
 }
 
-/// A broker's report for its controller, with the facts that tell if it is news.
+/// A broker's health report for its controller, with the values that show whether it has changed.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The part that is sent.
     pub health: Health,
-    /// Time of the last backup. Its age changes every second.
+    /// Time of the last backup. It is compared instead of the backup's age, which changes every second.
     pub backup: Option<i64>,
-    /// The clients and streams that its problems are about, each after its tenant.
+    /// The clients and streams that the problems concern, each prefixed with its tenant.
     pub names: BTreeSet<String>,
 }
 
@@ -76,7 +77,8 @@ pub(crate) fn find(facts: &Facts) -> Findings {
     found.extend(lines::find(facts));
     found.extend(traffic::find(facts));
     found.extend(publishers::find(facts));
-    let (notes, problems): (_, Vec<_>) = order::fair(found).into_iter().partition(|one| one.level == Level::Note);
+    let (notes, problems): (_, Vec<_>) =
+        order::fair(found).into_iter().partition(|problem| problem.level == Level::Note);
     Findings { summary: brokers::summarise(facts, &problems), problems, notes }
 }
 
@@ -86,7 +88,7 @@ pub fn of_older(status: &Status) -> Findings {
     find(&older::facts(status))
 }
 
-/// Returns this broker's report for its controller, or `None` while the broker ends.
+/// Returns this broker's report for its controller, or `None` while the broker is stopping.
 pub async fn report(context: &Context) -> Option<Report> {
     let look = look(context, None, StoreWait::Long).await?;
     let release = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];

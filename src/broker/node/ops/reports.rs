@@ -25,11 +25,11 @@ pub(super) use self::routes::routes;
 pub(super) use self::shares::shares;
 pub(super) use self::status::status;
 
-/// Returns a test for the tenants that an edge should carry: those that the bundle and this broker's configuration
+/// Returns a predicate for the tenants that an edge should carry: those that the bundle and this broker's configuration
 /// allow.
 pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bool + use<> {
     let trust = context.trust();
-    let configured = context.config().edges.iter().find(|one| one.name == *edge).map(|one| one.tenants.clone());
+    let configured = context.config().edges.iter().find(|entry| entry.name == *edge).map(|entry| entry.tenants.clone());
     let edge = edge.clone();
     move |tenant: &Tenant| {
         trust.bundle().edge_allows(&edge, tenant.id().as_str())
@@ -39,8 +39,8 @@ pub(super) fn planned(context: &Context, edge: &Label) -> impl Fn(&Tenant) -> bo
 
 /// Returns the tenants that a report may contain.
 fn permitted(context: &Context, permit: &Permit<Administer<'_>>) -> Vec<Arc<Tenant>> {
-    let one = permit.tenant().map(|tenant| tenant.key());
-    context.shared.tenants().iter().filter(|tenant| one.is_none_or(|one| one == tenant.key())).cloned().collect()
+    let only = permit.tenant().map(|tenant| tenant.key());
+    context.shared.tenants().iter().filter(|tenant| only.is_none_or(|only| only == tenant.key())).cloned().collect()
 }
 
 fn bridge(context: &Context, status: &EdgeStatus) -> Bridge {

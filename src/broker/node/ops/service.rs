@@ -1,8 +1,8 @@
 //! Notifications for a service manager such as systemd, as in sd_notify(3).
 //!
-//! The watchdog gets a notification only after the control task, which runs on the threads of sessions, and the threads
-//! of bridges have both answered. The manager therefore restarts a broker that hangs. Edges and disks do not count,
-//! because a restart does not repair them.
+//! The watchdog gets a notification only after both the control task, which runs on the threads of sessions, and the
+//! threads of bridges have responded. The manager therefore restarts a broker that hangs. Edges and disks are not
+//! checked, because a restart does not repair them.
 
 use std::ffi::OsStr;
 use std::io;
@@ -18,10 +18,13 @@ const PINGS: u32 = 4;
 /// Time that a stop may take after `lame_duck_ms` and `drain_ms`, for the end of all tasks and the last commit.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Time by which a start that waits extends its limit, again and again.
+/// Extension of the manager's start timeout that a delayed start requests.
 const START_EXTENSION: Duration = Duration::from_secs(60);
-/// Longest time for which a start that waits keeps the manager or a command waiting, too.
+/// Maximum time for which a delayed start blocks the manager or a command.
 pub const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause before a notification is first retried.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Socket of the service manager. It is opened at the start, because clients may later use all file descriptors.
 #[derive(Debug)]
@@ -48,13 +51,19 @@ impl ServiceManager {
 
     /// Sends a state such as `STOPPING=1`. Never blocks. Logs a failure and returns false.
     pub fn notify(&self, state: &str) -> bool {
-        let sent = self.socket.send_to_addr(state.as_bytes(), &self.address);
-        sent.inspect_err(|error| tracing::warn!("NOTIFY_SOCKET: {state} was not sent: {error}")).is_ok()
+        match self.socket.send_to_addr(state.as_bytes(), &self.address) {
+            Ok(_) => true,
+            Err(error) => {
+                tracing::warn!("NOTIFY_SOCKET: {state} was not sent: {error}");
+                false
+            }
+        }
     }
 
-    /// Sends a state until the manager has taken it. Its queue may be full while many services start or stop.
+    /// Sends a state, and retries until that succeeds. The manager's queue may be full while many services start or
+    /// stop.
     async fn send_until_taken(&self, state: &str) {
-        let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::MAX };
+        let backoff = Backoff { first: FIRST_RETRY_PAUSE, longest: Duration::MAX };
         let mut pause = backoff.first;
         while !self.notify(state) {
             tokio::time::sleep(pause).await;
@@ -62,11 +71,11 @@ impl ServiceManager {
         }
     }
 
-    /// Tells the manager that the start waits, with the present `status` line. Never returns: drop it when the wait is
-    /// over.
+    /// Notifies the manager that the start is delayed, with the current `status` line. Never returns: drop the future
+    /// when the wait is over.
     ///
-    /// After [`START_TIMEOUT`], the service counts as started. The wait has no limit, and neither the boot nor the
-    /// upgrade of a package may depend on it. From then on, a `watchdog` with this time limit runs.
+    /// After [`START_TIMEOUT`], the service is reported as started, because the wait has no limit, and must block
+    /// neither the boot nor a package upgrade. From then on, the watchdog is served, if `watchdog` has its timeout.
     pub async fn waiting(&self, status: impl Fn() -> String, watchdog: Option<Duration>) -> std::convert::Infallible {
         self.notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={}", START_EXTENSION.as_micros(), status()));
         tokio::time::sleep(START_TIMEOUT).await;
@@ -80,14 +89,14 @@ impl ServiceManager {
         }
     }
 
-    /// Reports that the node stops, and asks for enough time for its `waits`. The manager keeps its own
-    /// time-out if that is longer.
+    /// Reports that the node is stopping, and requests enough time for its `waits`. The manager keeps its own timeout
+    /// if that is longer.
     pub async fn stopping(&self, waits: Duration) {
         self.send_until_taken("STOPPING=1").await;
         self.send_until_taken(&format!("EXTEND_TIMEOUT_USEC={}", waits.saturating_add(STOP_MARGIN).as_micros())).await;
     }
 
-    /// Reports that the node is ready. Then serves a watchdog with this time limit, if any, until the node ends.
+    /// Reports that the node is ready. Then serves the watchdog, if `watchdog` has its timeout, until the node stops.
     pub async fn serve(&self, context: &Context, watchdog: Option<Duration>) {
         self.send_until_taken("READY=1").await;
         let Some(limit) = watchdog else { return };

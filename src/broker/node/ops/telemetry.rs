@@ -20,24 +20,25 @@ use tracing_subscriber::EnvFilter;
 
 use self::recent::LogTail;
 
-/// Maximum number of lines that wait for the reader of the log. Further ones are lost and counted. Most have less than
-/// 500 bytes.
+/// Maximum number of lines that are queued for the log's reader. Further lines are dropped and counted. Most lines have
+/// less than 500 bytes.
 const LOG_LINES_MAX: usize = 8_192;
-/// Longest time that a broker waits at its end for the reader of its log to take the next line, in milliseconds.
+/// Maximum time that a stopping broker waits for the log's reader to take the next line, in milliseconds.
 const LOG_STALL_MS_MAX: u64 = 500;
-/// Longest time that a broker waits at its end for the reader of its log in all, in milliseconds.
+/// Maximum total time that a stopping broker waits for the log's reader, in milliseconds.
 const LOG_DRAIN_MS_MAX: u64 = 5_000;
 
 /// Queue of log lines. It is never dropped, because its guard would wait for a reader that is gone, and report this on
 /// standard output.
 static QUEUE: OnceLock<(NonBlocking, WorkerGuard)> = OnceLock::new();
 static RECENT: Mutex<LogTail> = Mutex::new(LogTail::EMPTY);
-/// Number of writes, and number of those that failed.
+/// Number of writes, including failed ones.
 static WRITES: AtomicU64 = AtomicU64::new(0);
+/// Number of failed writes.
 static FAILED: AtomicU64 = AtomicU64::new(0);
 /// Number of times that the writer has reached the mark of [`finish`].
 static MARKS: AtomicU64 = AtomicU64::new(0);
-/// Pause between checks of the writer at the end of the broker.
+/// Interval at which a stopping broker checks the writer's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Standard error, for the thread that writes the log.
@@ -50,7 +51,7 @@ impl Output {
     fn write_line(&self, line: &[u8]) -> io::Result<()> {
         RECENT.lock().add(line);
         if let Some(file) = &self.file {
-            // After a failure the line goes to the present file, and the next line tries again.
+            // If the rotation fails, the line goes to the current file, and the next line retries.
             let _ = rotation::rotate_standard_error(file);
         }
         journal::Stderr.write_all(line)
@@ -78,11 +79,11 @@ impl Write for Output {
 }
 
 /// Starts the log with the configured format and level. `GLOCAL_LOG` (syntax of `tracing`) overrides the level. A
-/// second call has no effect on the log. Panics are logged, too. If standard error is a `file` that nobody else
-/// rotates, the broker does that.
+/// second call has no effect on the log. Panics are logged, too. `file` is the path behind standard error, if the
+/// broker must rotate it.
 pub fn start(config: &Config, file: Option<PathBuf>) {
-    // rustls warns of each client that names an IP address as its server, as those of Mosquitto do. Any stranger could
-    // fill the log so.
+    // rustls warns about each client that sends an IP address as the server name, as Mosquitto's clients do. The
+    // warning is suppressed, because any unauthenticated peer could flood the log with it.
     let level = config.log_level.to_string().to_lowercase();
     let default = EnvFilter::new(format!("{level},rustls::msgs=error,{}=info", crate::audit::TARGET));
     let filter = std::env::var("GLOCAL_LOG").ok().and_then(|text| EnvFilter::try_new(text).ok()).unwrap_or(default);
@@ -117,15 +118,15 @@ pub fn finish() {
     let mut writer = writer.clone();
     let began = Instant::now();
     let before = MARKS.load(Ordering::Relaxed);
-    let mut writes = 0;
-    let mut since = began;
+    let mut seen_writes = 0;
+    let mut progressed_at = began;
     while MARKS.load(Ordering::Relaxed) == before {
-        let now = WRITES.load(Ordering::Relaxed);
-        if now != writes {
-            writes = now;
-            since = Instant::now();
+        let writes = WRITES.load(Ordering::Relaxed);
+        if writes != seen_writes {
+            seen_writes = writes;
+            progressed_at = Instant::now();
         }
-        let has_stalled = since.elapsed() > Duration::from_millis(LOG_STALL_MS_MAX);
+        let has_stalled = progressed_at.elapsed() > Duration::from_millis(LOG_STALL_MS_MAX);
         if has_stalled || began.elapsed() > Duration::from_millis(LOG_DRAIN_MS_MAX) {
             return;
         }

@@ -1,8 +1,8 @@
 //! Placeholder for the operators' socket while the broker's start is delayed. It refuses each request with the reason
 //! of the delay.
 //!
-//! Commands find a broker by its socket. Without one, `glocal stop` would miss this broker, and `glocal start` would
-//! add a second.
+//! Commands find a broker by its socket. Without a socket, `glocal stop` would miss this broker, and `glocal start`
+//! would start a second one.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -18,9 +18,11 @@ use crate::limits::ADMIN_REQUEST_BYTES_MAX;
 use crate::start::StartError;
 use crate::state_dir::{self, StateLock};
 
-/// Time limit for one request. Requests are answered one after the other, so it is well below the time for which a
-/// command waits.
+/// Timeout for one request. Requests are served sequentially, so it is well below the time for which a command waits.
 const DEADLINE: Duration = Duration::from_secs(1);
+
+/// Pause after the system has failed to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Socket and lock of a state directory. Drop them before the node starts.
 #[derive(Debug)]
@@ -43,12 +45,13 @@ impl WaitingSocket {
         Ok(Self { listener, path, _lock: lock })
     }
 
-    /// Refuses each request with the present `reason` of the wait. Never returns: drop it when the wait is over.
+    /// Refuses each request with the current `reason` for the delay. Never returns: drop the future when the wait is
+    /// over.
     pub async fn serve(&self, reason: impl Fn() -> String) -> Infallible {
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {
-                // An error such as a lack of file descriptors would return at once, again and again.
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                // An error such as a lack of file descriptors would otherwise cause a busy loop.
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let refusal = Refusal::new(RefusalCode::Waiting, reason());
@@ -60,14 +63,14 @@ impl WaitingSocket {
 
 impl Drop for WaitingSocket {
     fn drop(&mut self) {
-        // The next broker replaces a file that stays.
+        // A failure is harmless, because the next broker replaces a leftover file.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
 async fn refuse(stream: UnixStream, refusal: &Refusal) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
-    // A command would get an error instead of the answer if the socket closed before its request.
+    // Read the request first. If the socket closed earlier, the command would get an error instead of the response.
     (&mut stream).take(ADMIN_REQUEST_BYTES_MAX).read_line(&mut String::new()).await?;
     stream.write_all(format!("{}\n", encode(refusal)).as_bytes()).await
 }

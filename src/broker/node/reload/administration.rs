@@ -1,10 +1,9 @@
 //! Lets a tenant's administrators change its *section*, the tenant's part of the bundle. The *re-signer*, the broker
 //! that holds the signing key, verifies and signs these changes.
 //!
-//! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes wait here.
-//! Once a second, [`Reloader::administer`] checks them against the sections in force, and signs all of them as one new
-//! bundle. So tenants cannot make the fabric spread more than one bundle in [`TENANT_CHANGES_MS_MIN`], however many
-//! they are.
+//! Each tenant with administrators has a [`responder`], which receives their requests over the mesh. Changes are queued
+//! here. Once a second, [`Reloader::administer`] checks them against the current sections, and signs all of them as one
+//! new bundle. However many tenants there are, they thus cause at most one new bundle per [`TENANT_CHANGES_MS_MIN`].
 
 mod differences;
 pub(super) mod request;
@@ -28,8 +27,8 @@ use crate::context::Context;
 use crate::context::reloader::resigner::{Administration, Served, Waiting};
 use crate::context::reloader::{Reloader, Resigner, UpdateState};
 
-/// Time after the start of a re-signer in which it takes no changes, in milliseconds: its bridges bring a newer bundle
-/// first.
+/// Time after the start of a re-signer in which it signs no changes, in milliseconds. Its bridges may first deliver a
+/// newer bundle.
 const TENANT_CHANGES_SETTLE_MS: u64 = 5_000;
 
 impl Administration {
@@ -66,26 +65,26 @@ impl Reloader {
         if now < Time::from_millis(TENANT_CHANGES_SETTLE_MS) {
             return;
         }
-        let own = &resigner.administration;
-        own.start_responders(context);
-        if now < *own.not_before.lock() {
+        let administration = &resigner.administration;
+        administration.start_responders(context);
+        if now < *administration.not_before.lock() {
             return;
         }
-        let waiting = std::mem::take(&mut *own.waiting.lock());
+        let waiting = std::mem::take(&mut *administration.waiting.lock());
         if !waiting.is_empty() {
             self.change(context, resigner, waiting).await;
-            *own.not_before.lock() = now.plus_millis(TENANT_CHANGES_MS_MIN);
+            *administration.not_before.lock() = now.plus_millis(TENANT_CHANGES_MS_MIN);
         }
     }
 
-    /// Signs the changes that are allowed, and answers all of them.
+    /// Signs the changes that are allowed, and sends each administrator the result.
     async fn change(&self, context: &Context, resigner: &Resigner, waiting: Vec<Waiting>) {
         let mut held = self.held.lock().await;
         let mut changes = Vec::new();
         let mut allowed = Vec::new();
         for Waiting { administrator, change, further, done } in waiting {
-            // The responder and the controller's port can each bring a change of the same section. Only one can replace
-            // it.
+            // The responder and the controller's port can each deliver a change of the same section. Only the first can
+            // replace that section.
             if changes.iter().any(|(base, _)| *base == change.base) {
                 drop(done.send(Err(TenantRefusal::Outdated.to_string())));
                 continue;
@@ -97,7 +96,7 @@ impl Reloader {
                     changes.push((change.base, piece));
                     allowed.push((administrator, items, done));
                 }
-                // If the administrator does not wait any more, the answer is lost.
+                // The send fails harmlessly if the administrator no longer waits.
                 Err(refusal) => drop(done.send(Err(refusal))),
             }
         }
@@ -141,8 +140,9 @@ impl Reloader {
     }
 }
 
-/// Returns the changed section of the administrator's tenant. Its rules and grants must fit into an answer, so that
-/// administrators can always read them. Their own revocations count, too, because they stay in every later bundle.
+/// Returns the changed section of the administrator's tenant. Its rules and grants must fit into one response, so that
+/// administrators can always read them. The administrators' revocations also count against this limit, because they
+/// stay in every later bundle.
 fn changed(
     bundle: &Bundle,
     administrator: &Principal,

@@ -1,4 +1,4 @@
-//! Tells operators which tenants still wait for their newer *section*, the tenant's part of the signed rules
+//! Reports which tenants still wait for their newer *section*, the tenant's part of the signed rules
 //! (`glocal_core::access::bundle::HeldBundle`).
 
 use std::collections::BTreeSet;
@@ -9,8 +9,8 @@ use glocal_protocol::bundle::AwaitedSection;
 
 use crate::context::Context;
 
-/// Time for which a section may be awaited before a broker logs it, in seconds: neighbours pass sections on within
-/// moments.
+/// Time for which a section may be awaited before a broker logs it, in seconds. Neighbours normally pass sections on
+/// much sooner.
 const BUNDLE_AWAIT_NOTICE_SECONDS: i64 = 10;
 
 /// Maximum number of tenants in one log line.
@@ -21,7 +21,7 @@ const NAMED: usize = 8;
 pub fn awaited(context: &Context) -> Vec<AwaitedSection> {
     let holding = context.reloader.holding();
     let config = context.config();
-    let of = |section: glocal_core::access::bundle::Awaited<'_>| {
+    let describe = |section: glocal_core::access::bundle::Awaited<'_>| {
         let edges = config.edges.iter().filter(|edge| section.edges.contains(&edge.name));
         let carrying = edges.filter(|edge| edge.tenants.matches(section.tenant));
         AwaitedSection {
@@ -31,10 +31,10 @@ pub fn awaited(context: &Context) -> Vec<AwaitedSection> {
             in_force: !section.ended,
         }
     };
-    holding.awaited().map(of).collect()
+    holding.awaited().map(describe).collect()
 }
 
-/// Logs awaited sections: each once, and once more when the old section has ended.
+/// Logs each awaited section once, and once more when the old section has expired.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     logged: BTreeSet<Notice>,
@@ -47,14 +47,16 @@ struct Notice {
 }
 
 impl Notices {
+    /// Logs the late sections that were not logged before.
     pub(super) fn look(&mut self, context: &Context) {
         let sections = awaited(context);
         let now = unix_now().0;
         // Most sections arrive within a second after their head.
-        let is_late = |of: &&AwaitedSection| now >= of.until - BUNDLE_AWAIT_SECONDS_MAX + BUNDLE_AWAIT_NOTICE_SECONDS;
+        let is_late =
+            |section: &&AwaitedSection| now >= section.until - BUNDLE_AWAIT_SECONDS_MAX + BUNDLE_AWAIT_NOTICE_SECONDS;
         let late: Vec<_> = sections.iter().filter(is_late).collect();
-        let key = |of: &AwaitedSection| Notice { tenant: of.tenant.clone(), in_force: of.in_force };
-        let new: Vec<_> = late.iter().filter(|of| !self.logged.contains(&key(of))).collect();
+        let key = |section: &AwaitedSection| Notice { tenant: section.tenant.clone(), in_force: section.in_force };
+        let new: Vec<_> = late.iter().filter(|section| !self.logged.contains(&key(section))).collect();
         if let Some(first) = new.first() {
             let named = new.iter().take(NAMED).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let count = new.len();

@@ -1,4 +1,4 @@
-//! Reloads the configured file of the bundle, and decides if the file counts as refused.
+//! Reloads the configured bundle file, and decides whether the file counts as refused.
 
 use glocal_os::clock::unix_now;
 
@@ -46,7 +46,8 @@ impl Reloader {
         outcome
     }
 
-    /// Returns the refusal of a valid file, or remembers the file as accepted.
+    /// Compares a valid file with the current bundle. Returns a refusal if the file is outdated, and otherwise records
+    /// it as accepted.
     fn judge(&self, file: &BundleFile) -> Option<Refused> {
         let digest = Some(file.signed.digest);
         let mut accepted = self.accepted_file.lock();

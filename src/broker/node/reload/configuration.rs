@@ -14,7 +14,7 @@ use crate::start::{self, StartError};
 
 impl Reloader {
     /// Reads the configuration, the node's certificate and the bundle file again, and applies the changes. The node
-    /// itself repeats refused updates ([`Reloader::pending`]).
+    /// itself retries refused updates ([`Reloader::pending`]).
     pub async fn reload(&self, context: &Context) -> ReloadReport {
         self.pending.begin_afresh();
         // Update the known state of the files, so that the next check compares with the contents that are read now.
@@ -69,7 +69,7 @@ impl Reloader {
         report
     }
 
-    /// Returns the configuration as its file has it now, or `None` if that has errors. It need not be in force.
+    /// Returns the configuration in the file, which may differ from the running one. Returns `None` if it has errors.
     pub(crate) fn config_on_disk(&self, context: &Context) -> Option<Config> {
         let loaded = Config::load(&context.config().file, &self.overrides, glocal_config::environment());
         loaded.ok().map(|loaded| loaded.config)
@@ -117,7 +117,7 @@ impl Reloader {
         }
     }
 
-    /// Takes a renewed certificate of the bundle key, or the key of a later epoch. The old one stays if the files
+    /// Loads a renewed certificate of the bundle key, or the key of a later epoch. The old signer stays if the files
     /// cannot be used.
     fn reload_signer(&self, context: &Context, report: &mut ReloadReport) -> Result<(), StartError> {
         let Some(resigner) = self.resigner() else { return Ok(()) };
@@ -149,11 +149,11 @@ impl Reloader {
     }
 }
 
-/// Configuration keys that are compared together, and a function that returns true if they differ. Reports name the
-/// first key.
+/// Settings that are compared together, and a function that returns true if they differ. Reports name the first
+/// setting.
 struct Compared(&'static [&'static str], fn(&Config, &Config) -> bool);
 
-/// Keys that cannot change on a running node, beside the ports of listeners.
+/// Settings that cannot change on a running node, in addition to the ports of listeners.
 const FIXED: &[Compared] = &[
     Compared(&["regionname", "agentname", "is_global", "is_region", "is_agent"], |old, new| {
         old.node != new.node || old.role != new.role
@@ -192,7 +192,7 @@ const FIXED: &[Compared] = &[
     Compared(&["bridge_grace_ms"], |old, new| old.bridge_grace_ms != new.bridge_grace_ms),
 ];
 
-/// Keys that can change on a running node, without `edges`.
+/// Settings that can change on a running node, except for `edges`.
 const RELOADABLE: &[Compared] = &[
     Compared(&["tenant_namespacing"], |old, new| old.tenant_namespacing != new.tenant_namespacing),
     Compared(&["transition"], |old, new| old.transition != new.transition),
@@ -231,18 +231,18 @@ const RELOADABLE: &[Compared] = &[
     Compared(&["remote_status"], |old, new| old.remote_status != new.remote_status),
 ];
 
-/// Returns the names of all configuration keys that can change on a running node.
+/// Returns the names of all settings that can change on a running node.
 pub fn reloadable_keys() -> impl Iterator<Item = &'static str> {
     ["edges"].into_iter().chain(RELOADABLE.iter().flat_map(|compared| compared.0).copied())
 }
 
-/// Returns the changed keys that a running node cannot apply.
+/// Returns the changed settings that a running node cannot apply.
 fn needing_restart(old: &Config, new: &Config) -> Vec<&'static str> {
     let moved = Listener::ALL.into_iter().filter(|listener| old.ports.get(*listener) != new.ports.get(*listener));
     moved.map(Listener::key).chain(changed(FIXED, old, new)).collect()
 }
 
-/// Returns the first key of each changed entry.
+/// Returns the first setting of each changed entry.
 fn changed(compared: &[Compared], old: &Config, new: &Config) -> impl Iterator<Item = &'static str> {
     compared
         .iter()

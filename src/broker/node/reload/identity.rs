@@ -15,8 +15,8 @@ use crate::start::{self, StartError};
 use crate::trust::{Trust, Usage, successors};
 
 impl Reloader {
-    /// Adds the roots that the files have gained. Returns true if there are any. No root is removed: the bundle says
-    /// which ones count.
+    /// Adds the root certificates that are new in the files. Returns true if there are any. No root is removed, because
+    /// the bundle decides which roots are trusted.
     pub(super) async fn reload_roots(&self, context: &Context) -> bool {
         let held = self.held.lock().await;
         let Ok(configured) = start::roots(&held.raw, unix_now()) else { return false };
@@ -45,13 +45,13 @@ impl Reloader {
         let renewed = renewed.map_err(|source| StartError::of_trust(config, source))?;
         renewed.unlock(&context.shared.tenants(), context.clock.now());
         put_in_force(context, renewed);
-        // Connections to the controller must not go on with the old certificate.
+        // Connections to the controller must stop using the old certificate.
         context.changes.announce();
         Ok(())
     }
 }
 
-/// Starts a trust epoch. A new certificate must also certify the link key: the present one, or that of a new
+/// Starts a trust epoch. A new certificate must also certify a link key: either the current key, or the key of a new
 /// incarnation.
 pub(super) fn put_in_force(context: &Context, trust: Trust) {
     let before = context.trust();
@@ -62,8 +62,8 @@ pub(super) fn put_in_force(context: &Context, trust: Trust) {
     if new.len() == old.len() && new.iter().all(|certificate| old.contains(certificate)) {
         return;
     }
-    // Brokers of 0.6.0 ignore a second certificate of a link key, and lose their routes for some seconds when the first
-    // one ends. So only a fabric that has had a rekey relies on it.
+    // Brokers of release 0.6.0 ignore a second certificate for a link key, and lose their routes for some seconds when
+    // the first one expires. A second certificate is therefore used only in a fabric that has had a rekey.
     let is_understood = trust.bundle().head().epoch > 1;
     let is_still_known = trust.admit_broker(old, Usage::Server, unix_now()).is_ok();
     if is_understood && is_still_known && rank(new) > rank(old) {

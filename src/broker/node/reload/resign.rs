@@ -16,7 +16,7 @@ use crate::state_dir;
 use crate::trust::{BundleSigner, Roots, UnverifiedHead, verify_head};
 
 impl Reloader {
-    /// Signs the contents of the bundle again, if this node is the re-signer and the time has come.
+    /// Signs the contents of the bundle again, if this node is the re-signer and a renewal is due.
     pub(crate) async fn resign(&self, context: &Context) {
         let Some(resigner) = self.resigner() else { return };
         let now = context.clock.now();
@@ -48,13 +48,14 @@ impl Reloader {
     }
 }
 
+/// Result of an attempt to renew the bundle: the time at which it is due, or the newly signed head.
 enum Done {
     Waits(UnixTime),
     Signed(Box<SignedHead>),
 }
 
 impl UpdateState {
-    /// Signs the next version, if the time has come. Does not apply the new bundle.
+    /// Signs the next version, if it is due. Does not apply the new bundle.
     fn resign(&self, context: &Context, signer: &BundleSigner) -> Result<Done, Failed> {
         let state = self.signer_state(context, signer)?;
         let now = unix_now();
@@ -98,8 +99,8 @@ impl UpdateState {
         }
 
         // A crash after the signature must not lead to a second bundle with this version.
-        let set = state_dir::set_version_aside(&self.raw.state_dir, next.epoch, next.version);
-        set.map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
+        state_dir::set_version_aside(&self.raw.state_dir, next.epoch, next.version)
+            .map_err(|error| Failed::Fault(Fault::State, error.to_string()))?;
         let unsigned = signer.sign(&next).map_err(|error| unverified(&error))?;
         let made = self.verify(unsigned, roots, now).map_err(|error| unverified(&error))?;
         if made.head != next {

@@ -12,8 +12,8 @@ use crate::context::reloader::resigner::{Failed, Fault};
 use crate::context::reloader::{Reloader, Resigner, UpdateState};
 
 impl Reloader {
-    /// Brings back the changes that the bundle in force lacks, if this node is its re-signer. The periodic check
-    /// repeats a failed attempt.
+    /// Restores the administrators' changes that the current bundle lacks, if this node is its re-signer. The periodic
+    /// check retries a failed attempt.
     pub(super) async fn restore(&self, context: &Context, held: &mut UpdateState) {
         let Some(resigner) = self.resigner() else { return };
         if held.holding.signed().head.resigner.as_ref() != Some(&held.raw.node) {
@@ -38,6 +38,7 @@ impl Reloader {
         }
     }
 
+    /// Signs a bundle with the restored sections, and applies it.
     async fn sign_restored(
         &self,
         context: &Context,

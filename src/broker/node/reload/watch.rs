@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Step back of the wall clock that counts as a correction, in seconds.
 const CORRECTION_SECONDS: i64 = 2;
 
-/// Logs when the current bundle enters the next state of its age.
+/// Logs a warning if the bundle has aged beyond the state `before`. Returns its current state.
 fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
     let trust = context.trust();
     let state = trust.bundle().state(unix_now());
@@ -24,7 +24,7 @@ fn warn_of_age(context: &Context, before: BundleState) -> BundleState {
     if state > before {
         match state {
             BundleState::Fresh => {}
-            // A controller renews the bundle at this moment. Brokers warn by themselves if they cannot reach it.
+            // A controller renews the bundle at this point. Brokers log a separate warning if they cannot reach it.
             BundleState::Ageing if trust.identity().controller().is_some() => {}
             BundleState::Ageing => {
                 tracing::warn!(%expires, "half of the bundle's validity has passed: renew it with 'glocal fabric \
@@ -50,14 +50,14 @@ fn warn_of_certificate(context: &Context, warned: &mut Option<String>) {
     *warned = remark;
 }
 
-/// Reloads when the configuration, the bundle or the node's certificate has changed. Repeats refused updates. Runs
-/// until the node ends.
+/// Reloads when the configuration, the bundle or the node's certificate has changed, and retries refused updates. Runs
+/// until the node stops.
 pub(crate) async fn watch(context: Context) {
     let mut aged = BundleState::Fresh;
     let mut warned = None;
     let mut notices = Notices::default();
     let mut compared = Arc::downgrade(&context.reloader.holding());
-    let mut looked_at = unix_now();
+    let mut checked_at = unix_now();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -67,7 +67,9 @@ pub(crate) async fn watch(context: Context) {
         }
         let reloader = &context.reloader;
         let now = unix_now();
-        if std::mem::replace(&mut looked_at, now).0.saturating_sub(now.0) >= CORRECTION_SECONDS {
+        let step_back_s = checked_at.0.saturating_sub(now.0);
+        checked_at = now;
+        if step_back_s >= CORRECTION_SECONDS {
             reloader.follow_clock(&context).await;
         }
         reloader.expire(&context).await;
@@ -83,7 +85,7 @@ pub(crate) async fn watch(context: Context) {
             reloader.store_again(&context).await;
             reloader.read_again(&context).await;
         }
-        // Another bundle may have brought the contents of a refused file into force.
+        // A newer bundle from another source may include the contents of the refused file, which clears the refusal.
         let in_force = Arc::downgrade(&reloader.holding());
         if !in_force.ptr_eq(&compared) && reloader.refusals.has_file() {
             reloader.read_bundle_file(&context).await;

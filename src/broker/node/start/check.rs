@@ -65,7 +65,8 @@ pub fn check_files(config: &Config) -> Findings {
     }
     let _ = kept(&mut errors, check_tenant_leaves(&known, now));
 
-    // A missing directory of `state_dir` or `ready_file` is no missing input, so these are checked afterwards.
+    // `state_dir` and `ready_file` are checked after this line, because their missing directories are not missing input
+    // files.
     let lacks_files = errors.iter().any(is_missing_file);
     let has_state_dir = kept(&mut errors, check_state_dir(&config.state_dir)).is_some();
     let _ = kept(&mut errors, check_ready_file(config));
@@ -90,7 +91,8 @@ pub fn check_files(config: &Config) -> Findings {
     Findings { errors, lacks_files, notes }
 }
 
-/// Returns the missing files that were not read, because they depend on other missing ones.
+/// Returns the missing files that `known` does not mention. They were never read, because they depend on other missing
+/// files.
 fn further_missing(config: &Config, known: &[StartError]) -> Vec<Problem> {
     let mut further = Vec::new();
     for (key, file) in config.files() {
@@ -116,7 +118,7 @@ fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
     Some(Note { warning: true, what: Problem::new(Location::file(&config.file), "stream_store", text) })
 }
 
-/// Checks that the directory can be made or written, and that the broker understands its files.
+/// Checks that the directory can be created or written, and that the broker understands its files.
 fn check_state_dir(dir: &Path) -> Result<(), StartError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
     may_create_in(existing).map_err(|source| StartError::StateDir { dir: dir.to_owned(), source })?;
@@ -173,7 +175,7 @@ fn check_store(config: &Config) -> Result<(), String> {
     }
 }
 
-/// Checks that the broker can create a file after it has made its `state_dir`.
+/// Checks that the broker can create a file after it has created its `state_dir`.
 fn may_create(config: &Config, file: &Path) -> io::Result<()> {
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let is_made_first = !dir.exists() && config.state_dir.starts_with(dir);

@@ -12,15 +12,16 @@ use glocal_core::name::{Label, NodeId};
 /// to [`Config::unknown_edges`], until the bundle contains them or the configuration removes them.
 ///
 /// A configuration without `[[edges]]` gets all edges of the node, with `global_controller_host` as their address. The
-/// bundle does not say which edge leads to a global. If there are several, all use this address, and the certificate of
-/// the answering broker selects one.
+/// bundle does not record which edge leads to a global. If there are several edges, all use this address, and the
+/// certificate of the responding broker selects one.
 pub(crate) fn with_known_edges(mut config: Config, bundle: &Bundle) -> Config {
     let own = config.node.clone();
     let peer = |edge: &EdgeEntry| if edge.a == own { edge.b.clone() } else { edge.a.clone() };
     if config.uses_edges_of_bundle {
         config.edges = bundle.edges_of(&own).map(|edge| edge_of_bundle(edge.name.clone(), peer(edge))).collect();
     }
-    let is_known = |edge: &EdgeConfig| bundle.edges_of(&own).any(|e| e.name == edge.name && peer(e) == edge.peer);
+    let is_known =
+        |edge: &EdgeConfig| bundle.edges_of(&own).any(|entry| entry.name == edge.name && peer(entry) == edge.peer);
     let (known, unknown) = std::mem::take(&mut config.edges).into_iter().partition(is_known);
     config.edges = known;
     config.unknown_edges = unknown;
@@ -68,6 +69,7 @@ fn edge_counts(bundle: &Bundle) -> BTreeMap<&NodeId, usize> {
     counts
 }
 
+/// Applies the plan's traffic settings to an edge. Where the configuration also has a value, the stricter one wins.
 fn add_planned_traffic(edge: &mut EdgeConfig, planned: EdgeTraffic) {
     let traffic = planned.stricter(EdgeTraffic {
         rate_bits_per_s: edge.rate_bits_per_second,
@@ -81,6 +83,7 @@ fn add_planned_traffic(edge: &mut EdgeConfig, planned: EdgeTraffic) {
     edge.is_drained = traffic.is_drained;
 }
 
+/// Returns the default configuration of an edge that only the bundle defines.
 fn edge_of_bundle(name: Label, peer: NodeId) -> EdgeConfig {
     EdgeConfig {
         name,

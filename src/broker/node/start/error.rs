@@ -1,4 +1,4 @@
-//! Errors that keep a broker from starting. Each names its configuration key or its file.
+//! Errors that keep a broker from starting. Each names its setting or its file.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub enum StartError {
     Store(#[source] glocal_store::StoreError),
     /// A certificate or key file cannot be used.
     Credential {
-        /// Configuration key.
+        /// Name of the setting.
         key: &'static str,
         /// Cause.
         source: CredentialError,
@@ -34,9 +34,9 @@ pub enum StartError {
     },
     /// The trust epoch cannot begin.
     Trust {
-        /// Configuration key, with its value if that is the cause.
+        /// Name of the setting, with its value if that is the cause.
         key: &'static str,
-        /// File that the key names.
+        /// File that the setting names.
         file: Option<PathBuf>,
         /// Cause.
         source: TrustError,
@@ -44,7 +44,7 @@ pub enum StartError {
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The state directory cannot be made or written.
+    /// The state directory cannot be created or written.
     StateDir {
         /// The directory.
         dir: PathBuf,
@@ -56,7 +56,7 @@ pub enum StartError {
     Tls(#[from] trust::tls::TlsError),
     /// A port or socket cannot be opened.
     Listen {
-        /// Configuration key.
+        /// Name of the setting.
         key: &'static str,
         /// Address or path.
         address: String,
@@ -101,7 +101,7 @@ impl StartError {
         self.causes().fold(self.to_string(), |text, cause| format!("{text}: {cause}"))
     }
 
-    /// Adds the key and the file to which an error of the trust epoch belongs.
+    /// Wraps an error of the trust epoch, and adds the setting and the file that it concerns.
     pub(crate) fn of_trust(config: &Config, source: TrustError) -> Self {
         let (key, file) = match source {
             TrustError::NoCommonRoot => ("fabric_root", Some(&config.fabric_root)),
@@ -113,7 +113,7 @@ impl StartError {
         Self::Trust { key, file: file.cloned(), source }
     }
 
-    /// Converts the error to a remark about its key in a configuration.
+    /// Converts the error to a problem of its setting in the configuration.
     pub(super) fn problem(&self, config: &Config) -> Problem {
         let (key, detail) = self.parts();
         let texts: Vec<_> = detail.into_iter().chain(self.causes().map(ToString::to_string)).collect();
@@ -139,14 +139,17 @@ impl StartError {
     /// Returns the text without its causes.
     fn headline(&self) -> String {
         let (key, detail) = self.parts();
-        let text = detail.map_or_else(|| key.to_owned(), |detail| format!("{key}: {detail}"));
+        let text = match detail {
+            Some(detail) => format!("{key}: {detail}"),
+            None => key.to_owned(),
+        };
         match self {
             Self::TenantLeaf { file, line, .. } => format!("{}:{line}: {text}", file.display()),
             _ => text,
         }
     }
 
-    /// Returns the configuration key, and the text between the key and the causes.
+    /// Returns the name of the setting, and the text between that name and the causes.
     fn parts(&self) -> (&'static str, Option<String>) {
         match self {
             Self::Threads(_) => ("bridge_threads", Some("no thread can be started".to_owned())),

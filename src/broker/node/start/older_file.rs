@@ -12,7 +12,7 @@ use crate::trust::{BundleFile, BundleFileError, BundleLoadError, Roots, read_bun
 
 /// Returns the refusal of a file that is older than the bundle in force, and has contents that are not in force.
 ///
-/// A file that `was_accepted` has been replaced by a later bundle of the operator, which is no refusal. But it is
+/// If the file `was_accepted`, a later bundle of the operator has replaced it, which is not a refusal. It is still
 /// refused if one of its revocations has no effect, or if it was signed after the bundle in force.
 pub(crate) fn refusal_of_older(held: &HeldBundle, file: &BundleFile, was_accepted: bool) -> Option<Refused> {
     let head = &file.signed.head;
@@ -50,11 +50,13 @@ pub(crate) fn read_superseded(
     }
     let read = |at| read_bundle_file(&config.bundle, roots, 0, at);
     let file = match read(now) {
+        // Verify an expired file as of the last second in which it was valid.
         Err(BundleLoadError { source: BundleFileError::Expired(end), .. }) => read(UnixTime(end.0.saturating_sub(1))),
         other => other,
     };
     let file = file.ok()?;
-    (held.standing(&file.signed.head, &file.signed.digest) == HeadRelation::Older).then_some(file)
+    let is_older = held.standing(&file.signed.head, &file.signed.digest) == HeadRelation::Older;
+    if is_older { Some(file) } else { None }
 }
 
 /// Returns the refusal of a file that cannot be used.

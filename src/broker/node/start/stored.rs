@@ -21,7 +21,7 @@ fn path(config: &Config) -> PathBuf {
     config.state_dir.join(FILE)
 }
 
-/// Returns those of the configured roots that the broker's files show to be the fabric's, with their successors.
+/// Returns the configured roots that belong to the fabric according to the broker's files, with their successors.
 #[must_use]
 pub fn signers(config: &Config, roots: &Roots, now: UnixTime) -> Roots {
     let listed = first_signers(roots, &config.node_certificate, &path(config), &config.bundle, now);
@@ -33,9 +33,9 @@ pub fn signers(config: &Config, roots: &Roots, now: UnixTime) -> Roots {
 pub(crate) struct Findings {
     /// Path of the configured file.
     file: String,
-    /// Reason why its contents are not in force.
+    /// Reason why the file's contents are not in force.
     refused: Option<Refused>,
-    /// Digest of its head, unless it is refused.
+    /// Digest of the file's head, unless the file is refused.
     accepted: Option<[u8; 32]>,
     /// Changes of tenants' administrators in both bundles.
     tenant_changes: TenantChanges,
@@ -62,8 +62,8 @@ pub(crate) fn newest_with_findings(
     let signers = signers(config, roots, now);
     let read = |path: &Path| -> Result<BundleFile, BundleLoadError> {
         let mut file = read_bundle_file(path, roots, config.bundle_min_version, now)?;
-        let is_listed = check_signer(&file.signed, &signers, now);
-        is_listed.map_err(|source| BundleLoadError { file: path.display().to_string(), source })?;
+        check_signer(&file.signed, &signers, now)
+            .map_err(|source| BundleLoadError { file: path.display().to_string(), source })?;
         // Each group of older sections has a signature of its own.
         file.earlier.retain(|earlier| check_signer(&earlier.signed, &signers, now).is_ok());
         Ok(file)
@@ -111,11 +111,10 @@ impl Findings {
         *reloader.tenant_changes.lock() = self.tenant_changes;
     }
 
-    /// Compares the file with the stored bundle. The file may have been in force before the start, and is presumed to
-    /// have been.
+    /// Compares the file with the stored bundle. The file is assumed to have been accepted before the start.
     fn compare(&mut self, held: &HeldBundle, file: &BundleFile) {
         self.refused = refusal_of_older(held, file, true);
-        self.accepted = self.refused.is_none().then_some(file.signed.digest);
+        self.accepted = if self.refused.is_none() { Some(file.signed.digest) } else { None };
     }
 }
 
@@ -163,7 +162,7 @@ fn stored(
     }
     match read(file) {
         Ok(holding) => Ok(Some(holding)),
-        // The configured bundle would replace the file, and undo the revocations in it.
+        // Do not fall back to the configured bundle: it would overwrite this file, and undo the revocations in it.
         Err(error) if error.source.is_newer_format() => Err(error),
         Err(error) => {
             tracing::warn!("{error}: {}; the configured bundle is used", error.source);

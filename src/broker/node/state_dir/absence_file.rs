@@ -1,5 +1,5 @@
-//! Saves since when brokers with long grace periods are absent. Otherwise a hub that restarts weekly would never miss a
-//! ship.
+//! Saves the start of each absence of a broker with a long grace period. Otherwise each restart would begin the period
+//! again, and a hub that restarts weekly would never report a ship that is overdue.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ const FILE: &str = "absences";
 /// Size limit of the file, in bytes. It is enough for all brokers of a fabric.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Returns the saved absences. If the file cannot be read, their periods begin again.
+/// Returns the saved absences. If the file cannot be read, the result is empty, and all grace periods start again.
 pub(crate) fn read(state_dir: &Path) -> BTreeMap<String, UnixTime> {
     let bytes = glocal_files::read(&state_dir.join(FILE), FILE_BYTES_MAX).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
@@ -22,6 +22,7 @@ pub(crate) fn read(state_dir: &Path) -> BTreeMap<String, UnixTime> {
     pairs.filter_map(|(broker, since)| Some((broker.to_owned(), UnixTime(since.parse().ok()?)))).collect()
 }
 
+/// Replaces the saved absences atomically.
 pub(crate) fn write(state_dir: &Path, absences: &BTreeMap<String, UnixTime>) -> io::Result<()> {
     let lines = Vec::from_iter(absences.iter().map(|(broker, since)| format!("{broker} {}\n", since.0)));
     glocal_files::replace(&state_dir.join(FILE), lines.concat().as_bytes(), glocal_files::SECRET)

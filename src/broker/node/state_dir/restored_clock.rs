@@ -1,15 +1,15 @@
-//! Detects that the wall clock still runs from a saved time, which the package has restored at boot.
+//! Detects that the wall clock still runs from a saved time, which Glocal's system package has restored at boot.
 //!
-//! The package then writes a file with one line: the restored time and the machine's uptime at that moment, in seconds.
-//! Wall clock and uptime advance together until somebody sets the clock. So a correction shows in their difference,
-//! also to a broker that was not running then. The broker never sets the clock, and never uses another time than the
-//! system's.
+//! After restoring the clock, the package writes a file with one line: the restored time and the machine's uptime at
+//! that moment, in seconds. The wall clock and the uptime advance together until the clock is set. A correction
+//! therefore changes their difference, which even a broker that was not running at the time can detect. The broker
+//! never sets the clock, and always uses the system's time.
 
 use std::path::Path;
 
 use glocal_core::time::UnixTime;
 
-/// Variable with the path of the file. The file is absent if nothing was restored.
+/// Environment variable with the path of the file. The file is absent if nothing was restored.
 const VARIABLE: &str = "GLOCAL_CLOCK_RESTORED";
 /// Size limit of that file and of `/proc/uptime`. Each has two numbers.
 const FILE_BYTES_MAX: usize = 128;
@@ -22,7 +22,7 @@ const CORRECTION_S_MIN: u64 = 5;
 pub(crate) struct RestoredClock {
     /// Time to which the clock was set.
     pub(crate) restored: UnixTime,
-    /// Length of the period so far.
+    /// Time since the clock was restored, in seconds.
     pub(crate) elapsed_s: u64,
 }
 
@@ -41,7 +41,8 @@ impl RestoredClock {
         let restored = UnixTime(restored.parse().ok()?);
         let elapsed_s = uptime_s.checked_sub(uptime_then.parse().ok()?)?;
         let uncorrected = restored.0.checked_add_unsigned(elapsed_s)?;
-        (now.0.abs_diff(uncorrected) < CORRECTION_S_MIN).then_some(Self { restored, elapsed_s })
+        let is_corrected = now.0.abs_diff(uncorrected) >= CORRECTION_S_MIN;
+        if is_corrected { None } else { Some(Self { restored, elapsed_s }) }
     }
 }
 

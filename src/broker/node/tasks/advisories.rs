@@ -23,7 +23,7 @@ pub(crate) async fn run(context: Context) {
 /// Gives a publisher turns until its queue is empty.
 async fn publish_queue(context: Context, mut publisher: AdvisoryPublisher) {
     turns::pay_as(publisher.tenant());
-    // The first turn was scheduled as that of an unknown client. End it, so that the work waits for the tenant's turn.
+    // The first turn was scheduled before the tenant was known. End it, so that the work waits for the tenant's turn.
     turns::pause().await;
     let mut effects = Effects::default();
     loop {
@@ -38,7 +38,7 @@ async fn publish_queue(context: Context, mut publisher: AdvisoryPublisher) {
             Next::Wait(until) => {
                 let session = publisher.handle();
                 let retried = poll_fn(|cx| session.inbox().poll_until(cx, |_| session.take_retry()));
-                // Both results lead to the next attempt.
+                // Both a retry signal and the timeout lead to the next attempt.
                 let _ = tokio::time::timeout_at(context.clock.instant(until), retried).await;
             }
             Next::Rest => return context.advisor.rest(publisher),

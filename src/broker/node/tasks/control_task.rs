@@ -2,8 +2,8 @@
 //! topology, and publishes the routing tables.
 //!
 //! It works in short rounds. A round first serves the requests that are not from sessions. Then the tenants take turns
-//! with the requests of their sessions. At the end of a round, the task publishes the tables, sends the answers, and
-//! lets other tasks run.
+//! with the requests of their sessions. At the end of a round, the task publishes the tables, sends the responses, and
+//! yields to other tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const CONTROL_TURN_MICROS: u64 = 200;
 /// Maximum number of filters that a report shows for each session.
 const USAGE_FILTERS_MAX: usize = 5;
 
-/// Interval at which records that found no room are sent again, in milliseconds.
+/// Interval at which routing records that did not fit into their queues are retried, in milliseconds.
 const PUMP_MS: u64 = 20;
 /// Time that edges have to come up after the start, in milliseconds. Until then, the list of subscribers counts as
 /// incomplete.
@@ -87,7 +87,7 @@ struct ControlTask {
     unwritten: Arc<Unwritten>,
     /// Tenants that had a turn in this round.
     worked: Vec<TenantKey>,
-    /// Jobs that are complete but not answered yet.
+    /// Completed jobs whose outcomes are not sent yet.
     answers: Vec<Job>,
 }
 
@@ -96,8 +96,8 @@ impl ControlTask {
     fn round(&mut self, queue: &mut ControlQueue, next: Option<Request>) {
         let until = self.clock.now().plus_micros(CONTROL_ROUND_MICROS);
         let mut request = next.or_else(|| queue.next_request());
-        while let Some(this) = request {
-            self.serve(queue, this);
+        while let Some(current) = request {
+            self.serve(queue, current);
             request = if self.clock.now() < until { queue.next_request() } else { None };
         }
         while let Some((tenant, job)) = queue.next_job() {
@@ -116,7 +116,7 @@ impl ControlTask {
                 self.work(queue, &mut job, Time(u64::MAX));
                 self.answers.push(job);
             }
-            // The caller may be gone.
+            // A failed send only means that the caller no longer waits.
             Request::Inspect(done) => drop(done.send(inspect(&self.driver))),
             Request::Edges(done) => drop(done.send(edges(&self.driver))),
             Request::Reached(done) => drop(done.send(reached(&self.driver).collect())),
@@ -161,7 +161,7 @@ impl ControlTask {
         }
     }
 
-    /// Publishes the tables and sends the answers. Charges the time for this to the tenants that had a turn.
+    /// Publishes the tables and sends the outcomes. Charges the time for this to the tenants that had a turn.
     fn finish(&mut self, queue: &ControlQueue) {
         let began = self.clock.now();
         self.driver.commit(began);
@@ -169,10 +169,10 @@ impl ControlTask {
         for (session, line) in self.driver.take_denials() {
             tracing::warn!(session = session.id(), remote = session.remote().map(tracing::field::display), "{line}");
         }
-        // The answers follow the commit, so that a caller finds its change in the tables.
+        // The outcomes are sent after the commit, so that a caller finds its change in the tables.
         for job in self.answers.extract_if(.., |job| job.outcomes.iter().all(|outcome| self.driver.is_ready(*outcome)))
         {
-            // The caller may be gone.
+            // A failed send only means that the caller no longer waits.
             let _ = job.done.send(job.outcomes);
         }
         let nanos = self.clock.now().micros_since(began) * 1_000;
@@ -190,10 +190,11 @@ impl ControlTask {
 fn inspect(driver: &Driver) -> Inspection {
     let control = driver.control();
     let tenants = driver.tenants();
-    let filters = tenants.iter().map(|t| (t.id().to_string(), control.interest().remote_filters(t.key())));
-    let remote_filters = filters.filter(|(_, n)| *n > 0).collect();
-    let present = tenants.iter().map(|t| (t.id().to_string(), control.present(t.key()).len()));
-    let present = present.filter(|(_, n)| *n > 0).collect();
+    let filters =
+        tenants.iter().map(|tenant| (tenant.id().to_string(), control.interest().remote_filters(tenant.key())));
+    let remote_filters = filters.filter(|(_, count)| *count > 0).collect();
+    let present = tenants.iter().map(|tenant| (tenant.id().to_string(), control.present(tenant.key()).len()));
+    let present = present.filter(|(_, count)| *count > 0).collect();
     Inspection { subscriptions: control.subscriptions(), remote_filters, present, edges: edges(driver) }
 }
 

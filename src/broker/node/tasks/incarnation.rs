@@ -5,11 +5,11 @@
 //! key* (which signs its link state), or neighbours refuse the incarnation because the clock was far ahead when it
 //! began.
 //!
-//! If the disk of a broker was wiped and its clock was set back, it starts with an incarnation that other brokers
-//! consider over. They then treat all its edges as down. The broker detects this when it receives a record of its own,
-//! signed by its own leaf key, with a later incarnation. It stores a still later one, ends all bridges, switches the
-//! control plane, and dials again. Sessions stay open. `glocal_core::mesh::topology::Incarnations` decides when this
-//! happens.
+//! If a broker's disk was wiped and its clock was set back, it starts with an incarnation that other brokers consider
+//! outdated. They then treat all its edges as down. The broker detects this when it receives one of its own records,
+//! signed by its own leaf key, with a later incarnation. It stores an even later incarnation, closes all bridges,
+//! switches the control plane, and dials again. Sessions stay open. `glocal_core::mesh::topology::Incarnations` decides
+//! when this happens.
 
 use glocal_core::mesh::topology::{Incarnations, NextIncarnation};
 use glocal_core::time::UnixTime;
@@ -20,8 +20,8 @@ use crate::context::Context;
 use crate::state_dir;
 use crate::trust::{NodeLinkCrypto, admit_by};
 
-/// Pause between two decisions while no new incarnation is needed, in milliseconds. They depend on the wall clock,
-/// whose correction wakes no task.
+/// Interval between checks while no new incarnation is needed, in milliseconds. Polling is necessary because the
+/// decision depends on the wall clock, whose correction wakes no task.
 const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Starts a new incarnation whenever a report requires one, until the node ends.
@@ -32,7 +32,8 @@ pub(crate) async fn watch(context: Context) {
     loop {
         context.bridges.later_incarnation.forget_after(context.shared.incarnation());
         let reports = *changes.borrow_and_update();
-        if std::mem::replace(&mut certificates, reports.certificates) != reports.certificates {
+        if reports.certificates != certificates {
+            certificates = reports.certificates;
             certify(&context).await;
         }
         incarnations.note_later(reports.later);
@@ -57,8 +58,8 @@ pub(crate) async fn watch(context: Context) {
     }
 }
 
-/// Certifies the link key with the node's new certificate. Bridges reconnect now, and not all at once when the old one
-/// ends.
+/// Certifies the link key with the node's new certificate. Bridges reconnect now, instead of all at once when the old
+/// certificate expires.
 async fn certify(context: &Context) {
     let identity = context.trust().identity().clone();
     context.control.apply(vec![Command::Change(Change::Certificate(Box::new(identity)))]).await;
@@ -99,6 +100,7 @@ enum BeginError {
     Key(#[from] crate::trust::LinkKeyError),
 }
 
+/// Stores an incarnation, and switches the control plane to it while all bridges are suspended.
 async fn begin(context: &Context, incarnation: u64) -> Result<(), BeginError> {
     tracing::info!(incarnation, "this broker starts a new incarnation: its bridges reconnect");
     state_dir::store_incarnation(&context.config().state_dir, incarnation)?;

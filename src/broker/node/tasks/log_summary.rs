@@ -11,9 +11,9 @@ use crate::ops::telemetry;
 /// Interval at which the node writes the log lines about withheld messages, in milliseconds.
 const WAITING_LINES_MS: u64 = 500;
 
-/// Logs a summary at each interval, and a last one when the node ends.
+/// Logs a summary at each interval, and a last one when the node stops.
 pub(crate) async fn run(context: Context) {
-    let mut known = telemetry::lost_lines();
+    let mut reported = telemetry::lost_lines();
     while !context.stop.is_cancelled() {
         let pause = tokio::time::sleep(Duration::from_millis(LOG_SUMMARY_MS));
         tokio::select! {
@@ -21,15 +21,15 @@ pub(crate) async fn run(context: Context) {
             () = context.stop.cancelled() => {}
         }
         let lost = telemetry::lost_lines();
-        if lost > known {
-            tracing::warn!(lines = lost - known, "log lines were lost because the log was not read in time");
-            known = lost;
+        if lost > reported {
+            tracing::warn!(lines = lost - reported, "log lines were lost because the log was not read in time");
+            reported = lost;
         }
         summarise(&context);
     }
 }
 
-/// Writes the lines about withheld messages until the node ends.
+/// Writes the lines about withheld messages until the node stops.
 pub(crate) async fn write_withheld(context: Context) {
     while !context.stop.is_cancelled() {
         context.stop.run_until_cancelled(tokio::time::sleep(Duration::from_millis(WAITING_LINES_MS))).await;
@@ -39,6 +39,7 @@ pub(crate) async fn write_withheld(context: Context) {
     }
 }
 
+/// Logs the summary of removed streams, and the numbers of lines that rate limits have suppressed.
 fn summarise(context: &Context) {
     context.ops.removals.summarise();
     let lines = context.trust().refusals().take_left_out();
@@ -50,8 +51,8 @@ fn summarise(context: &Context) {
     }
     for tenant in context.shared.tenants().iter() {
         let Some(left_out) = tenant.lines_so_far() else { continue };
-        let of = [&left_out.denials, &left_out.allowances, &left_out.connections];
-        let [denials, allowances, connections] = of.map(|limit| limit.take_left_out());
+        let limits = [&left_out.denials, &left_out.allowances, &left_out.connections];
+        let [denials, allowances, connections] = limits.map(|limit| limit.take_left_out());
         if denials + allowances + connections > 0 {
             tracing::warn!(tenant = %tenant.id(), denials, allowances, connections, "log lines left out");
         }

@@ -10,7 +10,7 @@ use glocal_engine::driver::Command;
 
 use crate::context::Context;
 
-/// Runs until the node ends.
+/// Retransmits at each tick until the node stops. While it is behind, it only yields between rounds.
 pub(crate) async fn run(context: Context) {
     let mut batch = Batch::default();
     let mut is_behind = false;
@@ -34,6 +34,7 @@ pub(crate) async fn run(context: Context) {
     }
 }
 
+/// Waits until there are unacknowledged messages, and then for one tick.
 async fn next_tick(context: &Context) {
     poll_fn(|cx| reliable::poll_work(&context.shared, cx)).await;
     tokio::time::sleep(Duration::from_millis(RELIABLE_TICK_MS)).await;

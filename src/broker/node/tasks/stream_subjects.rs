@@ -2,8 +2,8 @@
 //! then still knows which messages fail to reach a stream.
 //!
 //! Each line has the id of a tenant, a colon, and its subjects. For a tenant without a line, every subject counts as
-//! stored. So a file that cannot be read or written is dropped, and publishers are warned too often instead of too
-//! rarely.
+//! stored. A file that cannot be read or written is therefore discarded: publishers are then warned too often instead
+//! of too rarely.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -27,10 +27,10 @@ const STREAM_SUBJECTS_FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Name of the file in the state directory.
 const FILE: &str = "stream-subjects";
 
-/// Last line of the file. A file that was cut short would list too few subjects.
+/// Last line of the file. It reveals a truncated file, which would list too few subjects.
 const END: &str = "# end\n";
 
-/// The task waits this many times as long as its last write took, so that a large file cannot keep the disk busy.
+/// Ratio of the pause after a write to the duration of that write, so that a large file cannot keep the disk busy.
 const PAUSE_FACTOR: u32 = 10;
 
 type Tenants = BTreeMap<TenantId, Subjects>;
@@ -73,8 +73,8 @@ pub(crate) struct SubjectsFile {
 }
 
 impl SubjectsFile {
-    /// Gives the stored subjects to the control plane. Returns `None` if the file must stay as it is, because a later
-    /// release wrote it.
+    /// Loads the stored subjects into the control plane. Returns `None` if the file must not be overwritten, because a
+    /// later release wrote it.
     pub(crate) fn restore(state_dir: &Path, control: &mut Control) -> Option<Self> {
         let path = state_dir.join(FILE);
         let read = read(&path);
@@ -103,9 +103,11 @@ impl SubjectsFile {
             match self.write(changes).await {
                 Ok(()) => has_failed = false,
                 Err(error) => {
-                    if !std::mem::replace(&mut has_failed, true) {
+                    if !has_failed {
                         tracing::warn!("{} cannot be written: {error}", self.path.display());
                     }
+                    has_failed = true;
+                    // Retry after the pause, even without new changes.
                     unwritten.added.notify_one();
                 }
             }

@@ -1,4 +1,4 @@
-//! Cache of verified certificate chains. Handshakes, sessions and reloads do not have to verify the same signatures
+//! Cache of verified certificate chains, so that handshakes, sessions and reloads do not verify the same signatures
 //! again.
 
 use std::sync::Arc;
@@ -19,8 +19,11 @@ type ChainKey = ([u8; 32], Usage);
 /// Cache of verified chains.
 ///
 /// An entry does not mean that the bundle admits the chain, which is checked every time. An entry is used only while
-/// its root is trusted, or its tenant has the same own CAs, and its certificates are valid. So it can outlive a trust
-/// epoch. When half of the limit is reached, the older half is removed.
+/// its certificates are valid, and its root is still trusted or its tenant still has the same own CAs. It can therefore
+/// outlive a trust epoch.
+///
+/// Eviction approximates LRU with two generations. When the young generation reaches half of the limit, it replaces the
+/// old one. A hit in the old generation moves the entry back to the young one.
 #[derive(Debug, Default)]
 pub(super) struct ChainCache(Mutex<Generations>);
 
@@ -55,6 +58,7 @@ impl ChainCache {
         self.find_or(key, holds, || glocal_pki::verify_client(roots, bundle, chain, now))
     }
 
+    /// Returns the cached chain if `holds` still accepts it. Otherwise calls `verify`, and caches its result.
     fn find_or(
         &self,
         key: ChainKey,
@@ -62,7 +66,9 @@ impl ChainCache {
         verify: impl FnOnce() -> Result<VerifiedChain, Deny>,
     ) -> Result<Arc<VerifiedChain>, Deny> {
         let found = self.0.lock().find(&key);
-        if let Some(known) = found.filter(|known| holds(known)) {
+        if let Some(known) = found
+            && holds(&known)
+        {
             return Ok(known);
         }
         let verified = Arc::new(verify()?);

@@ -146,7 +146,8 @@ pub(super) fn roots_from_pem(pem: &[u8], now: UnixTime) -> Result<Roots, Flaw> {
     roots_with(pem, &[], now)
 }
 
-/// During a change of roots, one may have expired and another may not be valid yet. At least one must be valid.
+/// Parses the roots, and adds their successors. During a change of roots, one may have expired and another may not be
+/// valid yet, so only one root must be valid.
 fn roots_with(pem: &[u8], successors: &[CertificateDer<'_>], now: UnixTime) -> Result<Roots, Flaw> {
     let roots = Roots::new(&certificates(pem)?).map_err(|reason| match reason {
         Deny::CertUsage => Flaw::NotAnAuthority,
@@ -179,7 +180,7 @@ pub struct NodeIdentity {
     key: Arc<CertifiedKey>,
     /// Key from which other secrets are derived. It depends on the private key alone.
     secrets: hmac::Key,
-    /// The private key for copies of tenant keys; `None` if it is not of P-256.
+    /// Private key that decrypts this node's copies of tenant keys. `None` unless the key is on the curve P-256.
     unwrapping: Option<Arc<UnwrappingKey>>,
     not_before: UnixTime,
     not_after: UnixTime,
@@ -337,8 +338,10 @@ pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, F
         }
         found.push(certificate);
     }
-    let missing = || Flaw::NotPem(PemError::Missing("certificate").to_string());
-    if found.is_empty() { Err(missing()) } else { Ok(found) }
+    if found.is_empty() {
+        return Err(Flaw::NotPem(PemError::Missing("certificate").to_string()));
+    }
+    Ok(found)
 }
 
 pub(super) fn check_dates(not_before: UnixTime, not_after: UnixTime, now: UnixTime) -> Result<(), Flaw> {

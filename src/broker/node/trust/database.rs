@@ -1,5 +1,6 @@
 //! TLS certificates for a PostgreSQL database: the stream store of a *cell*, or the receiver of a forward. The
-//! certificates come from outside the fabric, and that of the server must name the host, unless a forward waives that.
+//! certificates come from outside the fabric. The server's certificate must name the host, unless a forward disables
+//! that check.
 
 use std::path::Path;
 
@@ -22,11 +23,11 @@ use super::provider::{provider, signature_algorithms};
 use super::signing::check_private;
 use super::{CredentialError, Roots};
 
-/// Deviations from the TLS of a cell, which has the default.
+/// Options that relax the verification of a database. A cell uses the default, which relaxes nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Leniency {
-    /// True if the server may show any certificate of the CA file itself: also one that is marked as a CA, has X.509
-    /// version 1, or has its host only as the common name.
+    /// True if the server may present any certificate that is itself in the CA file, even one that is marked as a CA,
+    /// has X.509 version 1, or has its host only as the common name.
     pub pins_any_form: bool,
     /// True if the certificate may be for any host.
     pub skips_host_check: bool,
@@ -34,6 +35,7 @@ pub struct Leniency {
     pub allows_tls12: bool,
 }
 
+/// Verifier of a database server's certificate.
 #[derive(Debug)]
 pub(crate) struct DatabaseVerifier {
     trusted: Trusted,
@@ -74,7 +76,7 @@ impl DatabaseVerifier {
             || (self.is_pinned(leaf) && pinned::has_common_name(leaf, &host.to_str()))
     }
 
-    /// Returns the reason to refuse a chain, whatever its host is.
+    /// Returns the reason to refuse a chain, if there is one. The host name is not checked here.
     fn flaw_of(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
         let ca = self.wording.ca;
         if let Some(leaf) = chain.first().filter(|leaf| self.is_pinned(leaf)) {
@@ -109,7 +111,7 @@ impl DatabaseVerifier {
 fn flaw_of_dates(leaf: &CertificateDer<'_>, now: UnixTime) -> Option<String> {
     let is_valid =
         certificate_facts(leaf).is_ok_and(|facts| check_dates(facts.not_before, facts.not_after, now).is_ok());
-    (!is_valid).then(|| "it has expired, or is not valid yet".to_owned())
+    if is_valid { None } else { Some("it has expired, or is not valid yet".to_owned()) }
 }
 
 fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
@@ -118,25 +120,27 @@ fn listed_in(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, Flaw> {
     listed.map_err(|error| Flaw::NotPem(format!("is damaged: {error}")))
 }
 
-/// Reads a list of CAs, as providers and operating systems hand them out. Only the size of the file limits it. Such a
-/// list can have entries that are of no use here, so one usable CA is enough. A file without any CA has the
-/// certificates of the servers.
+/// Reads a list of CAs, as providers and operating systems distribute them. Only the size of the file is limited. Such
+/// a list can have unusable entries, so one usable CA is enough. A file without any CA is treated as a list of server
+/// certificates.
 fn trusted_by(text: &[u8], now: UnixTime) -> Result<Trusted, Flaw> {
     let mut listed = listed_in(text)?;
-    if !listed.is_empty() && listed.iter().all(|one| certificate_facts(one).is_ok_and(|facts| !facts.authority)) {
+    if !listed.is_empty()
+        && listed.iter().all(|certificate| certificate_facts(certificate).is_ok_and(|facts| !facts.authority))
+    {
         return Ok(Trusted::Servers(listed));
     }
     listed.retain(|certificate| Roots::new(std::slice::from_ref(certificate)).is_ok());
-    // Joined lists repeat CAs, and a verification tries only a hundred of one name.
+    // Concatenated lists contain duplicates, and a verification tries only a hundred CAs with the same name.
     listed.sort_unstable_by(|one, other| one.as_ref().cmp(other.as_ref()));
     listed.dedup();
-    // Without a usable CA, the strict reader names the flaw.
+    // Without a usable CA, the strict parser is run only to get a precise error.
     let Ok(roots) = Roots::new(&listed) else { return roots_from_pem(text, now).map(Trusted::Authorities) };
     roots.dates().map(|(from, until)| check_dates(from, until, now)).reduce(Result::or).transpose()?;
     Ok(Trusted::Authorities(roots))
 }
 
-/// Reads the certificate that a broker shows to the database, with its key.
+/// Reads the certificate that a broker presents to the database, with its key.
 pub(crate) fn client_identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, CredentialError> {
     let of_certificate = |flaw: Flaw| flaw.of(certificate.display());
     let chain = read_file(certificate).and_then(|text| own_chain(&text)).map_err(of_certificate)?;
@@ -149,7 +153,8 @@ pub(crate) fn client_identity(certificate: &Path, key: &Path) -> Result<Certifie
     let private = read_file(key).and_then(|text| private_key(&text)).map_err(of_key)?;
     let signer = provider().key_provider.load_private_key(private).map_err(Flaw::UnusableKey).map_err(of_key)?;
     let identity = CertifiedKey::new(chain, signer);
-    // PostgreSQL's manual makes certificates of X.509 version 1, which rustls can send but not parse.
+    // Only a definite mismatch is refused. The commands in PostgreSQL's manual create X.509 version 1 certificates,
+    // which rustls can send but not parse.
     if identity.keys_match() == Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) {
         return Err(of_key(Flaw::KeyMismatch(certificate.display().to_string())));
     }

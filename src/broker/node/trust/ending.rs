@@ -1,9 +1,9 @@
-//! Tracks the clients whose certificates end soon, have ended, or have not begun.
+//! Tracks the clients whose certificates expire soon, have expired, or are not valid yet.
 //!
-//! It checks the certificate that a connection has presented, so it also finds a program that has not loaded its
-//! renewed file. The open connections are in the session registry. Many devices connect only for a moment, so the
-//! broker also remembers the clients of the last day. Each remembered client has proved its key, so no stranger can put
-//! a name here.
+//! The tracker checks the certificate that a connection has presented, so it also finds an application that has not
+//! loaded its renewed file. The open connections are in the session registry. Many devices connect only for a moment,
+//! so the broker also remembers the clients of the last day. Each remembered client has proved possession of its key,
+//! so an unauthenticated peer cannot add a name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,27 +18,26 @@ use glocal_os::clock::Clock;
 use glocal_protocol::certificates::{EndingCertificates, EndingClient};
 use parking_lot::Mutex;
 
-/// Time for which a broker remembers a client that has connected with an ending certificate, in seconds. Many devices
+/// Time for which a broker remembers a client that has connected with an expiring certificate, in seconds. Many devices
 /// connect once a day.
 const ENDING_MEMORY_SECONDS: u64 = 25 * 3_600;
-/// Maximum number of these clients that a broker remembers for one tenant. Those with an open connection count in any
-/// case.
+/// Maximum number of remembered clients of one tenant. Clients with an open connection are reported regardless.
 const ENDING_REMEMBERED_MAX: usize = 1_024;
-/// Maximum number of these clients that a report names for one tenant.
+/// Maximum number of clients with expiring certificates that a report names for one tenant.
 const ENDING_NAMES_MAX: usize = 20;
 
 /// Clients whose certificates need attention, for some tenants.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
-    /// The most urgent tenant comes first.
+    /// Clients whose certificates expire soon, by tenant. The most urgent tenant is first.
     pub(crate) ending: Vec<EndingCertificates>,
-    /// Tenant ids, with their clients that have no valid certificate any more.
+    /// Clients whose certificates have expired, by tenant id.
     pub(crate) ended: Vec<(String, ClientNames)>,
-    /// The same for clients that have no valid certificate yet.
+    /// Clients whose certificates are not valid yet, by tenant id.
     pub(crate) early: Vec<(String, ClientNames)>,
 }
 
-/// Memory of the clients that have come with a certificate that ends soon, or is not valid.
+/// Record of the clients that have presented a certificate that expires soon, or is not valid.
 #[derive(Debug)]
 pub(crate) struct ExpiryTracker {
     tenants: Mutex<BTreeMap<TenantId, Clients>>,
@@ -53,15 +52,15 @@ struct Clients(BTreeMap<String, Seen>);
 struct Seen {
     certificate: Credential,
     remembered_until: Time,
-    /// True if the name has connected with a newer certificate since. The entry stays, so that a copy of the old one is
-    /// no problem.
+    /// True if the client has connected with a newer certificate since. The entry stays, so that a leftover copy of the
+    /// old certificate raises no alarm.
     is_replaced: bool,
 }
 
 /// The remembered clients of one tenant, by the state of their certificates.
 #[derive(Debug, Default)]
 struct Sorted {
-    /// The ends of their certificates, by name.
+    /// Expiry times of the certificates that expire soon, by client name.
     ending: BTreeMap<String, UnixTime>,
     ended: ClientNames,
     early: ClientNames,
@@ -74,8 +73,8 @@ impl Default for ExpiryTracker {
 }
 
 impl ExpiryTracker {
-    /// Notes a new connection. Returns the end of its certificate if that is soon, unless the client is already known
-    /// for it.
+    /// Records a new connection. Returns the expiry of its certificate if that is soon, unless this client was already
+    /// recorded with such a certificate.
     pub(crate) fn note(&self, client: &Principal, date: UnixTime) -> Option<UnixTime> {
         let ending = client.ending(date);
         if client.named().is_none() {
@@ -83,15 +82,18 @@ impl ExpiryTracker {
         }
         let mut tenants = self.tenants.lock();
         let Some(ends) = ending else {
-            tenants.get_mut(client.tenant())?.0.get_mut(&client.short_name())?.is_replaced = true;
+            // The certificate is good, so it supersedes a remembered one.
+            let clients = tenants.get_mut(client.tenant())?;
+            let seen = clients.0.get_mut(&client.short_name())?;
+            seen.is_replaced = true;
             return None;
         };
         let clients = tenants.entry(client.tenant().clone()).or_default();
         let was_known = clients.remember(client.short_name(), Credential::of(client)?, date, self.clock.now());
-        (!was_known).then_some(ends)
+        if was_known { None } else { Some(ends) }
     }
 
-    /// Notes a client that was refused for the dates of its certificate. It must have proved its key.
+    /// Records a client that was refused for the dates of its certificate. It must have proved possession of its key.
     pub(crate) fn note_refused(&self, client: &Principal, date: UnixTime) {
         let Some(certificate) = Credential::of(client) else { return };
         let mut tenants = self.tenants.lock();
@@ -116,7 +118,8 @@ impl ExpiryTracker {
         }
         let mut found = Certificates::default();
         for tenant in keys.into_iter().filter_map(|key| tenants.by_key(key)) {
-            let remembered = self.tenants.lock().get_mut(tenant.id()).map(|of| of.sort(bundle, date, self.clock.now()));
+            let remembered =
+                self.tenants.lock().get_mut(tenant.id()).map(|clients| clients.sort(bundle, date, self.clock.now()));
             let Sorted { ending, ended, early } = remembered.unwrap_or_default();
             found.ending.extend(ending_of(shared, tenant, ending, date));
             found.ended.extend(refused_of(shared, tenant, ended, date));
@@ -140,11 +143,11 @@ fn refused_of(
     let working = shared.session_registry.connected(tenant.key(), |client| client.not_after() >= Some(date));
     let working: BTreeSet<_> = working.iter().map(|client| client.short_name()).collect();
     refused.names.retain(|name| !working.contains(name));
-    (!refused.is_empty()).then(|| (tenant.id().to_string(), refused))
+    if refused.is_empty() { None } else { Some((tenant.id().to_string(), refused)) }
 }
 
-/// Returns the report about the open connections of a tenant, and about its remembered clients with the ends of their
-/// certificates.
+/// Returns the report of a tenant's expiring certificates. It combines the open connections with `ends`, the expiry
+/// times of the remembered clients.
 fn ending_of(
     shared: &Shared,
     tenant: &Tenant,
@@ -157,7 +160,10 @@ fn ending_of(
         let earliest = ends.entry(principal.short_name()).or_insert(end);
         *earliest = end.min(*earliest);
     }
-    let clients = Some(ends.len()).filter(|count| *count > 0)?;
+    if ends.is_empty() {
+        return None;
+    }
+    let clients = ends.len();
     let mut first: Vec<_> = ends.into_iter().map(|(agent, end)| EndingClient { expires: end.0, agent }).collect();
     first.sort_unstable();
     first.truncate(ENDING_NAMES_MAX);
@@ -165,16 +171,19 @@ fn ending_of(
 }
 
 impl Clients {
-    /// Remembers a certificate, if there is room. Returns true if the name had one that needs attention already.
+    /// Remembers a certificate, unless the limit is reached. Returns true if the client already had a certificate that
+    /// needs attention.
     fn remember(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) -> bool {
         let was_known = self.0.remove(&name).is_some_and(|seen| seen.is_current(now));
         if self.0.len() >= ENDING_REMEMBERED_MAX {
             self.0.retain(|_, seen| seen.is_current(now));
         }
-        // A client that is refused matters more than one that still works.
+        // A refused client matters more than one that still works, and may evict it.
         if self.0.len() >= ENDING_REMEMBERED_MAX && certificate.leaf.not_after < date {
             let working = self.0.iter().find(|(_, seen)| seen.ends() >= date).map(|(name, _)| name.clone());
-            working.and_then(|name| self.0.remove(&name));
+            if let Some(name) = working {
+                self.0.remove(&name);
+            }
         }
         if self.0.len() < ENDING_REMEMBERED_MAX {
             self.0.insert(name, Seen { certificate, remembered_until: Seen::until(now), is_replaced: false });
@@ -182,7 +191,7 @@ impl Clients {
         was_known
     }
 
-    /// Remembers a refused certificate, unless the name has a newer one.
+    /// Remembers a refused certificate, unless the client has a newer one.
     fn remember_refused(&mut self, name: String, certificate: Credential, date: UnixTime, now: Time) {
         let ends = certificate.leaf.not_after;
         match self.0.get_mut(&name).filter(|seen| now < seen.remembered_until) {
@@ -192,8 +201,8 @@ impl Clients {
         }
     }
 
-    /// Returns the clients that need attention. Forgets the certificates that are old or revoked, or that a corrected
-    /// clock has made good.
+    /// Returns the clients that need attention. First removes the entries that are too old, are revoked, or have become
+    /// valid through a corrected clock.
     fn sort(&mut self, bundle: &Bundle, date: UnixTime, now: Time) -> Sorted {
         self.0.retain(|_, seen| {
             let Credential { leaf, issuer } = &seen.certificate;

@@ -8,7 +8,7 @@ use rustls::PeerIncompatible;
 use super::refusal::Refusals;
 
 impl Refusals {
-    /// Logs the cause and the next step, if this error of a handshake means that the client's TLS is incompatible.
+    /// Logs the cause and the remedy, if this handshake error means that the client's TLS is incompatible.
     pub fn log_incompatible(&self, error: &std::io::Error, remote: SocketAddr) {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(rustls::Error::PeerIncompatible(lack)) = inner

@@ -1,5 +1,5 @@
 //! Signs this broker's link-state records, and verifies those of other brokers. The signing key, the *link key*, is
-//! made for one run of the broker (*incarnation*), and certified with the key of its certificate.
+//! generated for one run of the broker (*incarnation*), and certified with the key of the broker's certificate.
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use glocal_core::mesh::topology::{LinkCertifier, LinkCrypto, LinkKey, PublicKey, Signature};

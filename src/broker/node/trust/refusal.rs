@@ -9,11 +9,15 @@ use glocal_core::quota::rate::LineLimit;
 use glocal_os::clock::Clock;
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-/// Log lines per second and node about refused certificates and connections. All are counted.
+/// Maximum number of log lines per second about refused certificates and connections. Suppressed ones are still
+/// counted.
 const REFUSAL_LOGS_PER_SECOND: u32 = 50;
 
 /// Prefix of the code of a deny reason in texts that pass through rustls and quinn.
 const MARK: &str = "deny:";
+
+/// QUIC's code for a crypto error is this base plus the TLS alert (RFC 9001 section 4.8).
+const CRYPTO_ERROR_BASE: u64 = 0x100;
 
 /// Deny reason as the source of a rustls error.
 #[derive(Clone, Copy)]
@@ -66,7 +70,7 @@ pub const fn deny_of_alert(alert: AlertDescription) -> Option<Deny> {
     })
 }
 
-/// End of a connection that refused the other end.
+/// The end of a connection that has refused the other end's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// This end.
@@ -87,8 +91,8 @@ pub fn deny_of_quic(error: &quinn::ConnectionError) -> Option<(Side, Deny)> {
         }
         _ => return None,
     };
-    // The code of a crypto error is 0x100 plus the alert (RFC 9001 section 4.8).
-    let alert = u64::from(code).checked_sub(0x100).and_then(|alert| u8::try_from(alert).ok())?;
+    let alert = u8::try_from(u64::from(code).checked_sub(CRYPTO_ERROR_BASE)?).ok()?;
+    // A reason in the text is more specific than the alert.
     let named = reason.split_once(MARK).and_then(|(_, rest)| {
         let code = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next()?;
         Deny::ALL.iter().copied().find(|reason| reason.code() == code)
@@ -126,15 +130,15 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Counts a refused handshake. The verifiers call this. Listeners call it only for a missing certificate, of which
-    /// verifiers are not informed. `uid` contains the first digits of the leaf's fingerprint, because names of unknown
-    /// peers are not logged. The span of the connection adds its address.
+    /// Counts a refused handshake. The verifiers call this. Listeners call it only for a missing certificate, which the
+    /// verifiers never see. `uid` contains the first digits of the leaf's fingerprint, because names of unknown peers
+    /// are not logged. The span of the connection adds its address.
     pub fn record(&self, reason: Deny, port: &'static str, uid: &str) {
         self.record_with(reason, port, uid, || None);
     }
 
-    /// Works as [`Self::record`], and adds a remark to the line. `remark` is called only for a line, so it may cost a
-    /// verification.
+    /// Works as [`Self::record`], and adds a remark to the line. `remark` is called only if the line is logged, so it
+    /// may be as expensive as a verification.
     pub(super) fn record_with(
         &self,
         reason: Deny,
@@ -151,7 +155,7 @@ impl Refusals {
         }
     }
 
-    /// Returns true if a further line about a connection of an unknown peer may be logged now.
+    /// Returns true if the log's rate limit allows another line about a connection of an unknown peer.
     pub fn may_log(&self) -> bool {
         self.lines.allow(self.clock.now())
     }

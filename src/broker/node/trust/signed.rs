@@ -1,8 +1,8 @@
 //! Verifies and decodes a file with a bundle. A bundle has a *head* for all brokers, and a *section* for each tenant.
 //!
-//! The order is fixed. A root verifies the certificate of the bundle key, and this key the stored bytes of the head.
-//! Only then is the head decoded. A section is decoded after its digest was checked. Except for the envelope, no
-//! unsigned data is decoded.
+//! The order of the steps is fixed. A root verifies the certificate of the bundle key, and this key verifies the stored
+//! bytes of the head. Only then is the head decoded. A section is decoded after its digest was checked. Except for the
+//! envelope, no unsigned data is decoded.
 
 use std::io;
 use std::path::Path;
@@ -28,7 +28,7 @@ pub enum BundleFileError {
     /// The bundle key, its signature or the head is invalid.
     #[error(transparent)]
     Head(#[from] HeadError),
-    /// A configured root has certified the bundle key, but it is no root of the fabric.
+    /// A configured root has certified the bundle key, but that root is not one of the fabric's.
     #[error(
         "its key is certified by a root in fabric_root that the fabric's bundle does not list; use a bundle of this broker's own fabric"
     )]
@@ -125,10 +125,12 @@ pub fn read_bundle(
 }
 
 fn listed_pieces(head: &Head, sections: Vec<Vec<u8>>) -> Result<Vec<EncodedSection>, BundleFileError> {
-    let piece = |(index, bytes): (usize, Vec<u8>)| {
-        section_piece(head, bytes.into())?.ok_or(BundleFileError::SectionDigest { index })
-    };
-    sections.into_iter().enumerate().map(piece).collect()
+    let mut pieces = Vec::new();
+    for (index, bytes) in sections.into_iter().enumerate() {
+        let piece = section_piece(head, bytes.into())?.ok_or(BundleFileError::SectionDigest { index })?;
+        pieces.push(piece);
+    }
+    Ok(pieces)
 }
 
 /// Verifies older sections that await their successors. Their head may have expired, because the current one still

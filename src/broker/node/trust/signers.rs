@@ -1,12 +1,12 @@
 //! Decides which root certificates may certify the signing key of the next bundle: the configured roots that the bundle
 //! in force lists.
 //!
-//! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so that list
-//! proves nothing. A fabric changes its root with a bundle that the old root certifies, and that lists both. A broker
-//! that has missed this bundle follows the old root's link instead ([`super::successors`]).
+//! `fabric_root` may have further roots, such as a partner's. Every bundle lists the root of its own key, so a new
+//! bundle's own list proves nothing. A fabric changes its root with a bundle that the old root certifies, and that
+//! lists both roots. A broker that has missed this bundle follows the old root's link instead ([`super::successors`]).
 //!
-//! Before a start, no bundle is in force, and each file could be a stranger's. The root of the broker's own certificate
-//! then decides.
+//! Before the start, no bundle is in force, and any file could belong to another fabric. The root of the broker's own
+//! certificate then decides.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ use rustls_pki_types::CertificateDer;
 use super::credential::{own_chain, read_file};
 use super::signed::BundleFileError;
 
-/// Checks that one of `signers` has certified the key of a head. Its signature is verified already.
+/// Checks that one of `signers` has certified the key of a head. The head's signature must already be verified.
 ///
 /// # Errors
 /// [`BundleFileError::UnlistedRoot`].
@@ -52,12 +52,12 @@ pub(crate) fn first_signers(
     let epoch = heads.iter().map(|head| head.epoch).max();
     let listed: Vec<_> =
         heads.into_iter().filter(|head| Some(head.epoch) == epoch).flat_map(|head| head.roots).collect();
-    // While the root changes, the broker's certificate may be ahead of its bundles.
+    // During a change of roots, the broker's certificate may be newer than its bundles.
     let of_stored = || configured.listed_in(&listed_in(stored, configured));
     configured.listed_in(&listed).or_else(of_stored).unwrap_or(own)
 }
 
-/// Returns the head of a bundle file if one of `roots` has certified its key, however old both are.
+/// Returns the head of a bundle file if one of `roots` has certified its key, even if the head or the key has expired.
 #[must_use]
 pub fn head_signed_under(roots: &Roots, file: &[u8], now: UnixTime) -> Option<Head> {
     let Envelope { bundle_key_cert, head, signature, .. } = Envelope::decode(file).ok()?;
@@ -66,7 +66,7 @@ pub fn head_signed_under(roots: &Roots, file: &[u8], now: UnixTime) -> Option<He
     verify(now).or_else(|| verify(begins))
 }
 
-/// Returns the roots to which the broker's certificate leads, now or when it began.
+/// Returns the roots against which the broker's certificate verifies, either now or at the start of its validity.
 fn own_roots(configured: &Roots, certificate: &Path, now: UnixTime) -> Option<Roots> {
     let chain = own_chain(&read_file(certificate).ok()?).ok()?;
     let begins = chain.iter().filter_map(|der| certificate_facts(der).ok()).map(|facts| facts.not_before).max()?;

@@ -41,7 +41,7 @@ impl std::fmt::Debug for BundleSigner {
     }
 }
 
-/// Refuses a private key file that is open to everybody.
+/// Refuses a private key file that all users can access.
 pub(crate) fn check_private(file: &Path) -> Result<(), CredentialError> {
     let mode = std::fs::metadata(file).map(|metadata| metadata.permissions().mode() & 0o7777);
     match mode {
@@ -96,17 +96,17 @@ impl BundleSigner {
         self.key.lock().epoch
     }
 
-    /// Takes another certificate of the same key and epoch, or the key of a later epoch. Returns true if anything has
-    /// changed.
+    /// Adopts the key of `other` if it has a later epoch, or if it is the same key and epoch with another certificate.
+    /// Returns true if anything has changed.
     pub(crate) fn follow(&self, other: Self) -> bool {
         let new = other.key.into_inner();
         let mut key = self.key.lock();
         let is_same_key = key.pair.public_key().as_ref() == new.pair.public_key().as_ref() && key.epoch == new.epoch;
-        let is_news = new.epoch > key.epoch || (is_same_key && key.certificate != new.certificate);
-        if is_news {
+        let is_update = new.epoch > key.epoch || (is_same_key && key.certificate != new.certificate);
+        if is_update {
             *key = new;
         }
-        is_news
+        is_update
     }
 
     /// Signs a head. The caller must verify the result like any other head.

@@ -5,9 +5,9 @@
 //! Resumption and early data are disabled, because a ticket would outlive a revocation. Windows, streams and migration
 //! of QUIC are always set explicitly.
 //!
-//! Clients over QUIC and diallers of bridges may change their address, as behind a NAT that has lost its mapping. Only
-//! a new packet under the connection's keys moves it, and QUIC validates the new path before it sends much there (RFC
-//! 9000, section 9).
+//! Clients over QUIC and diallers of bridges may change their address, for example behind a NAT that has lost its
+//! mapping. Only a new packet under the connection's keys migrates the connection, and QUIC validates the new path
+//! before it sends much data there (RFC 9000, section 9).
 
 pub(crate) mod pace;
 
@@ -46,17 +46,18 @@ pub use super::provider::provider;
 
 /// Maximum number of bytes that are buffered for an unaccepted QUIC connection.
 const INCOMING_BYTES_MAX: u64 = 64 * 1024;
-/// The same for all unaccepted connections of a port. Clients send packets again that find no room.
+/// Maximum number of bytes that are buffered for all unaccepted connections of a port. Clients retransmit the packets
+/// that are dropped beyond it.
 const INCOMING_TOTAL_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// Round trip that a bridge assumes until it has measured one, in milliseconds. A dial then repeats its first packet
-/// after 0.3, 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
+/// Round-trip time that a bridge assumes until it has measured one, in milliseconds. A dial then retransmits its first
+/// packet after 0.3, 0.9 and 2.1 s, and finds a restarted peer within 1.2 s.
 const BRIDGE_RTT_MS_INITIAL: u64 = 100;
 
 /// ALPN of native sessions, over TLS/TCP and QUIC.
 pub const ALPN_NATIVE: &[u8] = b"glocal/1";
 /// ALPN of NATS sessions that `glocal proxy` opens at the ports of native ones.
 pub const ALPN_NATS: &[u8] = b"glocal-nats/1";
-/// ALPN of HTTP. Its clients may also name none.
+/// ALPN of HTTP. HTTP clients may also send no ALPN.
 pub const ALPN_HTTP: &[u8] = b"http/1.1";
 /// ALPN of bridges.
 pub const ALPN_BRIDGE: &[u8] = b"glocal-bridge/1";
@@ -211,24 +212,25 @@ pub(crate) fn bridge_endpoint_config() -> quinn::EndpointConfig {
     config
 }
 
-/// Lets an endpoint end the connections of the node's earlier processes with stateless resets (RFC 9000 section 10.3).
+/// Lets an endpoint close the connections of the node's earlier processes with stateless resets (RFC 9000 section
+/// 10.3).
 ///
-/// Each `port` needs its own keys. Otherwise one port would answer a copied packet with the reset for a connection of
-/// the other.
+/// Each `port` needs its own keys. Otherwise a packet that is replayed to another port would yield a valid reset for
+/// its connection.
 pub(crate) fn with_lasting_resets(
     mut config: quinn::EndpointConfig,
     identity: &NodeIdentity,
     port: &str,
 ) -> quinn::EndpointConfig {
     let reset_key = identity.derive(&format!("glocal stateless resets of {port}"));
-    // quinn answers only packets whose connection id it could have made itself.
+    // quinn responds only to packets whose connection id it could have generated itself.
     let id_key = identity.derive(&format!("glocal connection ids of {port}"));
     let id_key = u64::from_le_bytes(id_key.as_ref().first_chunk().copied().unwrap_or_default());
     config
         .reset_key(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref())))
         .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)))
-        // The default allows 50 resets a second for all clients together. A reset is smaller than the packet that
-        // causes it.
+        // The default allows only 50 resets a second for all clients together. No limit is needed against
+        // amplification, because a reset is smaller than the packet that causes it.
         .min_reset_interval(Duration::ZERO);
     config
 }

@@ -1,11 +1,11 @@
-//! Keeps the clients whose certificates have ended, or have not begun, between two steps of their handshakes.
+//! Tracks the clients whose certificates have expired, or are not valid yet, between two steps of their handshakes.
 //!
-//! A certificate is public, so it proves nothing about who has sent it. The verifier therefore lets such a one pass,
-//! and refuses the handshake at its next message, in which the client proves its key. Only then is the client a problem
-//! for the operator.
+//! A certificate is public, so it proves nothing about its sender. The verifier therefore lets such a certificate pass,
+//! and refuses the handshake at its next message, in which the client proves possession of its key. Only then is the
+//! client reported to the operator.
 //!
-//! Admission does not depend on this. If an entry is lost, the listener refuses the client when it identifies it after
-//! the handshake.
+//! Admission does not depend on this module. If an entry is evicted, the listener refuses the client when it identifies
+//! it after the handshake.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::Trust;
 
-/// Maximum number of certificates outside their dates whose keys a broker waits to see proved.
+/// Maximum number of expired or not yet valid certificates for which a broker awaits the proof of possession.
 const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 
 /// The clients with the reasons for their refusals, by the fingerprints of their certificates.
@@ -27,8 +27,8 @@ const UNPROVED_CERTIFICATES_MAX: usize = 1_024;
 pub(super) struct Unproved(Mutex<BTreeMap<[u8; 32], (Principal, Deny)>>);
 
 impl Trust {
-    /// Returns true if only its dates are against a client's certificate. [`Self::note_proof`] must then refuse the
-    /// handshake.
+    /// Records a client's certificate and returns true if it was refused only for its dates. [`Self::note_proof`] must
+    /// then refuse the handshake.
     pub(super) fn await_proof(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> bool {
         let Some((leaf, client)) = chain.first().zip(self.untimely_client(chain, reason, now)) else { return false };
         let mut unproved = self.unproved.0.lock();
@@ -47,7 +47,7 @@ impl Trust {
         }
     }
 
-    /// Notes that a client has proved the key of its certificate.
+    /// Records that a client has proved possession of its certificate's key.
     ///
     /// # Errors
     /// The reason, if this certificate was refused for its dates.
@@ -59,21 +59,23 @@ impl Trust {
         Err(*reason)
     }
 
-    /// Returns the client of a chain that was refused for its dates, if the present bundle would admit it at the
+    /// Returns the client of a chain that was refused for its dates, if the current bundle would admit it at the
     /// nearest valid time.
     fn untimely_client(&self, chain: &[CertificateDer<'_>], reason: Deny, now: UnixTime) -> Option<Principal> {
         let verify = |chain, time| verify_client(&self.roots, &self.bundle, chain, time);
-        let is_of_dates = matches!(reason, Deny::CertExpired | Deny::CertNotYetValid);
-        let claimed = leaf_name(chain.first().filter(|_| is_of_dates)?).ok()?;
-        // Anybody can send a valid leaf with an old CA, and that must not refuse its owner. So the leaf must fail by
-        // itself.
+        if !matches!(reason, Deny::CertExpired | Deny::CertNotYetValid) {
+            return None;
+        }
+        let claimed = leaf_name(chain.first()?).ok()?;
+        // Anyone can send a valid leaf with an expired CA, which must not get the leaf's owner refused. The leaf must
+        // therefore fail on its own.
         let nearest = match reason {
             Deny::CertNotYetValid if now < claimed.not_before => claimed.not_before,
             Deny::CertExpired if claimed.not_after < now => claimed.not_after,
             Deny::CertExpired if verify(chain.get(..1)?, now) == Err(reason) => claimed.not_before,
             _ => return None,
         };
-        // A CA may have ended before the leaf.
+        // A CA may have expired before the leaf.
         let verified = verify(chain, nearest).or_else(|_| verify(chain, claimed.not_before)).ok()?;
         let valid = verified.leaf.not_before;
         let role = self.bundle.admit_client(&verified.leaf, verified.issuer, Connection::Existing, valid).ok()?;

@@ -34,10 +34,10 @@ pub(super) struct PeerVerifier {
 pub(super) enum Expected {
     /// Clients on the native, NATS and HTTP ports. They need a certificate, unless an anonymous tenant is configured.
     Client,
-    /// Clients on `mqtt_port`, with the same rules.
+    /// Clients on `mqtt_port`, with the same rules as [`Self::Client`].
     Device,
-    /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves that they
-    /// have its key; the handler of each request verifies the chain, and tells the reason for a refusal.
+    /// Peers on `enroll_port`. They may have no certificate, or an expired one. The handshake only proves possession of
+    /// the key. The handler of each request verifies the chain, and reports the reason for a refusal.
     Applicant,
     /// Brokers that dial the bridge port.
     Dialler,
@@ -46,7 +46,7 @@ pub(super) enum Expected {
     /// The one broker that this side dials. On the connection of a single tenant, it may present a certificate for this
     /// tenant.
     Broker(NodeId, Option<TenantId>),
-    /// The one broker to which this side opens a tunnel. A device on the way may answer in its place.
+    /// The one broker to which this side opens a tunnel. A middlebox may respond in its place.
     Tunnel(NodeId),
 }
 
@@ -89,12 +89,12 @@ impl PeerVerifier {
         matches!(self.expected, Expected::Client | Expected::Device)
     }
 
-    /// Refuses a client that has proved the key of a certificate outside its dates, see [`super::unproved`].
+    /// Refuses a client that has proved possession of an expired or not yet valid certificate, see [`super::unproved`].
     fn after_proof(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
         if self.is_for_clients() { self.trust.now().note_proof(leaf, unix_now()).map_err(refuse) } else { Ok(()) }
     }
 
-    /// Returns what the log can say about a refused client: its name if the fabric has certified it, or the likely
+    /// Returns a remark for the log about a refused client: its name if the fabric has certified it, or the likely
     /// mistake.
     fn remark(&self, trust: &Trust, reason: Deny, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<String> {
         if self.is_for_clients()
@@ -118,7 +118,7 @@ impl PeerVerifier {
         }
     }
 
-    /// Describes a refused certificate that has answered a tunnel and belongs to no fabric.
+    /// Describes a refused certificate that a tunnel's server has presented, if it belongs to no fabric.
     fn foreign(&self, reason: Deny, leaf: &CertificateDer<'_>) -> Option<Foreign> {
         let is_unknown = matches!(reason, Deny::CertUntrusted | Deny::CertMalformed | Deny::CertUsage);
         if is_unknown && matches!(self.expected, Expected::Tunnel(_)) { Foreign::of(leaf) } else { None }
@@ -151,8 +151,8 @@ impl ClientCertVerifier for PeerVerifier {
         }
     }
 
-    /// Names no CA. A list would reveal the tenants' own CAs to strangers, and clients withhold a certificate whose CA
-    /// it lacks.
+    /// Returns no CA names. A list would reveal the tenants' own CAs to unauthenticated peers, and clients withhold a
+    /// certificate whose CA is not listed.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -1,5 +1,5 @@
-//! Moves the counts of a running broker into its record. A failed write loses nothing while the broker runs, because
-//! the record is in memory.
+//! Periodically moves the counts of a running broker into its usage record. A failed write loses nothing while the
+//! broker runs, because the record stays in memory.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -23,15 +23,18 @@ use parking_lot::Mutex;
 use super::RecordDirectory;
 use crate::context::Context;
 
-/// Size of the appended changes from which the file is written anew, in bytes, if that is also a few times the size of
-/// the record.
+/// Minimum size of the appended changes before the file is compacted, in bytes. A large record allows more, see
+/// [`APPENDED_RECORDS`].
 const APPENDED_BYTES: usize = 256 * 1024;
-/// Interval at which the task looks for a new day or a new bundle.
+/// Size of the appended changes before the file is compacted, as a multiple of the record's size.
+const APPENDED_RECORDS: usize = 4;
+
+/// Interval at which the task checks for a new day or a new bundle.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time in which the sessions of revoked clients end, in milliseconds.
+/// Time within which the sessions of revoked clients are closed, in milliseconds.
 const SETTLE_MS: u64 = 1_500;
 
-/// Handle of a broker's record.
+/// Handle of a broker's current usage record.
 #[derive(Clone, Debug)]
 pub(crate) struct Meter(Arc<Mutex<State>>);
 
@@ -40,16 +43,18 @@ struct State {
     shelf: RecordDirectory,
     record: Record,
     calendar: Calendar,
-    /// Stored sizes at the last sample. A pause carries these over, because the record has only the day's peaks.
+    /// Stored sizes at the last sample. They are carried over days without samples, because the record has only the
+    /// day's peaks.
     latest: Record,
-    /// Contents of their file, if that belongs to the present record.
+    /// Contents of the file with the latest sizes, if that file belongs to the current record.
     saved_sizes: Option<Record>,
-    /// Finished records that are not on the shelf yet.
+    /// Finished records that are not saved yet.
     unshelved: Vec<Record>,
-    /// Bytes that may still be appended. With `None`, the file must be written anew.
+    /// Bytes that may still be appended. With `None`, the file must be rewritten.
     room: Option<usize>,
-    /// Values at the last sample, unless they were 0.
+    /// Each tenant's count of refused writes at the last sample. Zeros are omitted.
     refusals: BTreeMap<TenantKey, u64>,
+    /// Each tenant's [`since_of`] at the last sample. Zeros are omitted.
     since: BTreeMap<TenantKey, i64>,
     has_failed: bool,
 }
@@ -68,7 +73,7 @@ fn random_id() -> u32 {
 }
 
 impl Meter {
-    /// Ends the record of the previous run, and begins one.
+    /// Finishes the record of the previous run, starts a new record, and spawns the task that samples the counts.
     pub(crate) fn start(context: &Context) -> Self {
         let shelf = RecordDirectory::own(&context.config().state_dir);
         let mut record = Record::new(Day::of(unix_now()), random_id());
@@ -110,24 +115,27 @@ impl Meter {
         meter
     }
 
+    /// Takes a sample at each interval, and soon after each new day or new bundle.
     async fn run(self, context: Context) {
-        let circumstances = || (Day::of(unix_now()), context.trust().bundle().head().version);
-        let mut known = circumstances();
-        // The first sample has the stored bytes.
+        let day_and_version = || (Day::of(unix_now()), context.trust().bundle().head().version);
+        let (mut known_day, mut known_version) = day_and_version();
+        // The first sample is due at once, because it records the stored bytes.
         let mut due = context.clock.now();
         let mut is_settling = false;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let present = circumstances();
-            if present == known && context.clock.now() < due {
+            let (day, version) = day_and_version();
+            if day == known_day && version == known_version && context.clock.now() < due {
                 continue;
             }
             // A new day also needs a sample soon, for its stored bytes.
-            due = context.clock.now().plus_millis(if present.0 == known.0 { USAGE_SAMPLE_MS } else { 0 });
-            known = present;
+            due = context.clock.now().plus_millis(if day == known_day { USAGE_SAMPLE_MS } else { 0 });
+            known_day = day;
+            known_version = version;
             let survey = context.streams.survey().await;
-            let (meter, own) = (self.clone(), context.clone());
-            let sample = move || meter.0.lock().sample(&own, survey.as_ref(), Some(present.0));
+            let meter = self.clone();
+            let sample_context = context.clone();
+            let sample = move || meter.0.lock().sample(&sample_context, survey.as_ref(), Some(day));
             match tokio::task::spawn_blocking(sample).await {
                 // The region may be that of this broker, whose removal then waits for its last counts.
                 Ok(Sampled::NewRevocation) => {
@@ -136,20 +144,20 @@ impl Meter {
                 }
                 Ok(Sampled::Saved) if is_settling => {
                     is_settling = false;
-                    context.controller.enrolment.usage_settled.store(present.1, Ordering::Relaxed);
+                    context.controller.enrolment.usage_settled.store(version, Ordering::Relaxed);
                 }
                 Ok(Sampled::Saved | Sampled::Unsaved) | Err(_) => {}
             }
         }
     }
 
-    /// Writes the last counts. No client may be left.
+    /// Writes the final counts. All sessions must be closed.
     pub(crate) fn stop(&self, context: &Context, survey: Option<&Survey>) {
         self.0.lock().sample(context, survey, None);
     }
 }
 
-/// Keeps a file that this release cannot read, so that nothing overwrites it.
+/// Renames a record file that this release cannot read, so that nothing overwrites it.
 fn set_aside(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, RecordError>>>) {
     let cause = match result {
         Ok(read) => read.and_then(Result::err).map(|error| error.to_string()).unwrap_or_default(),
@@ -157,12 +165,15 @@ fn set_aside(shelf: &RecordDirectory, result: io::Result<Option<Result<Record, R
     };
     let file = shelf.current_file();
     let kept = file.with_file_name(format!("unreadable-{:08x}", random_id()));
-    let outcome = glocal_files::rename(&file, &kept)
-        .map_or_else(|error| error.to_string(), |()| format!("it is now {}", kept.display()));
+    let outcome = match glocal_files::rename(&file, &kept) {
+        Ok(()) => format!("it is now {}", kept.display()),
+        Err(error) => error.to_string(),
+    };
     tracing::warn!("{}: {cause}; its usage is not counted: {outcome}", file.display());
 }
 
-/// Returns the time that tells a tenant from a removed one with its id.
+/// Returns the time of the tenant's latest revocation of a whole region, or 0. It distinguishes the tenant from a
+/// removed one with the same id.
 fn since_of(tenant: &Tenant) -> i64 {
     let of_region = |revocation: &Revocation| match revocation {
         Revocation::IssuedBefore { agent: None, before, .. } => Some(before.0),
@@ -172,7 +183,8 @@ fn since_of(tenant: &Tenant) -> i64 {
 }
 
 impl State {
-    /// Without `today`, the record ends.
+    /// Moves all tenants' counts into the record, and saves it. Finishes the record if `today` is another day, or
+    /// `None`.
     fn sample(&mut self, context: &Context, survey: Option<&Survey>, today: Option<Day>) -> Sampled {
         if self.record.heading.ending != RecordEnd::Open {
             return Sampled::Unsaved;
@@ -201,7 +213,7 @@ impl State {
                 stored: bytes.and_then(store),
                 edges: edges.remove(&key).unwrap_or_default(),
             };
-            // These counts are from before a change of the bundle.
+            // The counts may predate a change of the bundle, so they are recorded under the previous value of `since`.
             let present = since_of(tenant);
             let since = if present == 0 { self.since.remove(&key) } else { self.since.insert(key, present) };
             has_new_revocation |= present > since.unwrap_or(0);
@@ -232,6 +244,7 @@ impl State {
         }
     }
 
+    /// Finishes the record, and starts one for the day `next`, unless the broker is stopping.
     fn end_record(&mut self, next: Option<Day>) {
         self.record.take_changes();
         self.record.heading.ending = if next.is_some() { RecordEnd::Midnight } else { RecordEnd::Stopped };
@@ -258,7 +271,7 @@ impl State {
 
     fn write(&mut self) -> io::Result<()> {
         let changes = self.record.take_changes();
-        // The file of the current record is replaced only when the shelf has its predecessor.
+        // The file of the current record is replaced only after its predecessor has been saved.
         let has_finished = !self.unshelved.is_empty();
         while let Some(record) = self.unshelved.last() {
             self.shelf.put(record.clone())?;
@@ -269,7 +282,7 @@ impl State {
         if self.room.is_none() {
             let text = self.record.text();
             self.shelf.write(&self.shelf.current_file(), &text)?;
-            self.room = Some(APPENDED_BYTES.max(4 * text.len()));
+            self.room = Some(APPENDED_BYTES.max(APPENDED_RECORDS * text.len()));
         } else if !changes.is_empty() {
             let mut file = OpenOptions::new().append(true).open(self.shelf.current_file())?;
             file.write_all(changes.as_bytes())?;

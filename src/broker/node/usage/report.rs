@@ -1,4 +1,4 @@
-//! Reports the usage of some days from the records in a `state_dir`. The broker need not run.
+//! Builds the usage report for a range of days from the records in a `state_dir`. The broker need not be running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::RecordDirectory;
 
-/// Subject of a report.
+/// Parameters of a report.
 #[derive(Clone, Debug)]
 pub struct Question {
     /// First day.
     pub from: Day,
     /// Last day.
     pub to: Day,
-    /// The present day.
+    /// The current day.
     pub today: Day,
-    /// Division into rows.
+    /// Grouping of the rows.
     pub by: By,
     /// The only tenant that the reader may see.
     pub only: Option<String>,
@@ -28,7 +28,7 @@ pub struct Question {
     pub removals: BTreeMap<String, UnixTime>,
     /// Brokers that should have records up to today.
     pub expected: BTreeSet<NodeId>,
-    /// All brokers of the fabric, if they are known. Any other one was removed, and sends no more records.
+    /// All brokers of the fabric, if they are known. Any other broker was removed, and sends no more records.
     pub planned: Option<BTreeSet<NodeId>>,
 }
 
@@ -47,7 +47,7 @@ pub struct Report {
     pub rows: Vec<ReportRow>,
     /// Days whose figures may be too low.
     pub gaps: Vec<ReportGap>,
-    /// Brokers that are out of reach now, if the days include today. Their latest counts are missing.
+    /// Brokers that are unreachable now, if the days include today. Their latest counts are missing.
     #[serde(default)]
     pub silent: Vec<String>,
 }
@@ -67,12 +67,12 @@ pub struct ReportRow {
     pub figures: BTreeMap<String, u64>,
 }
 
-/// Days in a row on which one broker's figures may be too low.
+/// Consecutive days on which one broker's figures may be too low.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReportGap {
     /// Name of the broker.
     pub broker: String,
-    /// True if counts are lost. Otherwise they may still come.
+    /// True if counts are lost. Otherwise they may still arrive.
     pub marked: bool,
     /// True if they are lost because the broker was removed before it had sent them.
     #[serde(default)]
@@ -95,6 +95,7 @@ impl Report {
 }
 
 fn row(sum: Sum, by: By) -> ReportRow {
+    // A row of an edge has only the bytes on that edge.
     let counts = sum.counts.into_iter().filter(|_| by != By::Edge);
     let values = counts.chain([sum.edge_bytes, sum.peak_stored_bytes, sum.stored_byte_days]);
     let figures = Report::columns(by).into_iter().map(str::to_owned).zip(values).collect();
@@ -106,9 +107,9 @@ struct Source {
     broker: NodeId,
     shelf: RecordDirectory,
     names: Vec<(Day, String)>,
-    /// Day and text of the record in which this broker counts.
+    /// Day and text of this broker's current record.
     current: Option<(Day, String)>,
-    /// Names of the unfinished copies that are whole.
+    /// Names of the unfinished copies that are known to be complete.
     closed: BTreeSet<String>,
 }
 
@@ -122,12 +123,16 @@ impl Source {
         // An upload may have finished an open record meanwhile.
         let text =
             self.shelf.text(name).or_else(|_| self.shelf.text(name.trim_end_matches(".open"))).unwrap_or_default();
-        let Some(Ok(mut record)) = self.closed.contains(name).then(|| Record::parse(&text)) else { return text };
+        if !self.closed.contains(name) {
+            return text;
+        }
+        let Ok(mut record) = Record::parse(&text) else { return text };
         record.heading.ending = RecordEnd::Stopped;
         record.text()
     }
 
-    /// Returns true for a day between the removal of the broker and the first record of another one with its name.
+    /// Returns true for a day between the removal of the broker and the first record of a new broker with the same
+    /// name.
     fn is_absent(&self, day: Day) -> bool {
         let earlier = self.names.partition_point(|(other, _)| *other <= day);
         let Some((last_day, _)) = earlier.checked_sub(1).and_then(|last| self.names.get(last)) else { return false };
@@ -138,7 +143,8 @@ impl Source {
 
 fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::Result<Vec<Source>> {
     let shelf = RecordDirectory::own(state_dir);
-    // The broker shelves a record before it begins the next one. In this order, a record is never missed.
+    // The broker saves a finished record before it starts the next one. Reading `current` first therefore never misses
+    // a record.
     let current = shelf.current()?.and_then(Result::ok);
     let names = shelf.list()?;
     let current = current.filter(|record| names.iter().all(|(_, name)| *name != record.heading.name()));
@@ -153,10 +159,10 @@ fn sources(state_dir: &Path, own: &NodeId, expected: &BTreeSet<NodeId>) -> io::R
     Ok(sources)
 }
 
-/// Adds the records in the `state_dir` of the broker `own`.
+/// Adds up the records in the `state_dir` of the broker `own`.
 ///
 /// # Errors
-/// The error of a directory. A record that cannot be read marks its day.
+/// The error of reading a directory. A record that cannot be read is not an error, but marks its day as a gap.
 pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<Report> {
     let Question { from, to, today, by, only, removals, expected, planned } = question;
     let sources = sources(state_dir, own, &expected)?;
@@ -177,7 +183,7 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
         }
     }
 
-    // A tenant learns nothing about the brokers of others.
+    // A report for one tenant must not reveal the brokers of other tenants.
     let is_known = |source: &&Source| !is_narrow || expected.contains(&source.broker) || shown.contains(&source.broker);
     let began = sources.iter().filter(is_known).flat_map(Source::days).min().unwrap_or(today);
     let mut gaps = Vec::new();
@@ -186,7 +192,7 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
         let last = if expected.contains(&source.broker) { latest.max(Some(today)) } else { latest };
         let Some(last) = last else { continue };
         let days = first.unwrap_or(began).max(from).through(last.min(to));
-        // A clock that was ahead leaves records of days that have not come yet.
+        // A clock that was ahead leaves records of future days.
         let days = days.filter(|day| *day <= today && !source.is_absent(*day));
         let is_removed = planned.as_ref().is_some_and(|planned| !planned.contains(&source.broker));
         gaps.extend(summary.gaps(&source.broker.to_string(), days, latest, today).into_iter().map(|gap| ReportGap {
@@ -200,7 +206,7 @@ pub fn report(state_dir: &Path, own: &NodeId, question: Question) -> io::Result<
     Ok(Report {
         from: from.to_string(),
         to: to.to_string(),
-        counted_since: (began > from).then(|| began.to_string()),
+        counted_since: if began > from { Some(began.to_string()) } else { None },
         ongoing: to >= today,
         rows: summary.finish().into_iter().map(|sum| row(sum, by)).collect(),
         gaps,

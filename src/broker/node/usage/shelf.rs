@@ -1,8 +1,8 @@
-//! The files with the records of one broker: its own, or their copies at the controller.
+//! Reads and writes the files with the usage records of one broker: its own, or their copies at the controller.
 //!
-//! A finished record is `<day>.<id>`, and never changes. The broker appends to `current`, and the controller keeps its
-//! copy of that as `<day>.<id>.open`. A removed broker never finishes its last record. If that is known to be whole,
-//! the empty file `closed-<day>-<id>` says so, which no late upload can undo.
+//! A finished record is named `<day>.<id>`, and never changes. The broker appends to `current`, and the controller
+//! keeps its copy of that file as `<day>.<id>.open`. A removed broker never finishes its last record. If that record is
+//! known to be complete, the empty file `closed-<day>-<id>` marks it, which no late upload can undo.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,9 +13,11 @@ use glocal_core::name::NodeId;
 use glocal_core::usage::{Day, Record, RecordEnd, RecordError};
 use glocal_files::SECRET;
 
-/// Maximum number of records that the controller keeps of one broker: ten years with some restarts. Then the oldest go.
+/// Maximum number of records that the controller keeps of one broker: ten years with some restarts. Beyond that, the
+/// oldest are deleted.
 const USAGE_KEPT_RECORDS_MAX: usize = 8_000;
-/// The same in bytes. A stolen broker cannot take more of the controller's disk.
+/// Maximum size of the records that the controller keeps of one broker, in bytes. It keeps a stolen broker from filling
+/// the controller's disk.
 const USAGE_KEPT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Name of the directory in `state_dir`.
@@ -32,19 +34,19 @@ const CLOSED: &str = "closed-";
 pub struct RecordDirectory(PathBuf);
 
 impl RecordDirectory {
-    /// Returns the broker's own.
+    /// Returns the directory of this broker's own records.
     #[must_use]
     pub fn own(state_dir: &Path) -> Self {
         Self(state_dir.join(DIRECTORY))
     }
 
-    /// Returns the controller's copy of another broker's.
+    /// Returns the directory with the controller's copies of another broker's records.
     #[must_use]
     pub fn of(state_dir: &Path, broker: &NodeId) -> Self {
         Self(state_dir.join(DIRECTORY).join(BROKERS).join(broker.to_string()))
     }
 
-    /// Returns true if the shelf has ever got a record.
+    /// Returns true if a record was ever stored in the directory.
     #[must_use]
     pub fn exists(&self) -> bool {
         self.0.exists()
@@ -88,7 +90,7 @@ impl RecordDirectory {
         Ok(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
     }
 
-    /// Returns `None` if there is no such file.
+    /// Reads and parses a record. Returns `None` if its file does not exist.
     pub(super) fn read(&self, name: &str) -> io::Result<Option<Result<Record, RecordError>>> {
         match self.text(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -96,7 +98,7 @@ impl RecordDirectory {
         }
     }
 
-    /// Returns the record in which the broker counts, or has counted last.
+    /// Returns the broker's current record, which is its last one if the broker is stopped.
     ///
     /// # Errors
     /// The error of the file system.
@@ -111,14 +113,14 @@ impl RecordDirectory {
     /// Returns the latest stored sizes of a record, if they have ever been below its peaks.
     pub(super) fn latest_sizes(&self, record: &Record) -> Option<Record> {
         let sizes = self.read(SIZES).ok()??.ok()?;
-        (sizes.heading.id == record.heading.id).then_some(sizes)
+        if sizes.heading.id == record.heading.id { Some(sizes) } else { None }
     }
 
     pub(super) fn set_latest_sizes(&self, sizes: &Record) -> io::Result<()> {
         self.write(&self.0.join(SIZES), &sizes.text())
     }
 
-    /// Stores a record, unless a better version is there.
+    /// Stores a record, merged with any version of it that is already stored.
     ///
     /// # Errors
     /// The error of the file system.
@@ -149,15 +151,15 @@ impl RecordDirectory {
         self.text(SETTLED).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// Notes that the latest unfinished copy is whole, because its broker was removed after it had sent its last
-    /// counts.
+    /// Marks the latest unfinished copy as complete, because its broker was removed after it had sent its last counts.
     ///
     /// # Errors
     /// The error of the file system.
     pub fn close(&self) -> io::Result<()> {
         let all = self.list()?;
         let latest = all.iter().rev().find_map(|(_, name)| name.strip_suffix(OPEN));
-        latest.map_or(Ok(()), |name| self.write(&self.0.join(format!("{CLOSED}{}", name.replace('.', "-"))), ""))
+        let Some(name) = latest else { return Ok(()) };
+        self.write(&self.0.join(format!("{CLOSED}{}", name.replace('.', "-"))), "")
     }
 
     /// Returns the names of the copies that [`Self::close`] has marked.
@@ -174,8 +176,8 @@ impl RecordDirectory {
         glocal_files::replace(file, text.as_bytes(), SECRET)
     }
 
-    /// Deletes all but the records of the latest days. It counts days, and reads no clock, so a wrong one deletes
-    /// nothing.
+    /// Deletes all records except those of the latest days. It counts the days with records instead of reading the
+    /// clock, so a wrong clock deletes nothing.
     pub(super) fn keep_latest_days(&self) -> io::Result<()> {
         let all = self.list()?;
         let days: BTreeSet<_> = all.iter().map(|(day, _)| *day).collect();

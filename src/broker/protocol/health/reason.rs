@@ -1,5 +1,5 @@
-//! Catalogue of the reasons for which a broker has a problem. Equal reasons of many brokers are one entry at the
-//! controller.
+//! Catalogue of the reasons for which a broker has a problem. The controller merges equal reasons of many brokers into
+//! one entry.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ catalogue! {
     BrokerSilent in Broker;
     /// No path of working edges leads to a broker.
     BrokerCutOff in Broker;
-    /// A broker is out of reach within its grace period.
+    /// A broker is unreachable within its grace period.
     BrokerAway in Broker;
     /// The repeated outages of a broker add up to more than its grace period.
     BrokerUnsteady in Broker;
@@ -60,7 +60,7 @@ catalogue! {
     PathSlow in Edge;
     /// Routes avoid an edge that loses packets or fails repeatedly.
     EdgePenalised in Edge;
-    /// A tenant has no path to brokers that are in reach.
+    /// A tenant has no path to brokers that are otherwise reachable.
     PathMissing in Edge;
     /// Routes take a metered edge, although an unmetered path is up.
     RouteMetered in Edge;
@@ -70,9 +70,9 @@ catalogue! {
     BridgeFault in Edge;
     /// A site does not reach its tenant's home.
     HomeCutOff in Edge;
-    /// The broker's certificate ends soon, or is not valid.
+    /// The broker's certificate expires soon, or is not valid.
     OwnCertificate in Certificate;
-    /// The bundle ends soon, or has expired.
+    /// The bundle expires soon, or has expired.
     BundleEnds in Bundle;
     /// A bundle was refused.
     BundleRefused in Bundle;
@@ -102,25 +102,25 @@ catalogue! {
     ClockUnsynchronised in System;
     /// The broker's memory is nearly full.
     MemoryLow in System;
-    /// The broker has nearly all sessions that it can have.
+    /// The broker has nearly reached its limit of sessions.
     SessionsLow in System;
     /// The broker cannot serve the streams of its cell.
     CellNotReady in Cell;
     /// The disk is full.
     DiskFull in Disk;
-    /// The disk lasts less than a day.
+    /// The disk is forecast to be full within a day.
     DiskLow in Disk;
     /// A tenant's quota is full.
     QuotaFull in Disk;
-    /// A tenant's quota is nearly used, or lasts less than a day.
+    /// A tenant's quota is nearly full, or is forecast to be full within a day.
     QuotaLow in Disk;
-    /// The store's task does not answer.
+    /// The store's task does not respond.
     StoreSilent in Store;
     /// The store's files cannot be used.
     StoreFailed in Store;
     /// Files of the running store were deleted or replaced.
     StoreFilesLost in Store;
-    /// The store has met damaged rows.
+    /// The store has found damaged rows.
     StoreDamaged in Store;
     /// Commits have failed.
     CommitsFailed in Store;
@@ -132,13 +132,13 @@ catalogue! {
     StreamsLeft in Store;
     /// A site lacks a stream that its home collects.
     StreamExpected in Store;
-    /// A tenant has all streams or consumers that it may have.
+    /// A tenant has reached its limit of streams or consumers.
     CountFull in Store;
-    /// The store has no memory or no room for retained messages, for clients within their shares.
+    /// The store lacks memory, or space for retained messages, even for clients within their shares.
     NoCapacity in Store;
     /// A consumer finishes no messages.
     QueueStuck in Consumer;
-    /// A consumer gives messages up.
+    /// A consumer produces dead letters.
     DeadLetters in Consumer;
     /// A forward waits for its receiver, or makes no progress.
     ForwardStalled in Consumer;
@@ -156,11 +156,11 @@ catalogue! {
     Quarantined in Copy;
     /// A home and a site disagree about a stream.
     SiteGap in Copy;
-    /// Certificates of clients end soon.
+    /// Client certificates expire soon.
     CertificatesEnd in Clients;
-    /// Certificates of clients have ended.
+    /// Client certificates have expired.
     CertificatesEnded in Clients;
-    /// Certificates of clients have not begun, by the broker's clock.
+    /// Client certificates are not valid yet, according to the broker's clock.
     CertificatesEarly in Clients;
     /// A limit of stored MQTT sessions is nearly used, or a client is above its share of it.
     SessionCapacity in Clients;
@@ -178,13 +178,13 @@ catalogue! {
     MessagesUnreceived in Messages;
     /// All publishes of a client are refused.
     PublishesRefused in Clients;
-    /// A device loses its connection again and again.
+    /// A device is repeatedly disconnected.
     DeviceFailing in Clients;
     /// A proxy for devices with passwords does not run.
     ProxyStopped in Clients;
-    /// Such a proxy keeps all devices of a port out.
+    /// A proxy for devices with passwords refuses all devices of a port.
     ProxyFailing in Clients;
-    /// Such a proxy refuses some logins, or soon will.
+    /// A proxy for devices with passwords refuses some logins, or soon will.
     ProxyFlawed in Clients;
     /// Messages were dropped.
     Dropped in Messages;

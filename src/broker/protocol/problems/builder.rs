@@ -1,4 +1,4 @@
-//! Builds problems, and the words that several of them need.
+//! Constructors for problems, and text helpers that several kinds of problems share.
 
 use crate::health::Reason;
 use glocal_core::limits::PROBLEM_LASTING_MS;
@@ -6,7 +6,7 @@ use glocal_core::outcome::ClientNames;
 
 use crate::problems::{Level, Problem};
 
-/// Maximum number of clients that one problem lists. It counts the others.
+/// Maximum number of clients that one problem lists. The rest are only counted.
 const PROBLEM_CLIENTS_MAX: usize = 100;
 
 /// Next command of a problem. Each name in it must have passed [`glocal_core::text::shell_word`].
@@ -14,14 +14,14 @@ const PROBLEM_CLIENTS_MAX: usize = 100;
 pub struct Step {
     /// The command line.
     pub command: String,
-    /// Machine or identity with which it must run, unless any will do.
+    /// Machine or identity that the command needs, or `None` if it has no such requirement.
     pub place: Option<String>,
-    /// The command for a line of text, unless that would only lead back to `glocal status`.
+    /// Short form of the command for the problem's text, or `None` if it would only lead back to `glocal status`.
     pub advice: Option<String>,
 }
 
 impl Level {
-    /// Returns its word in JSON, in metrics and in `glocal status`.
+    /// Returns the level's code in JSON, in metrics and in `glocal status`.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -31,12 +31,12 @@ impl Level {
         }
     }
 
-    /// Returns the level of a warning that can be critical.
+    /// Returns `Critical` if `is_critical` is true, and otherwise `Warning`.
     pub const fn critical_if(is_critical: bool) -> Self {
         if is_critical { Self::Critical } else { Self::Warning }
     }
 
-    /// Returns the level of a failure that was last seen this long ago, and whose cause has no state.
+    /// Returns the level of a failure that is known only from its events, the last of which was `idle_ms` ago.
     pub const fn of_failure(idle_ms: u64) -> Self {
         Self::critical_if(idle_ms < PROBLEM_LASTING_MS)
     }
@@ -84,7 +84,7 @@ impl Problem {
         Self { text: text.into(), ..self }
     }
 
-    /// Replaces the title, and leaves the text. So the title can have figures that keep changing.
+    /// Replaces the title, and keeps the text. Unlike the text, the title may have figures that keep changing.
     pub fn title(self, title: String) -> Self {
         Self { title, ..self }
     }
@@ -119,13 +119,14 @@ impl Problem {
 /// Returns for example `1 message` or `12,345 messages`.
 pub fn counted(count: u64, thing: &str) -> String {
     let mut number = count.to_string();
+    // Insert a comma before each group of three digits, from the right.
     for at in (1..number.len()).rev().skip(2).step_by(3) {
         number.insert(at, ',');
     }
     format!("{number} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Returns the end of a title that names clients, or nothing without any.
+/// Returns the suffix of a title that names the clients, or an empty string if there are none.
 pub fn naming(clients: &ClientNames) -> String {
     if clients.is_empty() { String::new() } else { format!(", for {clients}") }
 }

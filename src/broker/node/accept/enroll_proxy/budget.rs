@@ -1,4 +1,4 @@
-//! Limits of `enroll_proxy_port`: the connections of each address, and the bytes of each address and of all in one day.
+//! Limits of `enroll_proxy_port`: open connections per address, daily bytes per address, and daily bytes in total.
 //!
 //! Days count from the broker's start, on the monotonic clock. An IPv6 /64 counts as one address.
 
@@ -12,19 +12,20 @@ use glocal_core::time::Time;
 pub(super) const CONNECTION_BYTES: u64 = 1024;
 /// Maximum number of open connections of one address. `glocal enrol` makes eight calls at a time.
 const ADDRESS_CONNECTIONS_MAX: usize = 16;
-/// One address may use this part of a day's bytes.
+/// Divisor of the daily bytes that gives the share of one address.
 const ADDRESS_PART: u64 = 4;
 /// Maximum number of addresses that are served in one day. Each takes about 50 bytes of memory.
 const ADDRESSES_MAX: usize = 65_536;
 const DAY_MS: u64 = 86_400_000;
 
-/// The limit that has refused bytes.
+/// The limit that has caused a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exceeded {
     Day,
     Address(IpAddr),
 }
 
+/// Open connections by address, and the usage of the current day.
 #[derive(Debug)]
 pub(super) struct Budget {
     connections: BTreeMap<Network, usize>,
@@ -36,7 +37,7 @@ struct Day {
     ends: Time,
     bytes: u64,
     bytes_by_address: BTreeMap<Network, u64>,
-    /// The worst refusal, with the value of the setting at that time.
+    /// The most severe refusal of the day, with the value of `enroll_proxy_daily_bytes` at that time.
     refusal: Option<(Exceeded, u64)>,
 }
 
@@ -48,12 +49,14 @@ impl Budget {
     /// Counts a new connection. Returns false if its address has too many.
     pub(super) fn open(&mut self, address: IpAddr) -> bool {
         let count = self.connections.entry(address.into()).or_default();
-        let is_admitted = *count < ADDRESS_CONNECTIONS_MAX;
-        *count += usize::from(is_admitted);
-        is_admitted
+        if *count >= ADDRESS_CONNECTIONS_MAX {
+            return false;
+        }
+        *count += 1;
+        true
     }
 
-    /// Counts the end of a connection that [`Self::open`] has admitted.
+    /// Releases a connection that [`Self::open`] has admitted.
     pub(super) fn close(&mut self, address: IpAddr) {
         let network = address.into();
         match self.connections.get_mut(&network) {
@@ -81,11 +84,12 @@ impl Budget {
         Ok(())
     }
 
-    /// Returns a limit that has refused bytes today, unless the setting has changed since.
+    /// Returns the limit that has caused a refusal today, unless the setting has changed since.
     pub(super) fn exceeded(&mut self, daily_bytes: u64, now: Time) -> Option<Exceeded> {
         self.day(daily_bytes, now).refusal.map(|(exceeded, _)| exceeded)
     }
 
+    /// Returns the usage of the current day. Starts a new day if it is due, and clears a refusal under an old setting.
     fn day(&mut self, daily_bytes: u64, now: Time) -> &mut Day {
         if now >= self.today.ends {
             self.today = Day::from(now);

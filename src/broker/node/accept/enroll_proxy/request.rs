@@ -1,4 +1,4 @@
-//! Reads a `CONNECT` request, and writes its response.
+//! Reads the HTTP `CONNECT` request of a device on `enroll_proxy_port`, and writes the response.
 
 use std::io;
 
@@ -8,12 +8,12 @@ use tokio::net::TcpStream;
 
 use crate::context::controller::enroll_proxy::Outcome;
 
-/// Largest head of a request, in bytes. That of curl has about 120.
+/// Maximum size of a request's head, in bytes. curl sends about 120.
 const HEAD_BYTES_MAX: usize = 4 * 1024;
-/// Maximum number of its header fields.
+/// Maximum number of header fields in a request.
 const HEADERS_MAX: usize = 32;
 
-/// Returns the target of a request. The bytes behind its head stay unread, because they are the start of TLS.
+/// Returns the target of a request. The bytes after its head stay unread, because they are the start of TLS.
 pub(super) async fn read(stream: &mut TcpStream) -> Result<HostPort, Outcome> {
     let mut head = vec![0; HEAD_BYTES_MAX];
     let mut taken = 0;
@@ -21,7 +21,11 @@ pub(super) async fn read(stream: &mut TcpStream) -> Result<HostPort, Outcome> {
         let free = head.get_mut(taken..).filter(|free| !free.is_empty()).ok_or(Outcome::Malformed)?;
         let Ok(seen @ 1..) = stream.peek(free).await else { return Err(Outcome::Malformed) };
         let parsed = parse(head.get(..taken + seen).unwrap_or_default())?;
-        let end = parsed.as_ref().map_or(taken + seen, |(length, _)| *length);
+        // Consume only the bytes that belong to the head.
+        let end = match &parsed {
+            Some((length, _)) => *length,
+            None => taken + seen,
+        };
         stream.read_exact(head.get_mut(taken..end).unwrap_or_default()).await.map_err(|_| Outcome::Malformed)?;
         taken = end;
         if let Some((_, target)) = parsed {
@@ -38,7 +42,7 @@ fn parse(bytes: &[u8]) -> Result<Option<(usize, Option<HostPort>)>, Outcome> {
     let httparse::Status::Complete(length) = request.parse(bytes).map_err(|_| Outcome::Malformed)? else {
         return Ok(None);
     };
-    let target = request.path.filter(|_| request.method == Some("CONNECT"));
+    let target = if request.method == Some("CONNECT") { request.path } else { None };
     Ok(Some((length, target.and_then(|target| HostPort::parse(target).ok()))))
 }
 

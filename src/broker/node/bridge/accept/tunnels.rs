@@ -24,7 +24,7 @@ use crate::trust::tls::{self, ALPN_TUNNEL, TlsError};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Settings of both handshakes of a tunnel.
+/// Settings of a tunnel's two handshakes: the outer TLS handshake and the inner QUIC handshake.
 #[derive(Clone)]
 pub(crate) struct TunnelServer {
     outer: TlsAcceptor,
@@ -34,12 +34,12 @@ pub(crate) struct TunnelServer {
 impl TunnelServer {
     pub(crate) fn new(context: &Context) -> Result<Self, TlsError> {
         let mut inner = tls::bridge_server_config(&context.trust, Arc::clone(&context.bridges.certificates))?;
-        // Only the first connection is accepted. A further one waits with a bounded buffer, and the rest is refused.
+        // Only the first QUIC connection is accepted. One more may wait with a limited buffer, and others are refused.
         inner.transport_config(Arc::new(tls::tunnel_transport()?)).max_incoming(1);
         Ok(Self { outer: tls::tunnel_server_config(&context.trust)?.into(), inner })
     }
 
-    /// Accepts tunnels until the node ends. Their handshakes have a limit of their own.
+    /// Accepts tunnels until the node stops. Their handshakes have a separate limit.
     pub(crate) async fn serve(self, context: Context) {
         let memory = Arc::clone(context.shared.tenants().memory());
         let handshakes = Handshakes::new(context.clock).charged_to(&memory, QUIC_HANDSHAKE_BYTES);
@@ -64,7 +64,8 @@ impl TunnelServer {
             Err(unfinished) => return failed(&unfinished),
         };
         let Some((chain, principal)) = identify(&context, &connection) else { return };
-        // Otherwise one broker's tunnels would count for another.
+        // Both handshakes must authenticate the same broker, or one broker's tunnels would count against another's
+        // limit.
         if principal.node() != Some(&peer) {
             return refuse_certificate(&context, &connection, Deny::UnknownNode);
         }
@@ -72,7 +73,7 @@ impl TunnelServer {
         Box::pin(take(&context, connection, carrier, chain, principal, place)).await;
     }
 
-    /// Performs both handshakes. Also returns the broker of the outer one.
+    /// Performs both handshakes. Also returns the broker that the outer handshake has authenticated.
     async fn open(self, context: &Context, stream: TcpStream) -> Result<(Tunnel, NodeId, quinn::Connection), Error> {
         let (stream, ends) = tunnel::prepare(stream)?;
         let stream = self.outer.accept(stream).await?;

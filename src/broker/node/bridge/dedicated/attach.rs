@@ -39,7 +39,7 @@ pub(in super::super) async fn accept(
     }
 }
 
-/// Counts and logs a refusal, tells the peer the reason, and closes the connection.
+/// Counts and logs a refusal, sends the reason to the peer, and closes the connection.
 async fn refuse(
     context: &Context,
     peer: &NodeId,
@@ -59,10 +59,12 @@ async fn refuse(
 
 /// Finds the bridge that the frame names. It must be up, dedicated, and dialled by the peer.
 fn find_bridge(context: &Context, peer: &NodeId, attach: &TenantAttach) -> Result<Bridge, AttachRefusal> {
-    let is_meant = |status: &&Arc<crate::context::edges::status::EdgeStatus>| {
-        status.edge().name().as_str() == attach.edge && status.edge().peer() == peer
-    };
-    let status = context.edges.list().iter().find(is_meant).cloned().ok_or(AttachRefusal::NoBridge)?;
+    let statuses = context.edges.list();
+    let status = statuses
+        .iter()
+        .find(|status| status.edge().name().as_str() == attach.edge && status.edge().peer() == peer)
+        .cloned()
+        .ok_or(AttachRefusal::NoBridge)?;
     let dial = DialId { incarnation: attach.incarnation, number: attach.dial };
     let point = status.attach.lock().clone().filter(|point| point.dial == dial);
     let point = point.ok_or(AttachRefusal::NoBridge)?;

@@ -2,9 +2,9 @@
 //! All codes derive from keys that TLS exports (RFC 8446 section 7.5). They are valid on one connection only, and do
 //! not reveal the tenant's name.
 //!
-//! The name and certificate of a broker do not prove that it holds the bridge: a tenant's certificate has a key of its
-//! own, and two brokers may have one name. TLS must choose a certificate before the first frame, so the dialler asks
-//! for the tenant's certificate by a server name that is derived from the bridge's secret.
+//! A broker's name and certificate do not prove that it holds the bridge: a tenant's certificate has its own key, and
+//! two brokers may share a name. TLS must choose a certificate before the first frame, so the dialler requests the
+//! tenant's certificate by a server name that is derived from the bridge's secret.
 
 use aws_lc_rs::hmac;
 use glocal_core::keys::TenantKey;
@@ -38,7 +38,7 @@ pub(super) fn tenant_of(
     own.into_iter().find(|(_, mac)| mac == code).map(|(tenant, _)| tenant)
 }
 
-/// Returns the proof that a connection belongs to the bridge. Only its two ends can compute it.
+/// Returns the proof that a connection belongs to the bridge. Only the bridge's two brokers can compute it.
 pub(super) fn proof(point: &AttachPoint, link: &Link, connection: &quinn::Connection) -> Result<[u8; 32], Ended> {
     let key = exported_key(&point.connection, PROOF_LABEL, link)?;
     let tag = hmac::sign(&key, &exported(link, connection)?);

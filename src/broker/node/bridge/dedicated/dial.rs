@@ -28,7 +28,7 @@ use crate::trust::PeerChain;
 use crate::trust::tls::pace::Timers;
 use crate::trust::tls::{bridge_endpoint_config, tenant_client_config};
 
-/// Number of the next dial of this kind since the start of the node.
+/// Number of the next dial of a tenant's connection. It counts from the start of the node.
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
 /// Dials the tenant's connection again whenever it is down, until `cancel`.
@@ -44,8 +44,8 @@ pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: Cancellation
             () = cancel.cancelled() => return,
             dialled = dial(&bridge, tenant, &id) => dialled,
         };
-        // Do not cancel anything from here on. After its admission, a connection ends by its own token when its readers
-        // have ended.
+        // Cancellation is not checked from here on. An admitted connection closes through its own token, after its
+        // readers have stopped.
         let attached = match dialled {
             Ok((attached, control)) => match bridge.point.admit(tenant, attached.number).await {
                 Ok(admission) => Ok((attached, control, admission)),
@@ -69,12 +69,19 @@ pub(super) async fn keep(bridge: Bridge, tenant: TenantKey, cancel: Cancellation
 /// Opens one connection, and attaches it at the peer.
 async fn dial(bridge: &Bridge, tenant: TenantKey, id: &TenantId) -> Result<(Attached, ControlStream), Ended> {
     let (connection, carrier) = connect_for(bridge, id).await?;
-    let deadline = Duration::from_millis(HANDSHAKE_MS_MAX);
-    let answer = tokio::time::timeout(deadline, exchange_hello(bridge, &connection, &carrier, tenant, id)).await;
-    let answer = answer.unwrap_or_else(|_| Err(Ended::new(Failure::Silent, "no answer in time")));
-    answer.map_err(|ended| carrier.explain(ended)).inspect_err(|ended| close(&connection, ended))
+    let timeout = Duration::from_millis(HANDSHAKE_MS_MAX);
+    let exchanged = tokio::time::timeout(timeout, exchange_hello(bridge, &connection, &carrier, tenant, id)).await;
+    let ended = match exchanged {
+        Ok(Ok(attached)) => return Ok(attached),
+        Ok(Err(ended)) => ended,
+        Err(_) => Ended::new(Failure::Silent, "no answer in time"),
+    };
+    let ended = carrier.explain(ended);
+    close(&connection, &ended);
+    Err(ended)
 }
 
+/// Checks the peer's certificate, sends the attach frame, and waits for the peer's confirmation.
 async fn exchange_hello(
     bridge: &Bridge,
     connection: &quinn::Connection,
@@ -107,7 +114,7 @@ async fn exchange_hello(
     Ok((Attached { connection, carrier, chain, under_tenant, tenant, id: id.clone(), number }, control))
 }
 
-/// Connects from a port of its own, so that routers between the brokers can distinguish the tenants' connections. Uses
+/// Connects from a separate port, so that routers between the brokers can distinguish the tenants' connections. Uses
 /// the bridge's transport, and the tenant's certificate if one is configured.
 async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connection, Carrier), Ended> {
     let Bridge { context, link, point, .. } = bridge;
@@ -130,8 +137,8 @@ async fn connect_for(bridge: &Bridge, id: &TenantId) -> Result<(quinn::Connectio
     if let Some(address) = &point.tunnel {
         return tunnel::connect(context, link.edge().peer(), address, client, &name, timers).await;
     }
-    let own = context.bridges.endpoint.local_addr().map_err(|error| refused(&error))?;
-    let from = endpoint(SocketAddr::new(own.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
+    let local = context.bridges.endpoint.local_addr().map_err(|error| refused(&error))?;
+    let from = endpoint(SocketAddr::new(local.ip(), 0), None, bridge_endpoint_config(), Runtime::Bridges)
         .map_err(|error| refused(&error))?;
     Ok((connect_udp(&from, client, point.connection.remote_address(), &name, timers, "").await?, Carrier::UDP))
 }

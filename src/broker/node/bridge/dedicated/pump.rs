@@ -41,7 +41,7 @@ pub(in super::super) async fn run(
     }
 }
 
-/// Takes the next writes. Holds their tenants until the connections have written them.
+/// Takes the next writes. The scheduler then skips their tenants until the connections have written them.
 fn take(
     context: &Context,
     link: &Link,
@@ -59,7 +59,7 @@ fn take(
     Some(due)
 }
 
-/// Resets the writer for tenants with a new connection, whose reader knows nothing of the old stream.
+/// Resets the writer for tenants with a new connection, because the peer's reader has no state from the old stream.
 fn forget_fresh(queues: &TenantQueues, writer: &mut LaneWriter) {
     for tenant in queues.take_fresh() {
         writer.forget(tenant);

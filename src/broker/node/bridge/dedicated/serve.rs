@@ -26,7 +26,7 @@ use crate::context::edges::attach::{Admission, AttachPoint, AttachRefusal, Event
 use crate::context::edges::status::{ConnectionState, EdgeStatus, Failure};
 use crate::trust::{PeerChain, Usage};
 
-/// Connection that was attached, from either side.
+/// A tenant's connection that is attached to a bridge, on either broker.
 pub(super) struct Attached {
     pub(super) connection: quinn::Connection,
     pub(super) carrier: Carrier,
@@ -35,7 +35,7 @@ pub(super) struct Attached {
     pub(super) under_tenant: bool,
     pub(super) tenant: TenantKey,
     pub(super) id: TenantId,
-    /// Number in its attach frame.
+    /// Number of the connection, from its attach frame.
     pub(super) number: u64,
 }
 
@@ -48,8 +48,8 @@ pub(super) struct Bridge {
     pub(super) point: AttachPoint,
 }
 
-/// Checks the peer's certificate. It must be the certificate of the bridge, or one of the tenant. Returns true if it is
-/// one of the tenant.
+/// Checks the peer's certificate, which must be either the bridge's certificate or a certificate of the tenant. Returns
+/// true in the second case.
 ///
 /// # Errors
 /// The reason for the refusal.
@@ -90,8 +90,8 @@ pub(super) async fn serve(
     let peer = Arc::clone(&point.peer);
     let incoming = Arc::new(Incoming::new(shared, edge, peer, Carries::One(tenant)));
     let (opened, opening) = oneshot::channel();
-    // The single stream of this connection carries no probes. The time limit of a write detects a peer that does not
-    // read it. Its window may grow with any peer, because a write that waits for the peer delays no other tenant.
+    // The single stream of this connection carries no probes. The write timeout detects a peer that does not read. The
+    // stream's window may grow with any peer, because a write that waits for the peer delays no other tenant.
     let (path, _) =
         Path::new(connection, FEATURE_WIDE_STREAMS, 1, context.config().bridge_grace_ms, link.edge().pace());
     let path = Arc::new(path);
@@ -110,7 +110,7 @@ pub(super) async fn serve(
         Err(ended) => ended,
     };
 
-    // No reader may still route when the bridge learns of the end, because it then admits the successor.
+    // All readers must have stopped before the bridge gets the event, because it then admits the successor.
     point.queues.close(link, tenant);
     readers.shutdown().await;
     let ended = attached.carrier.explain(refined(connection, ended));
@@ -138,7 +138,7 @@ pub(super) fn note(bridge: &Bridge, tenant: TenantKey, id: &TenantId, ended: &En
     }
 }
 
-/// Opens the queue to a connection, because both ends accept the tenant's lanes.
+/// Marks a connection as up, and opens its queue of writes. Call it once both ends accept the tenant's lanes.
 fn open(bridge: &Bridge, attached: &Attached, admission: &Admission) -> mpsc::Receiver<Writes> {
     let Bridge { context, status, link, point } = bridge;
     let Attached { connection, under_tenant, tenant, id, .. } = attached;

@@ -29,10 +29,10 @@ static DIALS: AtomicU64 = AtomicU64::new(1);
 
 const NO_TUNNEL_ADDRESS: &str = "; without UDP, set single_port at the peer, and give the edge its tcp:// address";
 
-/// End of a dial, or of the bridge that it has made.
+/// Failure of a dial, or of the bridge that the dial has opened.
 pub(super) struct Failed {
     pub(super) ended: Ended,
-    /// `None` if the text names the address, or if there is none.
+    /// Address of the peer. `None` if the error text already names the address, or if there is none.
     pub(super) remote: Option<SocketAddr>,
 }
 
@@ -42,7 +42,7 @@ impl From<Ended> for Failed {
     }
 }
 
-/// An edge with at least one address.
+/// One attempt to connect an edge that has at least one address.
 #[derive(Clone, Copy)]
 pub(super) struct Dial<'d> {
     pub(super) context: &'d Context,
@@ -113,9 +113,9 @@ impl<'d> Dial<'d> {
     async fn ip(&self, remote: SocketAddr) -> Result<Candidate, Ended> {
         let config = self.begin()?;
         let endpoint = &self.context.bridges.endpoint;
-        let own = endpoint.local_addr().ok().map(|own| own.ip());
-        if let Some(why) =
-            own.and_then(|own| family_mismatch(own, remote.ip()).or_else(|| beyond_loopback(own, remote.ip())))
+        if let Ok(local) = endpoint.local_addr()
+            && let Some(why) =
+                family_mismatch(local.ip(), remote.ip()).or_else(|| beyond_loopback(local.ip(), remote.ip()))
         {
             return Err(Ended::new(Failure::Unreachable, why));
         }
@@ -167,18 +167,18 @@ fn most_telling(failed: Vec<Failed>, otherwise: &str) -> Failed {
     telling.unwrap_or_else(|| Ended::new(Failure::Unreachable, otherwise).into())
 }
 
-/// Returns the more telling failure of the two transports. If neither has reached anything, the text names both.
+/// Returns the more informative failure of the two transports. If neither got a response, the text names both.
 fn of_both([of_udp, of_tunnel]: [Failed; 2]) -> Failed {
     if weight(&of_udp.ended) + weight(&of_tunnel.ended) > 0 {
-        // QUIC tells more reasons apart than the alerts of TLS.
+        // A tie goes to UDP, because QUIC errors are more specific than TLS alerts.
         return most_telling(vec![of_tunnel, of_udp], "");
     }
     let ended = Ended::new(Failure::Unreachable, format!("{}; {}", of_udp.ended.detail, of_tunnel.ended.detail));
     Failed { ended, ..of_udp }
 }
 
-/// Ranks a failure by how informative it is: an answer of the peer, then one of a proxy or a TLS inspector, then no
-/// answer.
+/// Ranks a failure by how informative it is. A response from the peer ranks highest, then one from a proxy or a TLS
+/// inspector, then no response.
 const fn weight(ended: &Ended) -> u8 {
     match ended.failure {
         Failure::Unreachable => 0,

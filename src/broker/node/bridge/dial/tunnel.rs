@@ -38,17 +38,20 @@ pub(in super::super) async fn connect(
 ) -> Result<(quinn::Connection, Carrier), Ended> {
     pace::ask(&mut inner, PacketTransport::Tunnel, timers).map_err(|error| unreachable(&error))?;
     let config = context.config();
-    // QUIC begins only now, because its timers would count the time of the other handshakes.
+    // QUIC starts only after the TCP and TLS handshakes, so that their duration does not count against its timers.
     let (tunnel, ends) = Box::pin(open(context, &config, peer, address)).await?;
     let connected = super::connect(tunnel.endpoint(), inner, ends.remote, name).await;
     let connected = connected.unwrap_or_else(|| Err(unreachable(&"no answer inside the tunnel")));
-    let connected = connected.inspect(|connection| tunnel.established(connection));
+    if let Ok(connection) = &connected {
+        tunnel.established(connection);
+    }
     let transport = if is_proxied(&config, address) { Transport::TcpProxy } else { Transport::Tcp };
     let carrier = Carrier { transport, tunnel: Some(Arc::new(tunnel)), address: Some(address.clone()) };
     let connection = connected.map_err(|ended| carrier.explain(ended))?;
     Ok((connection, carrier))
 }
 
+/// Opens the TCP connection, performs the TLS handshake, and starts the tunnel on it.
 async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostPort) -> Result<(Tunnel, Ends), Ended> {
     let outer = tls::tunnel_client_config(&context.trust, peer.clone()).map_err(|error| unreachable(&error))?;
     let name = ServerName::try_from(address.host().to_owned()).map_err(|error| unreachable(&error))?;
@@ -62,8 +65,8 @@ async fn open(context: &Context, config: &Config, peer: &NodeId, address: &HostP
         Err(_elapsed) => return Err(of_handshake(&std::io::ErrorKind::TimedOut.into())),
     };
     tls::require_alpn(stream.get_ref().1.alpn_protocol(), Some(ALPN_TUNNEL)).map_err(|_| unreachable(&NO_TUNNELS))?;
-    let counted = TunnelSlot::dialled(&context.bridges.tunnels, &context.shared);
-    let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, counted);
+    let slot = TunnelSlot::dialled(&context.bridges.tunnels, &context.shared);
+    let tunnel = Tunnel::start(stream, ends.clone(), None, &context.tasks, slot);
     Ok((tunnel.map_err(|error| unreachable(&error))?, ends))
 }
 

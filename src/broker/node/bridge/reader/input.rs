@@ -1,8 +1,8 @@
-//! Cuts the chunks of a QUIC stream into pieces of a steady size, one for each round of the stream's reader.
+//! Regroups the chunks of a QUIC stream into pieces of a limited size, one for each round of the stream's reader.
 //!
-//! quinn usually returns one chunk for each packet. On Ethernet, most frames span two of them, and joining the chunks
-//! costs less than reassembling each frame. Behind a lost packet or a pause, quinn returns megabytes in one chunk. A
-//! lane cannot process that in one turn, and would drop the messages beyond its backlog limit.
+//! quinn usually returns one chunk for each packet. On Ethernet, most frames span two packets, and joining the chunks
+//! costs less than reassembling each frame. After a lost packet or a pause, quinn returns megabytes in one chunk. A
+//! lane cannot process so much in one turn, and would drop the messages beyond its backlog limit.
 
 use std::ops::Range;
 

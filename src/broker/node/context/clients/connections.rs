@@ -1,14 +1,15 @@
-//! Counts the connections of each name. A client that is refused its first connection is within any share, and one that
-//! has some already may be the cause itself.
+//! Counts the connections of each client identity, so that the broker can classify a refusal at a limit. A client that
+//! is refused its first connection cannot have exceeded its share. A client that already has connections may have
+//! caused the shortage itself.
 
 use glocal_core::keys::TenantKey;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-/// A client: its tenant, and the hash of its name. Clients without a name share one entry.
+/// A client identity: its tenant, and the hash of its name. Clients without a name share one entry.
 pub(crate) type Name = (TenantKey, Option<u64>);
 
-/// Number of admitted connections of each name that has any.
+/// Number of admitted connections by client identity. Identities without connections have no entry.
 #[derive(Debug, Default)]
 pub(crate) struct Connections(Mutex<HashMap<Name, u32>>);
 

@@ -19,14 +19,15 @@ pub struct BusyPolls {
     sessions: AtomicUsize,
     /// Number of times that the client sent input while its session was polled.
     pub hits: Counter,
-    /// Number of times without input.
+    /// Number of busy polls that ended without input.
     pub misses: Counter,
 }
 
 impl BusyPolls {
+    /// Takes one of the slots for busy polling. Returns false if none is free.
     fn enter(&self) -> bool {
-        let more = |now: usize| (now < BUSY_POLL_SESSIONS_MAX).then_some(now + 1);
-        self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let increment = |count: usize| if count < BUSY_POLL_SESSIONS_MAX { Some(count + 1) } else { None };
+        self.sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     fn leave(&self) {

@@ -1,5 +1,5 @@
-//! Finds the devices whose connections an error ends again and again. Such a device reconnects at once, so it looks
-//! connected most of the time, and only the log would have the cause.
+//! Finds the MQTT clients that are repeatedly disconnected by an error. Such a client reconnects at once, so it looks
+//! connected most of the time. Without this module, only the log would show the cause.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +11,29 @@ use glocal_core::time::Time;
 use glocal_engine::session::mqtt::MqttEnd;
 use parking_lot::Mutex;
 
-/// Number of connections that an error must end in a row before `glocal status` names the client.
+/// Number of consecutive disconnects by an error after which `glocal status` names the client.
 const RELAPSES_MIN: u32 = 3;
-/// Longest time between two such ends, in milliseconds. Common clients wait at most two minutes before they connect
-/// again.
+/// Maximum time between two disconnects that count as consecutive, in milliseconds. Common clients wait at most two
+/// minutes before they reconnect.
 const RELAPSE_MS_MAX: u64 = 300_000;
-/// Maximum number of clients of one tenant whose ends a broker counts.
+/// Maximum number of clients of one tenant whose disconnects a broker counts.
 const RELAPSING_CLIENTS_MAX: usize = 256;
 
-/// Number of clients of a tenant whose causes a report has.
+/// Number of a tenant's clients whose causes a report shows. The other clients are only named.
 const NAMED: usize = 3;
-/// Length of a cause in characters. It may have a client's topic.
+/// Maximum length of a cause, in characters. A cause may quote a client's topic.
 const CAUSE_CHARS: usize = 300;
-/// A device with a bad link also replaces its own connection, but not one that is younger than this, in milliseconds.
+/// Minimum age of a connection whose takeover is not an error, in milliseconds. A device with a bad link takes over its
+/// own connection, but an earlier takeover suggests that two devices share a client id.
 const RIVALRY_MS: u64 = 10_000;
 
-/// The latest errors of each tenant's clients, by their names.
+/// The latest errors of each tenant's clients, by client name.
 #[derive(Debug, Default)]
 pub struct RepeatedErrors(Mutex<BTreeMap<TenantId, BTreeMap<String, RepeatedError>>>);
 
 #[derive(Debug)]
 struct RepeatedError {
-    /// The first of the errors. Later ones with the same remedy only count.
+    /// Text of the first error. Later errors with the same remedy only increase `count`.
     cause: String,
     remedy: &'static str,
     count: u32,
@@ -46,17 +47,23 @@ impl RepeatedError {
 }
 
 impl RepeatedErrors {
-    /// Notes the end of a connection that `began` at this time.
+    /// Records why a connection that started at `began` has closed.
     pub(crate) fn note(&self, principal: &Principal, end: &MqttEnd, began: Time, now: Time) {
-        let is_usual = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
-        let Some(remedy) = end.remedy().filter(|_| !is_usual) else { return };
+        let is_ordinary_takeover = *end == MqttEnd::TakenOver && now >= began.plus_millis(RIVALRY_MS);
+        if is_ordinary_takeover {
+            return;
+        }
+        let Some(remedy) = end.remedy() else { return };
         self.count(principal.tenant(), principal.short_name(), remedy, || end.to_string(), now);
     }
 
     fn count(&self, tenant: &TenantId, name: String, remedy: &'static str, cause: impl Fn() -> String, now: Time) {
         let mut tenants = self.0.lock();
         let clients = tenants.entry(tenant.clone()).or_default();
-        if let Some(known) = clients.get_mut(&name).filter(|known| known.remedy == remedy && known.is_recent(now)) {
+        if let Some(known) = clients.get_mut(&name)
+            && known.remedy == remedy
+            && known.is_recent(now)
+        {
             known.count = known.count.saturating_add(1);
             known.at = now;
             return;
@@ -70,8 +77,8 @@ impl RepeatedErrors {
         }
     }
 
-    /// Returns a line for each of the first clients of `one` tenant, or of every tenant, and one that names the others.
-    /// Each line comes with its tenant and its clients.
+    /// Returns the report lines for `one` tenant, or for every tenant. A tenant's first [`NAMED`] clients get a line
+    /// each, and one more line lists the rest. Each line is returned with its tenant and its clients.
     pub(crate) fn lines(&self, one: Option<&TenantId>, now: Time) -> Vec<(TenantId, ClientNames, String)> {
         let mut tenants = self.0.lock();
         tenants.retain(|_, clients| clients.values().any(|known| known.is_recent(now)));

@@ -1,8 +1,8 @@
 //! Tracks the last call and the last health report of every other broker at the *controller*, the broker that manages
 //! the fabric. At any other broker, the list is empty.
 //!
-//! All of it is in memory, so no broker can keep the disk busy with it. After a restart, the controller's directory
-//! says which brokers have called before. They send their reports again, or count as silent.
+//! This state is kept only in memory, so that no broker can keep the controller's disk busy. After a restart, the
+//! controller's directory shows which brokers have called before. They send their reports again, or count as silent.
 
 use std::collections::BTreeMap;
 
@@ -24,40 +24,42 @@ pub struct Brokers(Mutex<BTreeMap<NodeId, TrackedBroker>>);
 struct TrackedBroker {
     /// State according to the controller's directory alone.
     planned: BrokerState,
-    /// Start of its last call since the controller's start.
+    /// Start of the broker's last call since the controller started.
     called: Option<Time>,
-    /// Last time at which the mesh reached it, if it rests between its calls because it has a metered edge.
+    /// Last time at which the mesh reached the broker. It is set only while the broker rests between calls, because it
+    /// has a metered edge.
     reached: Option<Time>,
-    /// True if its last call has promised reports.
+    /// True if the broker's last call announced that it sends health reports.
     sends_reports: bool,
-    /// True if the plan has a path to it, but none works.
+    /// True if the plan has paths to the broker, but none works.
     is_lost: bool,
-    /// Seconds for which a grace period still covers its present or last outage.
+    /// Remaining grace period for the broker's current or last outage, in seconds.
     grace_left_s: Option<u64>,
-    /// Time that it has for its first report, in seconds.
+    /// Grace period for the broker's first report, in seconds.
     report_grace_s: u32,
-    /// Start of its first call since the controller's start.
+    /// Start of the broker's first call since the controller started.
     first_called: Option<Time>,
-    /// Clock skew that it has stated in a call since its last report.
+    /// Clock skew that the broker has stated in a call since its last report.
     skew: Option<Skew>,
-    /// Its last report, with the time of arrival.
+    /// The broker's last health report, with its time of arrival.
     health: Option<(Time, Health)>,
 }
 
 impl Brokers {
-    /// Replaces the list of brokers. Each has its state by the directory: [`BrokerState::Awaited`] if it has ever
-    /// called.
+    /// Replaces the list of brokers. Each comes with its state according to the controller's directory, which is
+    /// [`BrokerState::Awaited`] if the broker has ever called.
     pub fn follow_plan(&self, planned: Vec<(NodeId, BrokerState)>) {
         let mut all = self.0.lock();
         let mut before = std::mem::take(&mut *all);
         for (node, planned) in planned {
-            let earlier = before.remove(&node).filter(|_| planned != BrokerState::Revoked);
+            // A revoked broker loses its history.
+            let earlier = if planned == BrokerState::Revoked { None } else { before.remove(&node) };
             all.insert(node, TrackedBroker { planned, ..earlier.unwrap_or(TrackedBroker::NEW) });
         }
     }
 
-    /// Notes a call of a running broker that the bundle admits. One that sends no reports may have gone back to an
-    /// older release.
+    /// Records a call of a running broker that the bundle admits. A broker that sends no reports may have been
+    /// downgraded, so its last report is discarded.
     pub fn note_call(&self, node: &NodeId, sends_reports: bool, now: Time) {
         let mut all = self.0.lock();
         let known = all.entry(node.clone()).or_insert(TrackedBroker::NEW);
@@ -65,7 +67,9 @@ impl Brokers {
         known.first_called.get_or_insert(now);
         known.reached = None;
         known.sends_reports = sends_reports;
-        known.health.take_if(|_| !sends_reports);
+        if !sends_reports {
+            known.health = None;
+        }
     }
 
     /// Notes that a broker *rests* after its present call: it suspends its long polling, because it has a metered edge.
@@ -75,11 +79,15 @@ impl Brokers {
         }
     }
 
-    /// Notes the brokers that the mesh reaches. For those that rest, this counts as a call until the next one is due.
+    /// Records the brokers that the mesh reaches. For a resting broker, this counts as a call until its next call is
+    /// due.
     pub fn note_reached(&self, is_reached: impl Fn(&NodeId) -> bool, now: Time) {
         for (node, known) in self.0.lock().iter_mut() {
             let rests = known.called.is_some_and(|called| now < called.plus_millis(METERED_CALL_SECONDS * 1000));
-            if let Some(reached) = known.reached.as_mut().filter(|_| rests && is_reached(node)) {
+            if rests
+                && is_reached(node)
+                && let Some(reached) = &mut known.reached
+            {
                 *reached = now;
             }
         }
@@ -92,8 +100,8 @@ impl Brokers {
         }
     }
 
-    /// Notes the remaining grace of each broker's outage, and the fabric's period, which also covers the wait for a
-    /// first report.
+    /// Records the remaining grace period of each broker's outage. `fabric_s` is the fabric's grace period, which also
+    /// covers the wait for a first report.
     pub(crate) fn note_grace(&self, left_s: impl Fn(&str) -> Option<u64>, fabric_s: u32) {
         for (node, known) in self.0.lock().iter_mut() {
             known.grace_left_s = left_s(&node.to_string());
@@ -101,8 +109,8 @@ impl Brokers {
         }
     }
 
-    /// Notes the clock skew in a broker's call. A report needs a new handshake, which can fail because of that very
-    /// skew.
+    /// Records the clock skew that a broker states in a call. A health report might never show it, because a report
+    /// needs a new handshake, which the skew can break.
     pub fn note_skew(&self, node: &NodeId, skew: Option<Skew>) {
         if let Some(known) = self.0.lock().get_mut(node) {
             known.skew = skew;
@@ -122,8 +130,14 @@ impl Brokers {
     pub(crate) fn find(&self, node: &NodeId, now: Time) -> Option<(BrokerStatus, Option<u64>)> {
         let all = self.0.lock();
         let known = all.get(node)?;
-        let rested_s = known.reached.and(known.called).map(|called| now.micros_since(called) / 1_000_000);
-        Some((known.status(node, now), rested_s.map(|rested_s| METERED_CALL_SECONDS.saturating_sub(rested_s))))
+        let next_call_s = match (known.reached, known.called) {
+            (Some(_), Some(called)) => {
+                let rested_s = now.micros_since(called) / 1_000_000;
+                Some(METERED_CALL_SECONDS.saturating_sub(rested_s))
+            }
+            _ => None,
+        };
+        Some((known.status(node, now), next_call_s))
     }
 
     /// Returns all brokers, by name.
@@ -149,7 +163,7 @@ impl TrackedBroker {
     fn status(&self, node: &NodeId, now: Time) -> BrokerStatus {
         let since = |time: Time| now.micros_since(time) / 1_000_000;
         let is_expected = self.called.is_some() || self.planned == BrokerState::Awaited;
-        // The clock begins at the controller's start.
+        // The default time is the controller's start, so a broker that has not called is late from then on.
         let is_late = since(self.reached.or(self.called).unwrap_or_default()) >= BROKER_SILENT_SECONDS;
         let health = self.health.as_ref().map(|(_, health)| health);
         let problems = self.problems(is_late);
@@ -165,7 +179,8 @@ impl TrackedBroker {
         let report_left_s = u64::from(self.report_grace_s).saturating_sub(since(self.first_called.unwrap_or_default()));
         let grace_left_s = match state {
             BrokerState::Silent | BrokerState::CutOff => self.grace_left_s,
-            BrokerState::Awaited => self.grace_left_s.or((report_left_s > 0).then_some(report_left_s)),
+            BrokerState::Awaited if self.grace_left_s.is_none() && report_left_s > 0 => Some(report_left_s),
+            BrokerState::Awaited => self.grace_left_s,
             _ => None,
         };
         let backup_age = |(at, health): &(Time, Health)| Some(health.backup_age_s?.saturating_add(since(*at)));
@@ -181,7 +196,7 @@ impl TrackedBroker {
         }
     }
 
-    /// Returns the problems of its last report, corrected by what the controller has learnt since.
+    /// Returns the problems in the broker's last report, corrected by the grace period and the latest clock skew.
     fn problems(&self, is_silent: bool) -> Vec<Problem> {
         let mut problems = self.health.as_ref().map(|(_, health)| health.problems.clone()).unwrap_or_default();
         if self.grace_left_s.is_some() {
@@ -195,7 +210,9 @@ impl TrackedBroker {
             problems.sort_by_key(|problem| !problem.critical);
         }
         let reason = Reason::ClockSkew;
-        if let Some(skew) = self.skew.filter(|_| problems.iter().all(|problem| problem.reason != reason)) {
+        if let Some(skew) = self.skew
+            && problems.iter().all(|problem| problem.reason != reason)
+        {
             problems.push(Problem {
                 kind: reason.kind(),
                 critical: false,

@@ -21,7 +21,7 @@ pub struct Skew {
 }
 
 impl ClockComparison {
-    /// Records what both clocks show at one moment.
+    /// Records the readings of both clocks at the same moment.
     pub fn note(&self, own: UnixTime, controller: UnixTime) {
         *self.0.lock() = Some(own.0.saturating_sub(controller.0));
     }
@@ -41,7 +41,10 @@ impl Skew {
     /// Returns `None` for a harmless difference.
     #[must_use]
     pub fn new(ahead_s: i64) -> Option<Self> {
-        (ahead_s.unsigned_abs() >= SKEW_S_MIN).then_some(Self { ahead_s })
+        if ahead_s.unsigned_abs() < SKEW_S_MIN {
+            return None;
+        }
+        Some(Self { ahead_s })
     }
 
     /// Returns the seconds by which the broker is ahead of its controller. They are negative if it is behind.
@@ -51,10 +54,11 @@ impl Skew {
     }
 }
 
-/// Shows the problem with its next step. The figure is rounded, because each new text costs a report.
+/// Shows the problem and its remedy. The figure is rounded, because each change of the text triggers a health report.
 impl fmt::Display for Skew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.ahead_s.unsigned_abs();
+        // Each unit is used from about 1.8 of that unit on, so the rounded count is always plural.
         let (unit_s, unit) = match seconds {
             ..6_600 => (60, "minutes"),
             6_600..165_000 => (3_600, "hours"),

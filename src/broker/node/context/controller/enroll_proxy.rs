@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use crate::reasons::reasons;
 
 reasons! {
-    /// End of a connection to `enroll_proxy_port`.
+    /// Outcome of a connection to `enroll_proxy_port`.
     pub enum Outcome {
-        /// It was passed on to the controller.
+        /// The connection was relayed to the controller.
         Relayed = "relayed",
-        /// Its request or its TLS hello was malformed or incomplete.
+        /// The request or the TLS hello was malformed or incomplete.
         Malformed = "malformed",
-        /// It has asked for another target than the controller.
+        /// The requested target was not the controller.
         OtherTarget = "other-target",
-        /// Its TLS hello was not for HTTP at the requested host.
+        /// The TLS hello was not for HTTP at the requested host.
         OtherProtocol = "other-protocol",
-        /// It has met a limit of connections, time or bytes.
+        /// A limit on connections, time or bytes was reached.
         Limited = "limited",
         /// The controller could not be reached.
         Unreachable = "unreachable",
@@ -27,7 +27,7 @@ reasons! {
 /// Targets and counters of the port.
 #[derive(Debug, Default)]
 pub struct EnrollProxy {
-    /// Addresses of the controller, as it has named them in its last response.
+    /// Addresses of the controller, from its last response.
     targets: Mutex<Vec<HostPort>>,
     outcomes: [Counter; Outcome::ALL.len()],
     /// Bytes that were charged to `enroll_proxy_daily_bytes`.
@@ -35,7 +35,7 @@ pub struct EnrollProxy {
 }
 
 impl EnrollProxy {
-    /// Replaces the addresses that devices may ask for, beside the one that this broker calls.
+    /// Replaces the addresses that devices may request, in addition to the address that this broker calls.
     pub fn set_targets(&self, targets: Vec<HostPort>) {
         *self.targets.lock() = targets;
     }
@@ -53,7 +53,7 @@ impl EnrollProxy {
         }
     }
 
-    /// Returns the number of connections that have ended this way.
+    /// Returns the number of connections that had this outcome.
     pub(crate) fn counted(&self, outcome: Outcome) -> u64 {
         self.outcomes.get(outcome as usize).map_or(0, Counter::value)
     }

@@ -15,43 +15,42 @@ use tokio::sync::Notify;
 
 use super::clock::ClockComparison;
 
-/// The work whose warning tells the phase of a rekey that is not finished.
+/// Key of the warning that shows the phase of an unfinished rekey.
 pub const REKEY_PHASE: &str = "phase of the rekey";
-/// The work that warns of a root's key on the controller's machine.
+/// Key of the warning that a root CA's private key is on the controller's machine.
 pub const ROOT_KEY: &str = "root key";
 
-/// Knowledge in the controller's files.
+/// Queries on the controller's files. Every method does blocking file I/O.
 pub trait Records: fmt::Debug + Send + Sync {
-    /// Returns a broker of the tenant that has not reported that it knows rules for fleets. It reads files.
+    /// Returns a broker of the tenant that has not reported support for fleet rules.
     ///
     /// # Errors
-    /// The reason why that is not known.
+    /// The reason why the query has failed.
     fn without_fleets(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
-    /// Returns a broker that would have to check the tenant's confined sites, and has not reported that it can. It
-    /// reads files.
+    /// Returns a broker that would have to check the tenant's confined sites, but has not reported support for that.
     ///
     /// # Errors
-    /// The reason why that is not known.
+    /// The reason why the query has failed.
     fn without_confinement(&self, tenant: &TenantId) -> Result<Option<NodeId>, String>;
 
-    /// Returns a revocation for each agent that `revocations` name, but of which they miss a known certificate. It
-    /// reads files.
+    /// Returns a revocation for each agent that `revocations` name, but that has a known certificate which they do not
+    /// cover.
     fn missed_by(&self, tenant: &TenantId, revocations: &[Revocation], now: UnixTime) -> Vec<Revocation>;
 
-    /// Returns the time at which each tenant was last removed. It reads a file.
+    /// Returns the time at which each tenant was last removed.
     fn removals(&self) -> BTreeMap<String, UnixTime>;
 }
 
 /// Warnings and counters of enrolment and renewal.
 #[derive(Debug, Default)]
 pub struct Enrolment {
-    /// Current problems, by the work that has them.
+    /// Current problems, by the activity that has caused them.
     warnings: Mutex<BTreeMap<&'static str, String>>,
     is_settling: AtomicBool,
     /// Incarnation of this broker's controller, or 0 while the controller accepts no health reports.
     pub health_to: AtomicU64,
-    /// Notified when this broker's controller asks for a call, over their bridge.
+    /// Notified when this broker's controller requests a call over their bridge.
     pub wake: Notify,
     /// Difference between this broker's clock and its controller's.
     pub clock: ClockComparison,
@@ -69,7 +68,7 @@ pub struct Enrolment {
 }
 
 impl Enrolment {
-    /// Sets or ends the problem of one kind of work. Logs a new one.
+    /// Sets or clears the warning of one activity. Logs a new or changed warning.
     pub fn set_warning(&self, work: &'static str, problem: Option<String>) {
         let mut warnings = self.warnings.lock();
         let Some(problem) = problem else {
@@ -88,12 +87,12 @@ impl Enrolment {
         self.is_settling.load(Ordering::Relaxed)
     }
 
-    /// Begins or ends that wait.
+    /// Sets the state that [`Self::is_settling`] returns.
     pub fn set_settling(&self, is_settling: bool) {
         self.is_settling.store(is_settling, Ordering::Relaxed);
     }
 
-    /// Returns the current problems, each with the work that has it.
+    /// Returns the current problems, each with the key of its activity.
     pub fn warnings_by_work(&self) -> Vec<(&'static str, String)> {
         self.warnings.lock().iter().map(|(work, text)| (*work, text.clone())).collect()
     }

@@ -1,9 +1,8 @@
-//! Holds the operator's *questions* for other brokers at the controller, from the command that asks to the broker's
-//! answer.
+//! Holds the operator's *questions*, queries for other brokers, at the controller until the broker has responded.
 //!
 //! A site behind NAT cannot be dialled, so a question waits for the broker's next request for its bundle, and the
-//! broker posts the answer. Each broker has at most one question. It lasts only while its command keeps asking, so no
-//! answer stays in memory for long.
+//! broker posts the response. Each broker has at most one open question. A question expires unless the operator's
+//! command keeps polling for it, so no response stays in memory for long.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +12,9 @@ use glocal_protocol::remote::Query;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Largest answer of a broker, in bytes. The controller holds it in memory until the operator has read it.
+/// Maximum size of a broker's response, in bytes. The controller holds it in memory until the operator has read it.
 pub const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Time after which a question is dropped if its command does not ask again, in milliseconds.
+/// Time after which a question is dropped if its command does not poll again, in milliseconds.
 const ABANDONED_MS: u64 = 10_000;
 /// Maximum number of times that a question is sent. A broker that ignores it would otherwise call in a loop.
 const DELIVERIES_MAX: u32 = 3;
@@ -23,15 +22,15 @@ const DELIVERIES_MAX: u32 = 3;
 /// State of a question, as its command sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Another command's question for the same broker comes first.
+    /// Another command's question for the same broker is still open.
     Behind,
-    /// It has just been queued.
+    /// The question has just been queued.
     New,
-    /// It has waited for the broker's call since this time.
+    /// The question has waited for the broker's call since this time.
     Queued(Time),
-    /// The broker has got it at this time.
+    /// The question was sent to the broker at this time.
     Delivered(Time),
-    /// The broker has sent this text. **It is not checked.**
+    /// The broker has responded with this text. **The text is not validated.**
     Answered(String),
 }
 
@@ -46,7 +45,7 @@ pub struct Questions {
 struct Question {
     id: u64,
     query: Query,
-    /// Last time at which its command has asked.
+    /// Last time at which the operator's command polled for the response.
     asked: Time,
     deliveries: u32,
     stage: Stage,
@@ -59,7 +58,7 @@ impl Question {
 }
 
 impl Questions {
-    /// Queues a question, or keeps the one with this id open. An answer is returned only once.
+    /// Queues a question, or keeps the question with this id open. A response is returned only once.
     pub fn ask(&self, broker: &NodeId, id: u64, query: &Query, now: Time) -> Stage {
         self.drop_abandoned(now);
         let mut open = self.open.lock();
@@ -76,20 +75,23 @@ impl Questions {
         if !matches!(question.stage, Stage::Answered(_)) {
             return question.stage.clone();
         }
-        open.remove(broker).map_or(Stage::Behind, |question| question.stage)
+        match open.remove(broker) {
+            Some(answered) => answered.stage,
+            None => Stage::Behind,
+        }
     }
 
-    /// Drops a question that will get no answer.
+    /// Drops a question that will get no response.
     pub fn withdraw(&self, broker: &NodeId, id: u64) {
         self.open.lock().retain(|asked, question| asked != broker || question.id != id);
     }
 
-    /// Drops the questions whose commands have ended.
+    /// Drops the questions whose commands have stopped polling.
     pub fn drop_abandoned(&self, now: Time) {
         self.open.lock().retain(|_, question| now < question.asked.plus_millis(ABANDONED_MS));
     }
 
-    /// Returns a receiver that notices each later question and answer.
+    /// Returns a receiver that is notified of each later question and response.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -108,15 +110,17 @@ impl Questions {
         Some((question.id, question.query.clone()))
     }
 
-    /// Returns true if this broker has got the question with this id, and has not answered it.
+    /// Returns true if the question with this id was sent to this broker, which has not responded yet.
     pub fn expects(&self, broker: &NodeId, id: u64) -> bool {
         let open = self.open.lock();
         open.get(broker).is_some_and(|question| question.id == id && matches!(question.stage, Stage::Delivered(_)))
     }
 
-    /// Keeps a broker's answer for its command. Without an open question of this id, the answer is dropped.
+    /// Keeps a broker's response for the operator's command. Drops it if no question with this id is open.
     pub fn answer(&self, broker: &NodeId, id: u64, text: String) {
-        if let Some(question) = self.open.lock().get_mut(broker).filter(|question| question.id == id) {
+        if let Some(question) = self.open.lock().get_mut(broker)
+            && question.id == id
+        {
             question.stage = Stage::Answered(text);
             self.changes.send_replace(());
         }

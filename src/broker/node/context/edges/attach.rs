@@ -1,8 +1,8 @@
 //! Hands a tenant's own QUIC connection to the task of the *bridge*, the main connection between two brokers, which
 //! admits or refuses it. Only *dedicated edges*, links with a connection for each tenant, need this.
 //!
-//! The task that accepts a connection finds the `AttachPoint` in the state of the edge, and asks the task of the
-//! bridge.
+//! The task that accepts a connection finds the `AttachPoint` in the state of the edge, and requests admission from the
+//! bridge's task.
 
 pub(crate) mod queues;
 
@@ -34,7 +34,7 @@ reasons! {
         NoBridge = "no-bridge",
         /// The peer of this connection does not hold the bridge.
         Proof = "proof",
-        /// The edge does not carry this tenant. The answer is the same if the tenant does not exist.
+        /// The edge does not carry this tenant. The response is the same if the tenant does not exist.
         Tenant = "edge-tenant",
         /// The certificate is neither the certificate of the bridge nor one of the tenant.
         Certificate = "certificate",
@@ -77,14 +77,14 @@ pub(crate) struct AttachPoint {
 }
 
 impl AttachPoint {
-    /// Sends an event to the task of the bridge. Waits for room in the queue.
+    /// Sends an event to the bridge's task. Waits while the queue is full.
     pub(crate) async fn send(&self, event: Event) {
         if self.events.send(event).await.is_ok() {
             self.wake.notify_one();
         }
     }
 
-    /// Waits until the bridge admits a connection. The bridge answers every request, unless it has ended.
+    /// Waits until the bridge admits a connection. The bridge responds to every request, unless it has closed.
     pub(crate) async fn admit(&self, tenant: TenantKey, number: u64) -> Result<Admission, AttachRefusal> {
         let (answer, admitted) = oneshot::channel();
         self.send(Event::Attach(Attach { tenant, number, answer })).await;
@@ -104,7 +104,7 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct Attach {
     pub(crate) tenant: TenantKey,
-    /// A higher number is newer.
+    /// Number of the connection. A higher number is newer.
     pub(crate) number: u64,
     pub(crate) answer: oneshot::Sender<Result<Admission, AttachRefusal>>,
 }
@@ -112,7 +112,7 @@ pub(crate) struct Attach {
 /// Admission of a connection.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// Ends the connection.
+    /// Token that closes the connection when it is cancelled.
     pub(crate) cancel: CancellationToken,
     /// Held until the connection reads no more data.
     pub(crate) _token: TaskTrackerToken,

@@ -1,4 +1,4 @@
-//! Records that two running brokers use the same name, as after a copy of a broker's directory.
+//! Records that two running brokers use the same name, for example after a broker's directory was copied.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,16 @@ use glocal_core::name::NodeId;
 use glocal_core::time::Time;
 use parking_lot::Mutex;
 
-/// Time for which one sign of a duplicate is reported, in milliseconds. A refused broker dials again within this time.
+/// Time for which a detected duplicate is reported, in milliseconds. A refused broker dials again within this time.
 const SHOWN_MS: u64 = 2 * DUPLICATE_NODE_MS;
 
-/// The last sign of a duplicate for this broker and for each of its neighbours.
+/// The latest report of a duplicate, with its expiry, for this broker and for each of its neighbours.
 #[derive(Debug, Default)]
 pub struct Duplicates(Mutex<BTreeMap<NodeId, (Time, String)>>);
 
 impl Duplicates {
-    /// Notes a sign that two brokers have one name. Logs the first one.
+    /// Records that two brokers have the name `node`. `sign` describes the evidence. Logs an error unless the duplicate
+    /// is already being reported.
     pub fn note(&self, node: &NodeId, sign: &str, now: Time) {
         let text = format!(
             "two running brokers have the name {node}: {sign}. Stop one of them. A further machine needs its own name and key, so \

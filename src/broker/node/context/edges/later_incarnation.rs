@@ -1,5 +1,5 @@
-//! Channel on which other tasks request a new incarnation (the number that tells this run of the broker from earlier
-//! ones).
+//! Channel on which other tasks request a new *incarnation*, the number that distinguishes this run of the broker from
+//! earlier runs.
 
 use tokio::sync::watch;
 
@@ -45,8 +45,8 @@ impl LaterIncarnation {
         self.0.send_modify(|reports| reports.certificates += 1);
     }
 
-    /// Forgets reports about incarnations after `own`. The node had them while its clock was ahead, and they would hide
-    /// new reports.
+    /// Discards reports about incarnations greater than `own`. The node used these incarnations while its clock was
+    /// ahead, and their reports would mask new ones.
     pub(crate) fn forget_after(&self, own: u64) {
         self.0.send_if_modified(|reports| {
             for known in [&mut reports.over, &mut reports.refused] {
@@ -54,6 +54,7 @@ impl LaterIncarnation {
                     *known = 0;
                 }
             }
+            // Receivers need no notification, because nothing new is requested.
             false
         });
     }

@@ -20,13 +20,13 @@ use tokio_util::sync::CancellationToken;
 use super::attach::{AttachPoint, DialId};
 use crate::reasons::reasons;
 
-/// Interval at which [`EdgeStatus::suspend`] ends the edge's bridge again.
+/// Interval at which [`EdgeStatus::suspend`] cancels the edge's bridge again.
 const SUSPEND_REPEAT: Duration = Duration::from_millis(100);
 
 reasons! {
     /// Reason why an edge has no bridge.
     pub enum Failure {
-        /// No address of the peer answers.
+        /// No address of the peer responds.
         Unreachable = "unreachable",
         /// One end does not trust the CA of the other end's certificate.
         WrongCa = "wrong-ca",
@@ -38,7 +38,7 @@ reasons! {
         Refused = "refused",
         /// The hellos do not agree.
         Handshake = "handshake",
-        /// The peer does not answer any more.
+        /// The peer no longer responds.
         Silent = "silent",
         /// The peer broke the protocol, or sent data that the edge does not allow.
         Fault = "fault",
@@ -48,7 +48,7 @@ reasons! {
         DuplicateNode = "duplicate-node",
         /// The two ends are configured with different modes for the edge.
         EdgeMode = "edge-mode",
-        /// The peer answers, but does not read a stream that carries data.
+        /// The peer responds, but does not read a stream that carries data.
         HalfDead = "half-dead",
         /// The clocks of the two ends differ by hours.
         Clock = "clock",
@@ -56,13 +56,13 @@ reasons! {
         Version = "version",
         /// The proxy cannot be reached, refuses the tunnel, or cannot reach the peer.
         Proxy = "proxy",
-        /// A certificate of no fabric has answered a tunnel, as from a device that inspects TLS.
+        /// A tunnel's TLS server presented a certificate from outside the fabric, as a device that inspects TLS does.
         Inspected = "inspected",
     }
 }
 
 reasons! {
-    /// Way in which the packets of a bridge travel.
+    /// Transport that carries the packets of a bridge.
     pub enum Transport {
         /// Directly in UDP.
         Udp = "udp",
@@ -78,13 +78,13 @@ reasons! {
 pub struct ConnectionState {
     /// True if the bridge or the connection is up.
     pub up: bool,
-    /// True if the bridge is up, but its peer does not answer at the moment.
+    /// True if the bridge is up, but its peer does not respond at the moment.
     pub is_silent: bool,
     /// Reason for the last failure; `None` while it is up or before the first attempt.
     pub failure: Option<Failure>,
     /// Description of the failure, or of the silence.
     pub detail: String,
-    /// Time at which it came up or went down, or at which the kind of its failure changed.
+    /// Time at which the connection came up or went down, or at which the kind of its failure changed.
     pub since: Time,
     /// True if this side dialled the current bridge.
     pub dialled: bool,
@@ -105,7 +105,11 @@ pub struct ConnectionState {
 impl ConnectionState {
     /// Returns the code for scripts: `up`, `connecting`, or the code of the failure.
     pub fn code(&self) -> &'static str {
-        if self.up { "up" } else { self.failure.map_or("connecting", |failure| failure.code()) }
+        match self.failure {
+            _ if self.up => "up",
+            Some(failure) => failure.code(),
+            None => "connecting",
+        }
     }
 
     /// Returns true if the edge is down, and its reason does not show that packets of the peer arrive.
@@ -143,7 +147,8 @@ pub struct Holder {
     pub peer_incarnation: u64,
     /// Connection of the bridge.
     pub connection: quinn::Connection,
-    /// Number of acknowledgements that had arrived on it when an earlier incarnation of the peer first dialled.
+    /// Number of acknowledgements that the connection had received when an earlier incarnation of the peer first
+    /// dialled.
     pub acks_when_contested: Option<u64>,
 }
 
@@ -156,13 +161,13 @@ pub struct EdgeStatus {
     pub holder: Mutex<Option<Holder>>,
     /// Lock that a bridge of this edge holds until it has ended. The next bridge waits for it.
     pub turn: tokio::sync::Mutex<()>,
-    /// Incarnation in which the peer has turned out to be of a release that is too old.
+    /// Incarnation of the peer that was found to run an outdated release.
     pub(crate) outdated_peer: Mutex<Option<u64>>,
-    /// Text for a peer that is known to run, although no packet of it arrives.
+    /// Explanation to show if the peer is known to run, although none of its packets arrive.
     blocked: Mutex<Option<String>>,
     /// Time at which a dial of the peer last ended for a reason that shows that its packets arrive.
     pub(crate) peer_failed_at: Mutex<Option<Time>>,
-    /// Number of the dialler that was started last. Earlier ones end.
+    /// Number of the most recently started dialler. Earlier diallers stop.
     pub(crate) dialler: AtomicU64,
     /// Notified at the controller when the peer should call it.
     pub(crate) wake_peer: tokio::sync::Notify,
@@ -174,7 +179,7 @@ pub struct EdgeStatus {
     pub silences: Counter,
     /// Bytes of UDP payload that the edge's connections have sent.
     pub sent_bytes: Counter,
-    /// Bytes of UDP payload that they have received.
+    /// Bytes of UDP payload that the edge's connections have received.
     pub received_bytes: Counter,
     failures: [Counter; Failure::ALL.len()],
     numbers: Counter,
@@ -208,8 +213,8 @@ impl EdgeStatus {
         }
     }
 
-    /// Sets or ends the explanation for a peer that is known to run. It is shown while no packets arrive. Logs a new
-    /// one.
+    /// Sets or clears the explanation for a peer that is known to run. The state shows it while no packets arrive. Logs
+    /// it if none was set before.
     pub fn set_blocked(&self, detail: Option<String>) {
         let earlier = std::mem::replace(&mut *self.blocked.lock(), detail.clone());
         if let (None, Some(detail)) = (earlier, detail) {
@@ -223,7 +228,7 @@ impl EdgeStatus {
         *self.state.lock() = state;
     }
 
-    /// Records that the peer has fallen silent, or answers again.
+    /// Records that the peer has fallen silent, or responds again.
     pub(crate) fn set_silent(&self, is_silent: bool) {
         self.silences.add(u64::from(is_silent));
         let mut state = self.state.lock();
@@ -231,10 +236,14 @@ impl EdgeStatus {
         state.detail = if is_silent { "the peer does not answer at the moment".to_owned() } else { String::new() };
     }
 
-    /// Notes that the edge's new address does not work. Returns true if that is news.
+    /// Records that the edge's new address does not work. Returns true the first time, so that the caller logs it once.
     pub(crate) fn note_failed_move(&self, cause: &str) -> bool {
         let detail = format!("the bridge stays at its old address, because the new one fails: {cause}");
-        self.edge.is_up() && std::mem::replace(&mut self.state.lock().detail, detail).is_empty()
+        if !self.edge.is_up() {
+            return false;
+        }
+        let earlier = std::mem::replace(&mut self.state.lock().detail, detail);
+        earlier.is_empty()
     }
 
     /// Changes the state of the live bridge.
@@ -282,8 +291,8 @@ impl EdgeStatus {
     pub(crate) async fn suspend(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let mut turn = pin!(self.turn.lock());
         loop {
-            // A new bridge can get the lock before this task is in its queue, and would keep it for as long as it is
-            // up.
+            // Cancel repeatedly: a new bridge can take the lock before this task queues for it, and would keep it while
+            // it is up.
             self.end_bridge();
             if let Ok(turn) = tokio::time::timeout(SUSPEND_REPEAT, &mut turn).await {
                 return turn;

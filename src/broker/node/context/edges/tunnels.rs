@@ -28,7 +28,7 @@ impl Tunnels {
     }
 }
 
-/// Share of one tunnel in the counts and in the node's memory.
+/// Guard that counts one open tunnel and reserves its memory.
 pub(crate) struct TunnelSlot {
     tunnels: Arc<Tunnels>,
     dialler: Option<NodeId>,
@@ -82,5 +82,6 @@ impl Drop for TunnelSlot {
 fn connections_with(edges: &EdgeStatuses, peer: &NodeId) -> usize {
     let statuses = edges.list();
     let edges = statuses.iter().map(|status| status.edge()).filter(|edge| edge.peer() == peer);
-    edges.map(|edge| 1 + if edge.is_dedicated() { edge.accepted().len() } else { 0 }).sum::<usize>().max(1)
+    let connections: usize = edges.map(|edge| if edge.is_dedicated() { 1 + edge.accepted().len() } else { 1 }).sum();
+    connections.max(1)
 }

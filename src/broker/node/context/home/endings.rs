@@ -1,5 +1,5 @@
-//! Passes the answers of the stores of MQTT sessions to those who have asked them to end sessions, and records these
-//! changes.
+//! Tracks the pending requests to delete stored MQTT sessions. It passes each store's response to the requester, and
+//! writes the deletion to the audit log.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::audit;
 
-/// Askers that wait for a commit. Each is a running inquiry, so the limits of inquiries bound their number.
+/// Requests that wait for a commit. Each belongs to a running inquiry, so the limits on inquiries limit their number.
 #[derive(Debug, Default)]
 pub(crate) struct PendingEndRequests(Mutex<Waiting>);
 
@@ -20,17 +20,17 @@ struct Waiting {
 }
 
 impl PendingEndRequests {
-    /// Returns the ticket for a new request, and the receiver of its answer.
+    /// Returns the ticket for a new request, and the receiver of its response.
     pub(crate) fn begin(&self) -> (u64, oneshot::Receiver<Ended>) {
         let Waiting { last_ticket, askers } = &mut *self.0.lock();
         askers.retain(|_, asker| !asker.is_closed());
         *last_ticket += 1;
-        let (asker, answer) = oneshot::channel();
-        askers.insert(*last_ticket, asker);
-        (*last_ticket, answer)
+        let (requester, response) = oneshot::channel();
+        askers.insert(*last_ticket, requester);
+        (*last_ticket, response)
     }
 
-    /// Takes the answer of a store. The change is logged even if its asker has given up.
+    /// Handles the response of a store. The deletion is logged even if the requester no longer waits.
     pub(crate) fn finish(&self, end: &End, ended: Ended) {
         if ended.sessions > 0 {
             let which = match &end.client_id {

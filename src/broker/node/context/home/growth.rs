@@ -1,8 +1,8 @@
 //! Measures how fast the data of a *site*, a tenant's further stream store, grows, to forecast when its quotas and its
 //! disk will be full.
 //!
-//! Only the store's own sizes count, so another program that fills the disk reduces the free space, but does not count
-//! as growth.
+//! Only the store's own sizes count. Another process that fills the disk reduces the free space, but does not count as
+//! growth.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use glocal_core::time::Time;
 /// Time after which a measurement becomes the base of later rates, in milliseconds. A rate spans one to two such
 /// periods.
 const PERIOD_MS: u64 = 5 * 60 * 1000;
-/// Shortest time from which a rate is taken, in milliseconds.
+/// Minimum time over which a rate is computed, in milliseconds.
 const SPAN_MS_MIN: u64 = 5000;
 
 /// Recent sizes of the stores.
@@ -22,7 +22,7 @@ pub(crate) struct Growth {
     pub(crate) files: Trend,
 }
 
-/// Two earlier measurements of one size.
+/// Two earlier measurements of one size in bytes, the older one first.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Trend(Option<[(Time, u64); 2]>);
 
@@ -42,7 +42,10 @@ impl Trend {
             *older = std::mem::replace(newer, (now, bytes));
         }
         let span_ms = now.micros_since(older.0) / 1000;
-        (span_ms >= SPAN_MS_MIN).then(|| Rate { bytes: bytes.saturating_sub(older.1), span_ms })
+        if span_ms < SPAN_MS_MIN {
+            return None;
+        }
+        Some(Rate { bytes: bytes.saturating_sub(older.1), span_ms })
     }
 }
 
@@ -51,13 +54,13 @@ impl Rate {
         self.bytes.saturating_mul(3_600_000).div_ceil(self.span_ms)
     }
 
-    /// Returns true if the rate spans a whole period, so that one burst says little.
+    /// Returns true if the rate spans a whole period, so that a single burst has little weight.
     pub(crate) const fn is_settled(self) -> bool {
         self.span_ms >= PERIOD_MS
     }
 }
 
-/// Returns the seconds after which a growth has taken all the room, or `None` if nothing grows.
+/// Returns the seconds until the free space is used up at this growth rate, or `None` if the rate is 0.
 pub(crate) const fn lasts_s(room_bytes: u64, bytes_per_hour: u64) -> Option<u64> {
     room_bytes.saturating_mul(3600).checked_div(bytes_per_hour)
 }

@@ -1,8 +1,8 @@
 //! Warns of orphaned streams: those still in this broker's store, although the signed rules no longer make it their
 //! tenant's *home* (main store) or *site* (further store).
 //!
-//! Nothing deletes these streams, and nothing serves them. Those of a removed site may have messages that no other
-//! store has, so the operator is told until they are erased, closed for a move, or served again.
+//! Nothing deletes these streams, and nothing serves them. The streams of a removed site may have messages that no
+//! other store has, so the operator is warned until they are erased, closed for a move, or served again.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 
 use crate::trust::Trust;
 
-/// The list of a running broker.
+/// Tenants that have orphaned streams in this broker's store.
 #[derive(Debug, Default)]
 pub(crate) struct LeftStreams {
     tenants: Mutex<BTreeSet<TenantId>>,
-    /// Lets one review run at a time, so that an older one cannot end last.
+    /// Serialises reviews, so that an older result cannot overwrite a newer one.
     reviewing: tokio::sync::Mutex<()>,
 }
 
@@ -25,7 +25,7 @@ impl LeftStreams {
     /// Compares the store with the bundle, and logs the tenants that are new in the list.
     pub(crate) async fn review(&self, store: &Local, trust: &Live<Trust>) {
         let _turn = self.reviewing.lock().await;
-        // A store that does not open has its own reports.
+        // A store that fails to open is reported elsewhere.
         let Ok(stored) = store.unclosed_tenants().await else { return };
         let trust = trust.now();
         let left: BTreeSet<_> = stored.into_iter().filter(|tenant| !is_store_of(&trust, tenant)).collect();
@@ -37,7 +37,7 @@ impl LeftStreams {
         *known = left;
     }
 
-    /// Returns each tenant with its line. With `only`, no line concerns another one.
+    /// Returns each tenant with its warning. With `only`, the result is limited to that tenant.
     pub(crate) fn warnings(&self, trust: &Trust, only: Option<&TenantId>) -> Vec<(TenantId, String)> {
         let is_shown = |tenant: &&TenantId| only.is_none_or(|only| only == *tenant) && !is_store_of(trust, tenant);
         self.tenants.lock().iter().filter(is_shown).map(|tenant| (tenant.clone(), warning(tenant))).collect()

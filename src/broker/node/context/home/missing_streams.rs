@@ -1,17 +1,17 @@
 //! Tracks the tenants whose streams may be lost, because this broker has started without the store that it once had as
 //! their *home* (main store) or *site* (further store).
 //!
-//! Such a broker has an empty store, and would confirm publishes that no stream stores. There are three signs: the
-//! broker is a controller whose fabric is older than its `state_dir`, its controller knows that it has run before, or
-//! the master key is still in `state_dir`. The file `missing-streams` then lists the tenants, one in each line, until
-//! the operator has imported, erased or confirmed each one. Until then, their publishes fail unless a known stream
-//! takes them. An empty file says that no streams are missing.
+//! Such a broker has an empty store, and would confirm publishes that no stream stores. Any of three signs reveals the
+//! loss: the broker is a controller whose fabric is older than its `state_dir`, its controller reports that it has run
+//! before, or the master key is still in `state_dir`. The file `missing-streams` then lists the tenants, one per line,
+//! until the operator has imported, erased or confirmed each one. Until then, their publishes fail unless a known
+//! stream stores them. An empty file means that no streams are missing.
 //!
-//! A first start in a network partition cannot ask the controller. The file `unasked-streams` lists the tenants until
-//! the controller has answered.
+//! A broker that first starts during a network partition cannot query the controller. The file `unasked-streams` then
+//! lists the tenants until the controller has responded.
 //!
-//! The list also ends when the operator puts the store back. [`NO_STORE_FILE`] tells this store from one that the home
-//! has created.
+//! The list is also deleted when the operator restores the store's files. [`NO_STORE_FILE`] distinguishes a restored
+//! store from an empty one that the home has created.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -34,7 +34,7 @@ const UNASKED_FILE: &str = "unasked-streams";
 /// Number of tenants that the warning names.
 const NAMED: usize = 5;
 
-/// Notes that the fabric of a controller is new, so that its first start misses no streams.
+/// Records that the fabric of a controller is new, so that its first start reports no missing streams.
 ///
 /// # Errors
 /// The error of the file system.
@@ -42,14 +42,14 @@ pub fn note_new_fabric(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(FILE), b"", SECRET)
 }
 
-/// Returns true if no broker has started in this directory, and it has neither a store nor a note about one.
+/// Returns true if no broker has started in this directory, and it has neither a store nor [`NO_STORE_FILE`].
 #[must_use]
 pub fn is_unused(state_dir: &Path) -> bool {
     ["incarnation", STORE_FILE, NO_STORE_FILE].iter().all(|name| !state_dir.join(name).exists())
 }
 
-/// Notes that a broker has run before, by the word of its controller. If its directory is unused, the first start
-/// misses its streams.
+/// Records the controller's report that this broker has run before. If the directory is unused, the first start then
+/// reports the broker's streams as missing.
 ///
 /// # Errors
 /// The error of the file system.
@@ -61,8 +61,7 @@ pub fn note_earlier_run(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(NO_STORE_FILE), b"", SECRET)
 }
 
-/// Adds tenants to the list of a broker that does not run, because the backup that it is restored from lacks their
-/// streams.
+/// Adds tenants to the list of a stopped broker, because the backup from which it is restored lacks their streams.
 ///
 /// # Errors
 /// The error of the file system.
@@ -82,14 +81,14 @@ pub fn note_unasked(state_dir: &Path) -> io::Result<()> {
     glocal_files::replace(&state_dir.join(UNASKED_FILE), b"", SECRET)
 }
 
-/// Returns true if the controller has yet to say whether this broker has run before its first start.
+/// Returns true if the controller has not yet reported whether this broker has run before.
 #[must_use]
 pub fn is_unasked(state_dir: &Path) -> bool {
     state_dir.join(UNASKED_FILE).exists()
 }
 
-/// Takes the late answer of the controller. If the broker has run before, the streams of its tenants are missing from
-/// now on.
+/// Handles the controller's delayed response. If the broker has run before, the streams of its tenants count as missing
+/// from now on.
 ///
 /// # Errors
 /// The error of the file system.
@@ -107,21 +106,21 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     let has = |name| config.state_dir.join(name).exists();
     let file = config.state_dir.join(FILE);
     let note = config.state_dir.join(NO_STORE_FILE);
+    // The operator has restored the store.
     if has(NO_STORE_FILE) && has(STORE_FILE) {
         for list in [FILE, UNASKED_FILE].into_iter().filter(|list| has(list)) {
             glocal_files::remove(&config.state_dir.join(list))?;
         }
         return glocal_files::remove(&note);
     }
-    // A store that lacks only some of its files refuses all tenants, and says why.
+    // Any file counts as a store: an incomplete store refuses all tenants itself, and reports the reason.
     let has_segments = config.state_dir.join("streams.values").read_dir().is_ok_and(|mut files| {
         files.any(|file| file.is_ok_and(|file| file.file_name().to_string_lossy().parse::<u64>().is_ok()))
     });
     let has_store = has(STORE_FILE) || has("streams.log") || has_segments || config.stream_store.is_some();
     let has_orphaned_key = !has_store && has("stream-key");
     if has(FILE) {
-        // An empty list stays only while a master key lacks its store, which the next start would take for a loss
-        // again.
+        // An empty list is kept while a master key has no store. Otherwise the next start would report the loss again.
         let is_done = !has_orphaned_key && read(&file)?.is_empty();
         return if is_done { glocal_files::remove(&file) } else { Ok(()) };
     }
@@ -137,6 +136,7 @@ pub(crate) fn detect(config: &Config, bundle: &Bundle) -> io::Result<()> {
     glocal_files::replace(&note, b"", SECRET)
 }
 
+/// Returns the tenants that the bundle assigns to this broker's embedded store.
 fn stored_here<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
     let is_embedded = |store: Store<'_>| !store.terms.home.is_cell();
     let here = bundle.sections().filter(move |section| section.store_at(&config.node).is_some_and(is_embedded));
@@ -158,7 +158,7 @@ fn write(file: &Path, tenants: &BTreeSet<TenantId>) -> io::Result<()> {
     glocal_files::replace(file, lines.concat().as_bytes(), SECRET)
 }
 
-/// The list of a running broker.
+/// Tenants of a running broker whose streams are missing.
 #[derive(Debug)]
 pub(crate) struct MissingStreams {
     file: PathBuf,
@@ -185,32 +185,35 @@ impl MissingStreams {
         self.tenants.lock().contains(tenant)
     }
 
-    /// Works as [`Self::has`], and also returns true while the controller has not said if they are missing. It reads a
-    /// small file.
+    /// Returns true if a tenant's streams are missing, or if the controller has not yet reported whether they are. It
+    /// reads a small file.
     pub(crate) fn is_undecided(&self, tenant: &TenantId) -> bool {
-        // The answer of the controller moves a tenant from the file to the list, so the file is read first.
-        let unasked = read(&self.file.with_file_name(UNASKED_FILE));
-        unasked.map_or(true, |tenants| tenants.contains(tenant)) || self.has(tenant)
+        // The controller's response moves a tenant from the file to the list, so the file is read first.
+        let Ok(unasked) = read(&self.file.with_file_name(UNASKED_FILE)) else { return true };
+        unasked.contains(tenant) || self.has(tenant)
     }
 
-    /// Returns a line about those of the tenants that `is_shown` selects.
+    /// Returns the warning about the listed tenants that `is_shown` selects, or `None` if there are none.
     pub(crate) fn warning(&self, is_shown: impl Fn(&TenantId) -> bool) -> Option<String> {
         let tenants = self.tenants.lock();
         let shown: Vec<_> = tenants.iter().filter(|tenant| is_shown(tenant)).map(TenantId::as_str).collect();
+        // A long list is abbreviated.
         let mut names = shown.get(..NAMED).unwrap_or(&shown).join(", ");
         if shown.len() > NAMED {
             names = format!("{names} and {} more", shown.len() - NAMED);
         }
-        (!shown.is_empty()).then(|| {
-            format!(
-                "this broker has started without its store, so earlier streams of {names} are missing, and publishes fail \
-                 unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
-                 them with 'glocal stream confirm'"
-            )
-        })
+        if shown.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "this broker has started without its store, so earlier streams of {names} are missing, and publishes fail \
+             unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
+             them with 'glocal stream confirm'"
+        ))
     }
 
-    /// Ends the list of tenants that wait for the controller's answer. If they `are_missing`, adds and returns them.
+    /// Deletes the list of tenants that await the controller's response. If `are_missing` is true, adds them to the
+    /// missing tenants, and returns them.
     fn take_unasked(&self, are_missing: bool) -> io::Result<BTreeSet<TenantId>> {
         let file = self.file.with_file_name(UNASKED_FILE);
         let added = if are_missing { read(&file)? } else { BTreeSet::new() };
@@ -227,7 +230,7 @@ impl MissingStreams {
         Ok(added)
     }
 
-    /// Removes one tenant from the list, or all. Returns those that were in it.
+    /// Removes the tenant `only` from the list, or all tenants if it is `None`. Returns the removed tenants.
     pub(crate) fn settle(&self, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
         let mut tenants = self.tenants.lock();
         let file = self.file.with_file_name(UNASKED_FILE);

@@ -17,7 +17,7 @@ pub(crate) struct Count {
     pub(crate) tenant: TenantKey,
     pub(crate) name: String,
     pub(crate) value: u64,
-    /// True if its events may be recent, in case the last survey did not have it.
+    /// True if the counted events may be recent. It applies only if the last survey did not have this count.
     pub(crate) may_be_new: bool,
 }
 
@@ -29,22 +29,25 @@ struct Seen {
 }
 
 impl RecentCounts {
-    /// Takes the counts of a survey. Returns for each the milliseconds since it has grown, if that is within
-    /// [`PROBLEM_RECENT_MS`].
+    /// Records the counts of a survey. Returns, for each count, the milliseconds since it last grew, or `None` if that
+    /// was not within [`PROBLEM_RECENT_MS`].
     pub(crate) fn review(&self, counts: impl Iterator<Item = Count>, now: Time) -> Vec<Option<u64>> {
         let mut all = self.0.lock();
         let before = std::mem::take(&mut *all);
-        let review = |Count { tenant, name, value, may_be_new }| {
+        let mut ages_ms = Vec::new();
+        for Count { tenant, name, value, may_be_new } in counts {
             let key = (tenant, name);
             let grown = match before.get(&key) {
                 Some(seen) if value <= seen.value => seen.grown,
                 Some(_) => Some(now),
-                None => (value > 0 && may_be_new).then_some(now),
+                None if value > 0 && may_be_new => Some(now),
+                None => None,
             };
             all.insert(key, Seen { value, grown });
-            Some(now.micros_since(grown?) / 1000).filter(|idle_ms| *idle_ms < PROBLEM_RECENT_MS)
-        };
-        counts.map(review).collect()
+            let age_ms = grown.map(|grown| now.micros_since(grown) / 1000);
+            ages_ms.push(age_ms.filter(|age_ms| *age_ms < PROBLEM_RECENT_MS));
+        }
+        ages_ms
     }
 }
 

@@ -1,4 +1,4 @@
-//! Describes a store of MQTT sessions that is short of room, with the names that hold it and the next step.
+//! Describes a store of MQTT sessions that is near or at a limit, with the clients that use most of it and the remedy.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{NOTABLE_PERCENT, is_client};
 use glocal_stream::keeper::{HolderReport, RefusalReport, SessionsReport};
 
-/// Use of a limit from which it is a problem. Full queues shrink by less than the rest.
+/// Usage of a limit from which it is reported as a problem. Full queues that drop messages stay above this level.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// Problem of one tenant's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
-    /// A limit is nearly used up. It has the name that holds most, unless many share it.
+    /// A limit is nearly used up. The value names the client or peer store that uses most, unless many share it.
     Full(Limit, Option<Arc<str>>),
-    /// Clients above their shares of a limit were lately refused.
+    /// Clients that exceed their shares of a limit were recently refused.
     Refused(Limit, ClientNames),
 }
 
@@ -44,7 +44,7 @@ impl Shortage {
         Some(Self::Refused(limit, refusal.clients.clone()))
     }
 
-    /// Returns the clients that it is about.
+    /// Returns the clients that the shortage concerns.
     pub(crate) fn clients(&self) -> ClientNames {
         match self {
             Self::Full(_, name) => name.iter().filter(|name| is_client(name)).map(ToString::to_string).collect(),
@@ -52,8 +52,8 @@ impl Shortage {
         }
     }
 
-    /// Returns the problem, as a sentence without a period. It has no figure, so a broker need not report it again and
-    /// again.
+    /// Returns the problem as a sentence without a period. The text has no figures, because each change of it would
+    /// trigger another health report.
     pub(crate) fn title(&self, tenant: &str) -> String {
         match self {
             Self::Full(limit, None) => {
@@ -69,7 +69,7 @@ impl Shortage {
         }
     }
 
-    /// Returns the next step, in the same form. It is that for the first of several clients.
+    /// Returns the remedy as a sentence without a period. With several clients, it names only the first.
     pub(crate) fn remedy(&self, tenant: &str) -> String {
         let (limit, name) = match self {
             Self::Full(limit, name) => (*limit, name.as_deref()),
@@ -137,9 +137,12 @@ impl Limit {
     }
 }
 
+/// Formats a client identity, or the name of a peer store, which begins with `@`.
 fn shown(tenant: &str, name: &str) -> String {
-    name.strip_prefix('@')
-        .map_or_else(|| format!("{tenant}/{name}"), |store| format!("the store '{store}' of {tenant}"))
+    match name.strip_prefix('@') {
+        Some(store) => format!("the store '{store}' of {tenant}"),
+        None => format!("{tenant}/{name}"),
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! Tracks since when other brokers are out of reach, and decides which of them are within their grace periods. It does
-//! no I/O.
+//! Tracks how long other brokers have been unreachable, and decides which of them are within their grace periods. It
+//! does no I/O.
 //!
-//! Each outage has a whole period, unless the broker keeps returning too briefly to catch up. The outages of such a
-//! *series* add up, less the time between them.
+//! Each outage gets a full grace period, unless the broker is flapping: it keeps returning too briefly to catch up. The
+//! outages of such a *series* are added up, and the time between them is subtracted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,14 @@ use crate::limits::BROKER_SILENT_SECONDS;
 
 /// Time that a broker gets after its return to call the controller and to resume replication, in milliseconds.
 const RETURN_MS: u64 = BROKER_SILENT_SECONDS * 1000;
-/// Shortest grace period whose absences must survive a restart of this broker, in seconds. Shorter ones begin again.
+/// Minimum grace period for which an absence is saved across a restart of this broker, in seconds. Shorter periods
+/// start again.
 const DURABLE_PERIOD_S_MIN: u32 = 600;
 
-/// Number of outages of a series that each have a whole period. An upgrade may need a second restart.
+/// Number of outages in a series that each get a full grace period. An upgrade may need a second restart.
 const SERIES_FREE_OUTAGES: u32 = 2;
 
-/// Name under which a cell's database is absent. It has no slash, so it is no broker's name.
+/// Name under which outages of a cell's database are tracked. It has no slash, so it cannot be a broker's name.
 pub(crate) const DATABASE: &str = "database";
 
 /// The brokers that are absent, or have just returned.
@@ -32,7 +33,7 @@ pub(crate) struct Absences {
 #[derive(Clone, Copy, Debug)]
 struct Return {
     at: Time,
-    /// True if it was within the grace period.
+    /// True if the broker returned within its grace period.
     was_in_time: bool,
     /// The series up to this return.
     series: Series,
@@ -42,7 +43,7 @@ struct Return {
 #[derive(Clone, Copy, Debug, Default)]
 struct Series {
     outages: u32,
-    /// Seconds by which the broker was longer absent than present.
+    /// Total time absent minus the time present in between, in seconds.
     excess_s: u64,
 }
 
@@ -69,7 +70,7 @@ pub(crate) struct Grace {
 }
 
 impl Grace {
-    /// Returns the seconds for which the effects of a broker's outage are still no problem.
+    /// Returns the seconds for which the effects of a broker's outage still raise no alarm.
     pub(crate) fn left_s(&self, broker: &str) -> Option<u64> {
         self.away.get(broker).or_else(|| self.returning.get(broker)).copied()
     }
@@ -97,7 +98,7 @@ impl Absences {
             let began = before.remove(&broker).unwrap_or(Absence { since: now, since_date: date, period_s, earlier });
             self.absent.insert(broker, Absence { period_s, ..began });
         }
-        // Without a period, each outage has been an alarm of its own.
+        // The brokers left in `before` have returned. Without a grace period, each outage has already raised an alarm.
         for (broker, absence) in before.into_iter().filter(|(_, absence)| absence.period_s > 0) {
             let Series { outages, excess_s } = absence.earlier;
             let series =
@@ -111,7 +112,9 @@ impl Absences {
     pub(crate) fn grace(&self, fabric_s: u32, now: Time, date: UnixTime) -> Grace {
         let mut grace = Grace { fabric_ms: u64::from(fabric_s) * 1000, ..Grace::default() };
         for (broker, absence) in &self.absent {
-            grace.away.extend(absence.left_s(now, date).map(|left_s| (broker.clone(), left_s)));
+            if let Some(left_s) = absence.left_s(now, date) {
+                grace.away.insert(broker.clone(), left_s);
+            }
         }
         for (broker, returned) in &self.returned {
             if returned.was_in_time {
@@ -132,12 +135,14 @@ impl Absences {
 }
 
 impl Absence {
+    /// Returns the remaining grace period in seconds, or `None` if it has expired.
     fn left_s(&self, now: Time, date: UnixTime) -> Option<u64> {
         let earlier_s = if self.earlier.outages >= SERIES_FREE_OUTAGES { self.earlier.excess_s } else { 0 };
         u64::from(self.period_s).checked_sub(earlier_s + self.lasted_s(now, date)).filter(|left_s| *left_s > 0)
     }
 
-    /// Uses the clock that has advanced more. The monotonic clock misses restarts, and the wall clock can be set back.
+    /// Returns the duration of the absence by the clock that has advanced more. The monotonic clock misses restarts,
+    /// and the wall clock can be set back.
     fn lasted_s(&self, now: Time, date: UnixTime) -> u64 {
         let by_date_s = u64::try_from(date.0.saturating_sub(self.since_date.0)).unwrap_or(0);
         by_date_s.max(now.micros_since(self.since) / 1_000_000)
@@ -145,7 +150,7 @@ impl Absence {
 }
 
 impl Return {
-    /// Returns the series for an absence that begins `now`. A longer return has ended it.
+    /// Returns the series that an absence continues if it begins `now`. After [`RETURN_MS`], a new series begins.
     fn series_at(self, now: Time) -> Series {
         if now >= self.at.plus_millis(RETURN_MS) {
             return Series::default();

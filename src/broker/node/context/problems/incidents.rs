@@ -1,4 +1,4 @@
-//! Tracks recent drops and refusals. The broker's counters only grow, so this finds out when they grew.
+//! Tracks recent drops and refusals. The broker's counters only show totals, so this module records when they grew.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +21,19 @@ pub(crate) enum IncidentKind {
     LostPublishes,
 }
 
-/// Events of one counter without a pause of [`PROBLEM_RECENT_MS`].
+/// A run of events of one counter, with no gap as long as [`PROBLEM_RECENT_MS`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Events {
     pub(crate) count: u64,
     /// Time since which the events have had no pause of [`PROBLEM_LASTING_MS`].
     pub(crate) began: Time,
-    /// Time of the last look that found new ones.
+    /// Time of the last check that found new events.
     pub(crate) last: Time,
     /// Value of the counter at that time.
     counted: u64,
 }
 
-/// Latest incident of each counter that is not zero. These are as many as the series of the same counters in
-/// `/metrics`.
+/// Latest incident of each non-zero counter. There is one entry for each series of these counters in `/metrics`.
 #[derive(Debug, Default)]
 pub(crate) struct Incidents(BTreeMap<(IncidentKind, Option<TenantKey>), Events>);
 
@@ -47,8 +46,8 @@ impl Incidents {
         let events = self.0.entry((kind, tenant)).or_default();
         if counted > events.counted {
             let earlier = if events.are_recent(now) { events.count } else { 0 };
-            let goes_on = events.counted > 0 && now < events.last.plus_millis(PROBLEM_LASTING_MS);
-            let began = if goes_on { events.began } else { now };
+            let is_ongoing = events.counted > 0 && now < events.last.plus_millis(PROBLEM_LASTING_MS);
+            let began = if is_ongoing { events.began } else { now };
             *events = Events { count: earlier + (counted - events.counted), began, last: now, counted };
         }
     }

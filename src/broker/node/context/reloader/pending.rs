@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 
 use crate::limits::RELOAD_RETRY_MS_MAX;
 
-/// Pause before a refused file is read again for the first time, in milliseconds: a file that completes it often
-/// follows soon.
+/// Delay before the first retry of a refused file, in milliseconds. It is short, because a related file often follows
+/// soon.
 const RELOAD_RETRY_MS_MIN: u64 = 1_000;
 
 /// Refused files, and the reason why the current bundle is not stored.
@@ -19,7 +19,7 @@ pub struct Pending(Mutex<State>);
 struct State {
     refused: Vec<String>,
     unstored: Option<String>,
-    /// A configuration that only a restart applies. Another attempt would not help.
+    /// Description of a configuration change that needs a restart. It is not retried.
     restart: Option<String>,
     failures: u32,
     not_before: Time,
@@ -59,10 +59,10 @@ impl Pending {
         state.not_before = now.plus_millis(pause_ms(state.failures));
     }
 
-    /// Sets the changed keys that need a restart.
+    /// Records the changed settings that need a restart.
     pub(crate) fn set_restart(&self, keys: &[String]) {
         let text = format!("the configuration is not in force, because these keys need a restart: {}", keys.join(", "));
-        self.0.lock().restart = (!keys.is_empty()).then_some(text);
+        self.0.lock().restart = if keys.is_empty() { None } else { Some(text) };
     }
 
     /// Sets the reason why the current bundle is not stored. Returns true if the reason has changed.

@@ -16,21 +16,21 @@ use crate::trust::{BundleFileError, HeadError, TrustError};
 reasons! {
     /// Reason why a bundle or a section was refused.
     pub enum BundleRefusal {
-        /// It is older than the current bundle.
+        /// The bundle is older than the current one.
         Older = "older",
-        /// It belongs to another fabric.
+        /// The bundle belongs to another fabric.
         Foreign = "foreign",
-        /// It has the version of the current bundle, but different contents.
+        /// The bundle has the version of the current one, but different contents.
         Equivocation = "equivocation",
-        /// It has expired.
+        /// The bundle has expired.
         Expired = "expired",
-        /// It is older than the configured minimum version.
+        /// The bundle is older than the configured minimum version.
         BelowMinimum = "below-minimum",
-        /// It is not signed by a bundle key of a configured root.
+        /// The bundle is not signed by a bundle key of a configured root.
         Signature = "signature",
-        /// It cannot be decoded, or its contents are invalid.
+        /// The bundle or section cannot be decoded, or its contents are invalid.
         Malformed = "malformed",
-        /// It does not admit this node's certificate.
+        /// The bundle does not admit this node's certificate.
         OwnCertificate = "own-certificate",
         /// The edge may not carry this section, or the head does not list it.
         Section = "section",
@@ -47,7 +47,8 @@ impl BundleRefusal {
         !matches!(self, Self::Older | Self::Foreign | Self::Equivocation | Self::Expired | Self::BelowMinimum)
     }
 
-    /// Returns the reason to refuse a head with this standing, or `None` if it is newer or the same.
+    /// Returns the reason to refuse a head with this relation to the current head, or `None` if it is newer or the
+    /// same.
     pub(crate) const fn of_standing(standing: HeadRelation) -> Option<Self> {
         match standing {
             HeadRelation::Newer | HeadRelation::Same => None,
@@ -109,7 +110,7 @@ impl Refused {
     }
 }
 
-/// Refusals that still matter. There is at most one for the file and one for each neighbour.
+/// Unresolved refusals. There is at most one for the bundle file and one for each neighbour.
 #[derive(Debug, Default)]
 struct Open {
     by_source: BTreeMap<String, RefusedBundle>,
@@ -176,8 +177,8 @@ impl BundleRefusals {
         }
     }
 
-    /// Ends the refusal of a source that has supplied an update. A newer head also ends those of all neighbours. It
-    /// does not end that of the file, because a renewal does not bring the file's contents into force.
+    /// Clears the refusal of a source that has supplied an accepted update. A newer head also clears the refusals of
+    /// all neighbours. The file's refusal stays, because a renewal does not put the file's contents into effect.
     pub(crate) fn settle(&self, from: &str, is_newer: bool) {
         let Open { by_source, file } = &mut *self.open.lock();
         by_source.retain(|source, _| {
@@ -204,7 +205,7 @@ impl BundleRefusals {
         open.by_source.contains_key(&open.file)
     }
 
-    /// Returns the refusals that still matter.
+    /// Returns the unresolved refusals.
     pub fn open(&self) -> Vec<RefusedBundle> {
         self.open.lock().by_source.values().cloned().collect()
     }

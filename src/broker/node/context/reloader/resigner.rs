@@ -38,6 +38,7 @@ reasons! {
     }
 }
 
+/// Number of failure reasons: the faults, followed by the reasons to hold.
 const FAILURES: usize = Fault::ALL.len() + ResignHold::ALL.len();
 
 /// Signer of bundles, with the state of its attempts.
@@ -171,7 +172,7 @@ pub(crate) struct Served {
 pub(crate) struct Waiting {
     pub(crate) administrator: Principal,
     pub(crate) change: TenantChange,
-    /// Revocations of the certificates that the change means, but whose dates it misses.
+    /// Additional revocations, for certificates that the change is meant to revoke but whose dates it does not cover.
     pub(crate) further: Vec<Revocation>,
     pub(crate) done: oneshot::Sender<Result<(), String>>,
 }

@@ -1,5 +1,5 @@
-//! Answers a question of the controller's operator, if this broker's own configuration allows it. A site may belong to
-//! another organisation, so nothing in the plan or the bundle can give that consent.
+//! Responds to a remote query from the controller's operator, if this broker's own configuration allows it. A site may
+//! belong to another organisation, so nothing in the plan or the bundle can give that consent.
 
 use glocal_protocol::remote::Query;
 use glocal_protocol::{Refusal, RefusalCode, Request, encode};
@@ -8,17 +8,20 @@ use super::report;
 use crate::context::Context;
 use crate::context::controller::questions::ANSWER_BYTES_MAX;
 
-/// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` for a question of a later
-/// release.
+/// Returns the JSON of a report or of a refusal, and logs the request. `query` is `None` if only a later release knows
+/// the query.
 pub async fn answer(context: &Context, query: Option<Query>) -> String {
     consented(context, query).await.unwrap_or_else(|refusal| encode(&refusal))
 }
 
 async fn consented(context: &Context, query: Option<Query>) -> Result<String, Refusal> {
-    let unknown = || Refusal::new(RefusalCode::UnknownRequest, "its release does not know this question");
-    let request = Request::from(query.ok_or_else(unknown)?);
+    let Some(query) = query else {
+        return Err(Refusal::new(RefusalCode::UnknownRequest, "its release does not know this question"));
+    };
+    let request = Request::from(query);
     let what = glocal_core::text::printable(request.to_string().as_bytes());
-    // A change that needs a restart keeps a whole file out of force, and must not keep a withdrawn consent alive.
+    // Read the file, not the running configuration. If the file has a change that needs a restart, none of it is
+    // applied, but a withdrawn consent must still take effect.
     let on_disk = context.reloader.config_on_disk(context);
     if !on_disk.is_some_and(|config| config.remote_status) {
         tracing::warn!(target: crate::audit::TARGET, "the controller's operator may not read '{what}': the configuration has errors, or lacks remote_status = true");

@@ -1,5 +1,5 @@
-//! Passes an operator's question to another broker, at the controller. It decides how long the operator should wait,
-//! and says why there is no answer.
+//! Forwards an operator's query (*question*) from the controller to another broker. This module decides how long the
+//! operator should wait, and explains a missing response.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use glocal_protocol::{Refusal, RefusalCode};
 use crate::context::Context;
 use crate::context::controller::questions::Stage;
 
-/// First release that answers questions.
+/// First release that supports remote queries.
 const FIRST_RELEASE: [u16; 3] = [0, 10, 0];
-/// Longest wait of one request on the socket. The command then asks again.
+/// Maximum time for which one request on the socket is held open. The operator's command then polls again.
 const HOLD: Duration = Duration::from_secs(2);
 /// Time in which a running broker calls, in milliseconds: its longest pause after a failed call, a dial and a
 /// handshake.
 const CALL_MS: u64 = 30_000;
-/// Time that a broker has for its answer, in milliseconds. A whole log takes over half a minute at 64 kbit/s.
+/// Time that a broker has for its response, in milliseconds. A whole log takes over half a minute at 64 kbit/s.
 const ANSWER_MS: u64 = 90_000;
 
-/// Queues or repeats a question, and waits a moment for its answer.
+/// Queues a question or keeps it open, and waits up to [`HOLD`] for its response.
 pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress, Refusal> {
     if context.config().controller.is_none() {
         return Err("only the controller can ask other brokers; run this command on its machine".to_owned().into());
@@ -46,26 +46,31 @@ pub(super) async fn ask(context: &Context, question: &Remote) -> Result<Progress
     }
 }
 
-/// `is_reached` is true if the mesh has a path to the broker.
+/// Queues or polls a question once, and returns its progress. `is_reached` is true if the mesh has a path to the
+/// broker.
 fn step(context: &Context, broker: &NodeId, question: &Remote, is_reached: bool) -> Result<Progress, Refusal> {
     let now = context.clock.now();
-    let unknown = || format!("the fabric has no broker {broker}; 'glocal status --all' lists its brokers");
-    let (status, rest_s) = context.controller.brokers.find(broker, now).ok_or_else(unknown)?;
+    let Some((status, rest_s)) = context.controller.brokers.find(broker, now) else {
+        return Err(format!("the fabric has no broker {broker}; 'glocal status --all' lists its brokers").into());
+    };
     check_state(&status)?;
     let edges = context.edges.list();
     let bridge = edges.iter().find(|edge| edge.edge().peer() == broker && edge.edge().is_up());
     let stage = context.controller.questions.ask(broker, question.id, &question.query, now);
     if stage == Stage::New {
         tracing::info!(target: crate::audit::TARGET, %broker, query = ?question.query, "the operator asks a broker");
-        if let Some(bridge) = bridge.filter(|_| rest_s.is_some()) {
+        if rest_s.is_some()
+            && let Some(bridge) = bridge
+        {
             bridge.wake_peer.notify_one();
         }
     }
     // Only a neighbour can be woken. A broker that has lost its path stops resting by itself.
-    progress(broker, stage, rest_s.filter(|_| bridge.is_none() && is_reached), now)
+    let unwakeable_rest_s = if bridge.is_none() && is_reached { rest_s } else { None };
+    progress(broker, stage, unwakeable_rest_s, now)
 }
 
-/// Refuses to ask a broker that cannot answer.
+/// Refuses to query a broker that cannot respond.
 fn check_state(status: &BrokerStatus) -> Result<(), Refusal> {
     let broker = &status.broker;
     let unreachable =
@@ -88,8 +93,10 @@ fn check_state(status: &BrokerStatus) -> Result<(), Refusal> {
     }
 }
 
-/// `rest_s` is the time until the next call of a resting broker that cannot be woken. Such a broker is given up when it
-/// becomes silent.
+/// Converts the stage of a question to the progress that the operator sees, or to a refusal after a timeout.
+///
+/// `rest_s` is the time until the next call of a resting broker that cannot be woken. The wait for such a broker ends
+/// only when it counts as silent.
 fn progress(broker: &NodeId, stage: Stage, rest_s: Option<u64>, now: Time) -> Result<Progress, Refusal> {
     let late = |what: &str, millis: u64| {
         Refusal::new(RefusalCode::Unreachable, format!("{broker} is unreachable: {what} within {} s", millis / 1000))

@@ -23,10 +23,13 @@ use crate::context::home::served_store;
 use crate::ops::backup;
 use crate::state_dir::STORE_FILE;
 
-/// Longest time that an export or import waits for the operator's command to take or give bytes, in milliseconds.
+/// Maximum time that an export or import waits for the operator's command to read or write bytes, in milliseconds.
 const EXPORT_STALL_MS_MAX: u64 = 60_000;
 
-/// Carries out a command, however long it takes, and answers it.
+/// Interval at which a key rotation is checked for completion.
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Carries out a command without a timeout, and writes the response.
 pub(super) async fn answer(context: &Context, command: Command, stream: BufReader<UnixStream>) -> io::Result<()> {
     let by = user::of_peer(stream.get_ref());
     let socket = Socket { stream: Arc::new(Mutex::new(stream)), stop: context.stop.clone() };
@@ -37,7 +40,7 @@ pub(super) async fn answer(context: &Context, command: Command, stream: BufReade
     socket.within_limit(socket.stream.lock().await.write_all(line.as_bytes())).await
 }
 
-/// Returns the JSON of the answer. `by` is the user who asks.
+/// Carries out a command, and returns the JSON of its response. `by` is the requesting user, for the audit log.
 async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) -> Result<String, StoreError> {
     // The tenant need not be in the bundle: the rows of a removed tenant can still be exported and erased.
     super::permit(context, None).map_err(refused)?;
@@ -82,7 +85,7 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
         Action::Rotate => {
             subject.run(EncryptedStore::rotate).await?;
             while subject.run(EncryptedStore::is_rotating).await? {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                tokio::time::sleep(ROTATION_POLL_INTERVAL).await;
             }
         }
         Action::Handover | Action::Confirm | Action::DeleteOrphans | Action::Inventory => {
@@ -97,8 +100,10 @@ async fn run(context: &Context, command: Command, mut socket: Socket, by: &str) 
                 subject.depose(move |store, tenant| store.close(tenant, generation)).await?;
             }
             let export = move |store: &EncryptedStore, tenant: &TenantId| {
-                // Rows of another generation are those of an earlier store. Without sites, that counts as the home.
-                let store_of = |stored| (generation == Some(stored) || !has_sites).then_some(name.as_str());
+                // Rows of another generation belong to an earlier store. If the tenant has no sites, that store was the
+                // home.
+                let store_of =
+                    |stored| if generation == Some(stored) || !has_sites { Some(name.as_str()) } else { None };
                 store.export_of(tenant, store_of, key.as_ref(), &mut socket)
             };
             let inspection = subject.run(export).await?;
@@ -143,7 +148,7 @@ async fn confirm(context: &Context, tenant: Option<&str>) -> Result<Confirmed, S
 }
 
 /// Removes one tenant, or all, from the list of missing streams, and reopens them so that their publishes succeed
-/// again. Returns those that were in the list.
+/// again. Returns the removed tenants.
 async fn settle(context: &Context, only: Option<&TenantId>) -> io::Result<Vec<TenantId>> {
     let settled = context.streams.missing.settle(only)?;
     for tenant in settled.iter().filter_map(|id| context.shared.tenant(id.as_str())) {
@@ -185,20 +190,21 @@ impl Subject<'_> {
         self.context.streams.store().run(move |store| work(store, &tenant)).await
     }
 
-    /// Runs work that ends the tenant's term, and makes the home forget the rows in its memory.
+    /// Runs work that ends the tenant's term, and then makes the home reload the tenant's rows.
     async fn depose(
         &self,
         work: impl FnOnce(&EncryptedStore, &TenantId) -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
         let result = self.run(work).await;
-        if !matches!(
+        // After these errors, the stored rows are unchanged.
+        let is_unchanged = matches!(
             result,
             Err(StoreError::Command(_)
                 | StoreError::ExportInterrupted(_)
                 | StoreError::Key { .. }
                 | StoreError::Standby(_))
-        ) && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str())
-        {
+        );
+        if !is_unchanged && let Some(tenant) = self.context.shared.tenant(self.tenant.as_str()) {
             self.context.streams.reopen(tenant.key()).await;
         }
         self.context.streams.left.review(self.context.streams.store(), &self.context.trust).await;
@@ -206,7 +212,7 @@ impl Subject<'_> {
     }
 }
 
-/// Operator's connection for a blocking thread.
+/// The operator's connection, with blocking I/O for the store's threads.
 #[derive(Clone)]
 struct Socket {
     stream: Arc<Mutex<BufReader<UnixStream>>>,
@@ -214,7 +220,7 @@ struct Socket {
 }
 
 impl Socket {
-    /// Sends the progress of a check. It fails if the operator has gone.
+    /// Sends the progress of a check. Fails if the operator has disconnected.
     fn report(&self, rows: u64) -> Result<(), StoreError> {
         self.send(format!("{}\n", encode(&Interim::Progress { progress: rows })).as_bytes()).map_err(refused)
     }

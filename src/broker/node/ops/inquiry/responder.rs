@@ -1,8 +1,8 @@
 //! Responds to *inquiries*, diagnostic requests about a tenant, that arrive as messages from clients of any broker. A
 //! queue has a task only while it has requests, so idle tenants cost nothing.
 //!
-//! A response is routed like those of the stream store: to the session that asked, and to no other subscriber of its
-//! reply subject.
+//! A response is routed like a response of the stream store: only to the requesting session, and to no other subscriber
+//! of its reply subject.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -42,9 +42,9 @@ pub(crate) async fn serve(context: Context) {
     }
 }
 
-/// Answers the inquiries of one queue, one at a time.
+/// Responds to the inquiries of one queue, one at a time.
 async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
-    // A tenant keeps its number until the node ends.
+    // A tenant keeps its key until the node stops.
     let Some(tenant) = context.shared.tenants().by_key(key.tenant).cloned() else { return };
     let job = Job { context: &context, payer: Some((&tenant, &thread)) };
     let mut port = Port::open(&context.shared, Arc::clone(&tenant));
@@ -55,13 +55,14 @@ async fn serve_queue(context: Context, key: QueueKey, thread: Arc<Semaphore>) {
             Err(refusal) => encode(&refusal).into(),
         };
         let to = inquiry.reply;
-        let answer =
+        let response =
             Response { to, shown: None, reply: String::new(), headers: Bytes::new(), payload, is_delivery: false };
-        send(&context, &tenant, &mut port, answer).await;
+        send(&context, &tenant, &mut port, response).await;
         tokio::time::sleep(Duration::from_millis(INQUIRY_PAUSE_MS)).await;
     }
 }
 
+/// Authorises an inquiry, and returns the payload of its response.
 async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Result<Bytes, Refusal> {
     let context = job.context;
     let question = parse_question(&inquiry.payload)?;
@@ -93,7 +94,7 @@ async fn answer(job: &Job<'_>, tenant: &Arc<Tenant>, inquiry: &Inquiry) -> Resul
     Ok(answer.into())
 }
 
-/// Counts and logs a question that the sender may not ask. Returns the answer.
+/// Counts and logs an inquiry for which the sender lacks permission. Returns the refusal to send.
 fn refuse(context: &Context, tenant: &Tenant, inquiry: &Inquiry) -> Refusal {
     tenant.counters().deny(Access::Read, Deny::Role);
     let name = inquiry_name(&context.shared.node);
@@ -121,7 +122,7 @@ fn fitted(mut report: Report, bytes_max: usize) -> Bytes {
     }
 }
 
-/// Sends an answer. If its queue is full, retries until the answer is sent or the port gives it up.
+/// Sends a response. If its queue is full, retries until the response is sent or the port drops it.
 async fn send(context: &Context, tenant: &Tenant, port: &mut Port, answer: Response) {
     let shared = &context.shared;
     let mut effects = Effects::default();

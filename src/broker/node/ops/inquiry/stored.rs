@@ -1,4 +1,4 @@
-//! Adds the persistent MQTT sessions that this broker stores to a report about sessions, and ends them on request.
+//! Adds the persistent MQTT sessions that this broker stores to a report about sessions, and deletes them on request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,10 @@ use glocal_stream::keeper::{HolderReport, Receiver, SessionReport, SessionsRepor
 
 use super::Job;
 
-/// Estimated time in which the home ranks one session.
+/// Estimated time that the home needs to rank one session, in nanoseconds.
 const SESSION_NANOS: u64 = 200;
 
-/// Time for which the end of sessions waits for its commit. The refusal must arrive within the 5 s for which commands
-/// wait.
+/// Timeout for the commit of a deletion. It is below the 5 s for which commands wait, so that they get the refusal.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Job<'_> {
@@ -25,8 +24,8 @@ impl Job<'_> {
     pub(super) async fn add_stored(&self, report: &mut Report, only: Option<TenantKey>, query: Query) {
         let tenants = self.context.shared.tenants();
         let node = self.context.shared.node.to_string();
-        let asked = tenants.iter().filter(|tenant| only.is_none_or(|only| only == tenant.key()));
-        for tenant in asked.filter(|tenant| tenant.session_store() != StoreState::Off) {
+        let selected = tenants.iter().filter(|tenant| only.is_none_or(|only| only == tenant.key()));
+        for tenant in selected.filter(|tenant| tenant.session_store() != StoreState::Off) {
             let _turn = self.turn().await;
             let Some(found) = self.context.streams.sessions(tenant.key(), query).await else {
                 report.silent_stores.push(format!("{} at {node}", tenant.id()));
@@ -53,7 +52,7 @@ impl Job<'_> {
         }
     }
 
-    /// Ends stored sessions of a tenant, and waits for the commit. `by` names the asker in the record of changes.
+    /// Deletes stored sessions of a tenant, and waits for the commit. `by` names the requester in the audit log.
     pub(super) async fn end_stored(
         &self,
         tenant: &Arc<Tenant>,
@@ -68,14 +67,14 @@ impl Job<'_> {
         if tenant.session_store() == StoreState::Off {
             return Err("it does not serve the stored sessions now, as when it stands by in a cell".to_owned());
         }
-        let (ticket, answer) = self.context.streams.endings.begin();
+        let (ticket, response) = self.context.streams.endings.begin();
         let tenant = Arc::clone(tenant);
-        let order = self.run(move |context| selection.order(&context.shared, tenant, ticket, &by)).await?;
-        let answer = async {
-            self.context.streams.end_sessions(order).await;
-            answer.await
+        let command = self.run(move |context| selection.order(&context.shared, tenant, ticket, &by)).await?;
+        let committed = async {
+            self.context.streams.end_sessions(command).await;
+            response.await
         };
-        let Ok(Ok(ended)) = tokio::time::timeout(COMMIT_TIMEOUT, answer).await else {
+        let Ok(Ok(ended)) = tokio::time::timeout(COMMIT_TIMEOUT, committed).await else {
             return Err(
                 "its store has not confirmed the end in time, so the sessions may still end, or stay".to_owned()
             );
@@ -93,7 +92,7 @@ pub(crate) fn row(tenant: &str, session: &SessionReport) -> Stored {
     match &session.receiver {
         Receiver::Client(key) => {
             let (agent, client_id) = split_session_key(key);
-            let owner = key.split(' ').next().filter(|_| agent.is_none());
+            let owner = if agent.is_none() { key.split(' ').next() } else { None };
             let uid = owner.and_then(|owner| owner.split_once('/')).map(|(_, uid)| uid.to_owned());
             Stored { agent: agent.map(str::to_owned), uid, client_id: Some(client_id.to_owned()), ..row }
         }

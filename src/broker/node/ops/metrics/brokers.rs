@@ -26,13 +26,15 @@ impl NodeCollector {
 
         let brokers = self.context.controller.brokers.list(self.context.clock.now());
         let each = |read: fn(&BrokerStatus) -> Option<u64>| -> Samples {
-            brokers.iter().filter_map(|of| Some((vec![("broker", of.broker.clone())], read(of)?))).collect()
+            brokers.iter().filter_map(|status| Some((vec![("broker", status.broker.clone())], read(status)?))).collect()
         };
-        let silent = each(|of| Some(u64::from(of.state == BrokerState::Silent)));
+        let silent = each(|status| Some(u64::from(status.state == BrokerState::Silent)));
         gauges(e, "broker_silent", "1 if a broker has stopped calling this controller", silent)?;
-        let release = each(|of| Some(of.release?.into_iter().fold(0, |sum, number| sum * 1000 + u64::from(number))));
+        // For example, release 1.2.3 becomes 1002003.
+        let release =
+            each(|status| Some(status.release?.into_iter().fold(0, |sum, number| sum * 1000 + u64::from(number))));
         gauges(e, "broker_release", "Release of a broker, with three digits for its minor and patch number", release)?;
-        let age = each(|of| of.backup_age_s);
+        let age = each(|status| status.backup_age_s);
         gauges(e, "broker_backup_age_seconds", "Time since a broker's last complete backup", age)?;
         gauges(e, "broker_problems", "Problems in a broker's last report", brokers.iter().flat_map(problems).collect())
     }

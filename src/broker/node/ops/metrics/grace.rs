@@ -1,4 +1,5 @@
-//! Metrics of the outages that a grace period covers. With them, alert rules stay as quiet as `glocal status --check`.
+//! Metrics of the outages that a grace period covers. Alert rules use them to suppress the same alarms as `glocal
+//! status --check` does.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use super::{Samples, gauges};
 use crate::ops::problems::facts::Facts;
 
-/// A series exists only during such an outage.
+/// Brokers, edges and origins whose outages are within a grace period. A series exists only during such an outage.
 #[derive(Debug, Default)]
 pub(super) struct InGrace {
     brokers: Samples,

@@ -1,4 +1,4 @@
-//! Metrics of stored MQTT sessions. Everybody who reaches the listener can read them, so no label names a client.
+//! Metrics of stored MQTT sessions. The listener needs no credentials, so no label names a client.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Metrics of stream sources and mirrors (*copies*), and of *sites*, a tenant's further stream stores. Everybody who
-//! reaches the listener can read them, so no label names a stream.
+//! Metrics of stream sources and mirrors, and of *sites*, a tenant's additional stream stores. The listener needs no
+//! credentials, so no label names a stream.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use prometheus_client::encoding::DescriptorEncoder;
 use super::{NodeCollector, Samples, gauges, happened, one};
 
 impl NodeCollector {
-    /// Adds the sums of each tenant's copies, by the store of their origins. They fall when a copy is deleted, so none
-    /// is a counter.
+    /// Adds the sums over each tenant's sources and mirrors, by the store of their origins. The sums decrease when a
+    /// source or mirror is deleted, so all are gauges.
     pub(super) fn copies(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let tenants = self.context.shared.tenants();
         let mut all = Vec::new();
@@ -39,11 +39,11 @@ impl NodeCollector {
         gauges(e, "stream_copy_restarts", "Times that copies have begun again", each(|sums| sums.restarts))
     }
 
-    /// Adds the outlook, if this broker is a site.
+    /// Adds the forecast of how long this broker can work while disconnected, if it is a site.
     pub(super) fn sites(&self, e: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let Some(outlook) = &self.outlook else { return Ok(()) };
         let each = |read: fn(&SiteOutlook) -> Option<u64>| -> Samples {
-            let labels = |of: &SiteOutlook| vec![("tenant", of.tenant.clone()), ("site", of.site.clone())];
+            let labels = |site: &SiteOutlook| vec![("tenant", site.tenant.clone()), ("site", site.site.clone())];
             let growing = outlook.sites.iter().filter(|site| site.quota_lasts_s.is_some());
             growing.filter_map(|site| Some((labels(site), read(site)?))).collect()
         };

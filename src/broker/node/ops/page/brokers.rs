@@ -1,4 +1,4 @@
-//! Builds the web page's table of the other brokers. Only the *controller*, to which they report, has rows.
+//! Builds the dashboard's table of the other brokers. It has rows only at the *controller*, to which they report.
 
 use glocal_protocol::brokers::{BrokerState, BrokerStatus};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
 
-/// Returns the table.
+/// Returns the rows that `query` selects, with one row for each broker.
 pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
     let columns: &[Column<BrokerStatus>] = &[
         ("broker", |row| Cell::text(row.broker.as_str())),
@@ -21,7 +21,14 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
     table::select(context.controller.brokers.list(context.clock.now()).into_iter(), columns, query, 0)
 }
 
+/// Returns the sort key of a broker, from 0 (no problem) to 3 (unreachable beyond its grace period).
 fn urgency(row: &BrokerStatus) -> u64 {
-    let worst = row.problems.first().map_or(0, |problem| 1 + u64::from(problem.critical));
-    if matches!(row.state, BrokerState::Silent | BrokerState::CutOff) && !row.is_away() { 3 } else { worst }
+    if matches!(row.state, BrokerState::Silent | BrokerState::CutOff) && !row.is_away() {
+        return 3;
+    }
+    match row.problems.first() {
+        Some(problem) if problem.critical => 2,
+        Some(_) => 1,
+        None => 0,
+    }
 }

@@ -1,4 +1,4 @@
-//! Time series for a chart on the operators' web page: a total over the last minutes, and its largest parts.
+//! Time series for a chart on the dashboard: a total over the last minutes, and its largest parts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +24,7 @@ struct Point {
 }
 
 impl Chart {
-    /// Adds a sample. Only the largest parts are asked for their names.
+    /// Adds a sample. `name` is called only for the largest parts.
     pub(super) fn add<P>(
         &mut self,
         at: Time,
@@ -63,13 +63,16 @@ impl Chart {
 impl Point {
     /// Returns the value of a part, or `None` if it was too small to be kept.
     fn part(&self, name: &str) -> Option<f64> {
-        let found = self.leaders.iter().find(|(leader, _)| leader == name).map(|(_, value)| *value);
-        found.or((self.leaders.len() < PAGE_LEADERS_MAX).then_some(0.0))
+        if let Some((_, value)) = self.leaders.iter().find(|(leader, _)| leader == name) {
+            return Some(*value);
+        }
+        // A list that is not full has every non-zero part.
+        if self.leaders.len() < PAGE_LEADERS_MAX { Some(0.0) } else { None }
     }
 }
 
-/// Returns the names of the lines. The present leader is always one, so that a past flood cannot hide a smaller one
-/// that runs.
+/// Returns the names of the lines to show. They always include the currently largest part, so that a past flood cannot
+/// hide a smaller, ongoing one.
 fn shown<'p>(points: &[&'p Point]) -> Vec<&'p str> {
     let mut peaks = BTreeMap::new();
     for (name, value) in points.iter().flat_map(|point| &point.leaders) {

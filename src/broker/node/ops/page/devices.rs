@@ -1,4 +1,5 @@
-//! Builds the web page's tables of the MQTT sessions that this broker stores, and of the clients that hold most.
+//! Builds the dashboard's tables of the MQTT sessions that this broker stores, and of the *holders*, the clients that
+//! use most of the store.
 
 use glocal_core::tenant::Tenants;
 use glocal_engine::inquiry::usage::{Holder, Stored};
@@ -9,10 +10,10 @@ use super::table::{self, Cell, Column, Query};
 use super::tenants::name;
 use crate::ops::inquiry::stored::{holder, row};
 
-/// Number of holders that the page shows above the sessions. A search finds the others.
+/// Number of holders that the dashboard shows above the sessions. A search finds the others.
 const HOLDER_ROWS: usize = 10;
 
-/// Returns the table of the sessions that the survey lists, with that of the holders as its field `holders`.
+/// Returns the table of the sessions that the survey lists. Its field `holders` has the table of the holders.
 pub(super) fn table(tenants: &Tenants, survey: &Survey, query: &Query) -> Result<Value, String> {
     let columns: &[Column<Stored>] = &[
         ("tenant", |row| Cell::text(row.tenant.clone())),
@@ -52,7 +53,7 @@ fn holders(tenants: &Tenants, survey: &Survey, find: &str) -> Result<Value, Stri
         ("retained", |row| Cell::count(row.retained_bytes)),
         ("dropped", |row| Cell::count(row.dropped)),
         ("refused", |row| Cell::count(row.refused)),
-        // The sizes decide among equal percentages.
+        // The size breaks ties between equal percentages. It is mapped to a fraction below 1.
         ("rank", |row| {
             let bytes = (row.memory_bytes + row.queued_bytes + row.retained_bytes) as f64;
             Cell::Number(f64::from(row.percent) + bytes / (bytes + 1e9))
@@ -61,7 +62,7 @@ fn holders(tenants: &Tenants, survey: &Survey, find: &str) -> Result<Value, Stri
     let rows = survey
         .mqtt
         .iter()
-        .flat_map(|(tenant, store)| store.holders.iter().map(|one| holder(name(tenants, *tenant), one)));
+        .flat_map(|(tenant, store)| store.holders.iter().map(|report| holder(name(tenants, *tenant), report)));
     let query = Query { find: find.to_owned(), sort: "rank".to_owned(), rows: HOLDER_ROWS, ..Query::default() };
     table::select(rows, columns, &query, 0)
 }

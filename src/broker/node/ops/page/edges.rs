@@ -1,4 +1,4 @@
-//! Builds the web page's map of brokers and its table of *edges*, the links between them, with the load of this
+//! Builds the dashboard's map of brokers and its table of *edges*, the links between them, with the load of this
 //! broker's own edges.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,7 +47,7 @@ struct Row<'s> {
     carries: String,
 }
 
-/// Reads this broker's edges, `seconds` after the last time.
+/// Samples this broker's edges. `seconds` is the time since the sample `before`.
 pub(super) fn sample(context: &Context, before: &OwnEdges, mesh: &Mesh, seconds: f64) -> OwnEdges {
     let full: BTreeSet<_> =
         mesh.own_edges.iter().filter(|edge| edge.filled_by.is_some()).map(|edge| &*edge.name).collect();
@@ -83,7 +83,12 @@ pub(super) fn map(
     let node = context.shared.node.to_string();
     let mut critical = BTreeSet::new();
     for problem in look.findings.problems.iter().filter(|problem| problem.level == Level::Critical) {
-        critical.extend(problem.brokers.iter().chain(problem.brokers.is_empty().then_some(&node)));
+        if problem.brokers.is_empty() {
+            // A problem that names no broker concerns this one.
+            critical.insert(&node);
+        } else {
+            critical.extend(problem.brokers.iter());
+        }
     }
     let broker = |name: String| {
         json!({
@@ -108,7 +113,7 @@ pub(super) fn map(
     })
 }
 
-/// Returns the table of all edges. Only this broker's own have figures.
+/// Returns the table of all edges. Only this broker's own edges have traffic figures.
 pub(super) fn table(
     context: &Context,
     edges: &[KnownEdge],
@@ -150,7 +155,7 @@ pub(super) fn table(
     table::select(rows, columns, query, 0)
 }
 
-/// Returns the state of an edge. That of an edge between brokers that are out of reach is not known any more.
+/// Returns the state of an edge. It is unknown if both of the edge's brokers are unreachable.
 fn state(edge: &KnownEdge, own: Option<&OwnEdge>, reached: &BTreeSet<&str>) -> &'static str {
     match own {
         Some(own) if own.state.up && own.is_full => "full",
@@ -161,7 +166,7 @@ fn state(edge: &KnownEdge, own: Option<&OwnEdge>, reached: &BTreeSet<&str>) -> &
     }
 }
 
-/// Returns the tenants that an edge carries. For one that is down, the operator needs those that it should carry.
+/// Returns the tenants that an edge carries. If the edge is down, returns the tenants that it should carry.
 fn tenants_of(context: &Context, tenants: &Tenants, own: &OwnEdge) -> Arc<TenantSet> {
     if own.state.up {
         return Arc::clone(&own.tenants);

@@ -1,4 +1,4 @@
-//! Serves the static files of the operators' web page. They are part of the binary, and need no build step.
+//! Serves the static files of the dashboard. They are part of the binary, and need no build step.
 
 use axum::Router;
 use axum::http::header;

@@ -1,5 +1,5 @@
-//! Guards the operators' HTTP port and web page: checks the host, origin and secret of requests, and sets the browser's
-//! security headers.
+//! Guards the operators' HTTP port and the dashboard: checks the host, origin and secret of requests, and sets the
+//! browser's security headers.
 
 use std::net::IpAddr;
 
@@ -13,10 +13,11 @@ use glocal_http::check_plain_head;
 use crate::context::Context;
 use crate::context::page_keys::NoAccess;
 
-/// The page may load only its own files, and may not turn any text into markup or code.
+/// Content security policy. The dashboard may load only its own files, and may not turn any text into markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
+/// Security headers of every response of the dashboard.
 const HEADERS: [(&str, &str); 6] = [
     ("content-security-policy", POLICY),
     ("cache-control", "no-store"),
@@ -26,15 +27,15 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-content-type-options", "nosniff"),
 ];
 
-/// Headers that browsers send, and monitoring programs do not. `Sec-Fetch-Mode` is missing, because Node.js sends it.
+/// Headers that browsers send, and monitoring tools do not. `Sec-Fetch-Mode` is left out, because Node.js sends it.
 const OF_BROWSERS: [&str; 4] = ["origin", "referer", "sec-fetch-site", "sec-fetch-dest"];
 
 /// Address of this machine at which a request has arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LocalAddress(pub(crate) IpAddr);
 
-/// Refuses malformed requests on all routes, and those of a browser under a foreign name. Prometheus and probes may use
-/// any name.
+/// Refuses malformed requests on all routes, and browser requests for a foreign host name. Prometheus and probes may
+/// use any host name.
 pub(crate) async fn screen(State(context): State<Context>, request: Request, next: Next) -> Response {
     if let Err(error) = check_plain_head(&request) {
         return refuse(&context, error.status(), &error.to_string());
@@ -83,7 +84,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> &[u8] {
     value.and_then(|value| value.as_bytes().strip_prefix(b"Bearer ")).unwrap_or_default()
 }
 
-/// Counts a refusal, and returns its answer.
+/// Counts a refusal, and returns its response.
 pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Response {
     context.ops.page_keys.refused.add(1);
     let mut response = (status, format!("{text}\n")).into_response();
@@ -93,11 +94,11 @@ pub(super) fn refuse(context: &Context, status: StatusCode, text: &str) -> Respo
     response
 }
 
-/// Returns true if a request has the marks of a browser.
+/// Returns true if a request's headers show that a browser has sent it.
 ///
-/// After DNS rebinding, a page asks its own origin without TLS. The browser then sends neither `Origin` nor
-/// `Sec-Fetch-Site`, and the page can switch `Referer` off. It can change `Accept-Language`, but not remove it.
-/// Runtimes of JavaScript send `*` there.
+/// After DNS rebinding, a page requests its own origin without TLS. The browser then sends neither `Origin` nor
+/// `Sec-Fetch-Site`, and the page can suppress `Referer`. The page can change `Accept-Language`, but cannot remove it.
+/// JavaScript runtimes send `Accept-Language: *`.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let has_browser_name = text_of(headers, header::USER_AGENT).starts_with("Mozilla/");
     OF_BROWSERS.iter().any(|name| headers.contains_key(*name))
@@ -118,7 +119,10 @@ fn text_of(headers: &HeaderMap, name: HeaderName) -> &str {
 /// Returns true if `Host` names this machine. Other names are refused, because their owners can point them at any
 /// address (DNS rebinding). Any port is accepted, because an SSH tunnel may use another one.
 fn is_own_host(host: &str, local: Option<IpAddr>) -> bool {
-    let Some(authority) = host.parse::<Authority>().ok().filter(|_| !host.contains('@')) else { return false };
+    if host.contains('@') {
+        return false;
+    }
+    let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host();
     match name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
         Ok(address) => address.is_loopback() || Some(address) == local.map(|local| local.to_canonical()),

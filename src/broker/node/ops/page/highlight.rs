@@ -21,8 +21,8 @@ pub(super) fn choices(context: &Context, query: &Query) -> Value {
     json!(ids)
 }
 
-/// Returns the tenant's brokers and edges by the bundle, or `null` if this broker has no such tenant. `without_path`
-/// has those of its brokers that the bundle does not connect to this one.
+/// Returns the tenant's brokers and edges according to the bundle, or `null` if this broker has no such tenant.
+/// `without_path` lists the tenant's brokers that the bundle does not connect to this broker.
 pub(super) fn of_tenant(context: &Context, tenant: &str) -> Value {
     let trust = context.trust();
     let bundle = trust.bundle();
@@ -32,12 +32,14 @@ pub(super) fn of_tenant(context: &Context, tenant: &str) -> Value {
     // The relays of a sealed tenant have none of its sessions, but they carry it.
     brokers.extend(edges_of(bundle.head(), section).flat_map(|edge| [&edge.a, &edge.b]));
     let reachable = Graph::of_tenant(bundle.head(), section).reachable_from(own);
-    // A controller also knows the tenants that it does not carry. No path is missing then.
-    let without_path = brokers.difference(&reachable).filter(|_| brokers.contains(own));
+    // A controller also knows tenants that it does not carry. It needs no path to their brokers.
+    let is_carried = brokers.contains(own);
+    let without_path: Vec<String> =
+        if is_carried { brokers.difference(&reachable).map(ToString::to_string).collect() } else { Vec::new() };
     json!({
         "tenant": tenant,
         "brokers": Vec::from_iter(brokers.iter().map(ToString::to_string)),
         "edges": Vec::from_iter(section.edges.iter().map(ToString::to_string)),
-        "without_path": Vec::from_iter(without_path.map(ToString::to_string)),
+    "without_path": without_path,
     })
 }

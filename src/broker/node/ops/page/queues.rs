@@ -1,4 +1,4 @@
-//! Builds the web page's table of the stream consumers on this broker, with their backlogs.
+//! Builds the dashboard's table of the stream consumers on this broker, with their backlogs.
 
 use glocal_core::tenant::Tenants;
 use glocal_stream::home::Survey;

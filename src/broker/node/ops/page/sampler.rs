@@ -1,4 +1,4 @@
-//! Samples the broker's counters for the rates and charts of the operators' web page. All browsers share the samples.
+//! Samples the broker's counters for the rates and charts of the dashboard. All browsers share the samples.
 
 use std::sync::Arc;
 
@@ -15,10 +15,11 @@ use crate::context::Context;
 use crate::limits::{PAGE_SAMPLE_ITEMS, PAGE_SAMPLE_MS_MIN};
 use crate::ops::problems::look::{Inspection, StoreWait, look};
 
-/// Factor by which samples are rarer while no page is open. They let a new page show the past.
+/// Factor by which the sampling interval grows while no dashboard is open. Sampling continues, so that a newly opened
+/// dashboard can show the recent past.
 const PAGE_CLOSED_FACTOR: u64 = 5;
 
-/// Holder of the samples. Its lock also lets only one answer be made at a time.
+/// Owner of the samples. Its lock also serialises the responses that are built from them.
 #[derive(Debug, Default)]
 pub(super) struct Sampler(Arc<Mutex<Samples>>);
 
@@ -27,7 +28,7 @@ pub(super) struct Sampler(Arc<Mutex<Samples>>);
 pub(super) struct Samples {
     /// Time of the last sample.
     at: Option<Time>,
-    /// Time between samples while a page is open.
+    /// Time between samples while a dashboard is open, in milliseconds.
     pub(super) interval_ms: u64,
     pub(super) tenant_count: usize,
     pub(super) traffics: Traffics,
@@ -48,15 +49,15 @@ pub(super) struct Charts {
     pub(super) sessions: Chart,
     /// Backlog, by consumer.
     pub(super) queues: Chart,
-    /// Published messages per second, by agent. It has samples only while a page shows sessions.
+    /// Published messages per second, by agent. It has samples only while a dashboard shows sessions.
     pub(super) agents: Chart,
 }
 
 impl Sampler {
-    /// Takes samples at long intervals, also while no page is open, until the node ends.
+    /// Takes samples at long intervals, even while no dashboard is open, until the node stops.
     pub(super) async fn run(self: Arc<Self>, context: Context) {
         let sampling = async {
-            // The first sample is soon, so that the charts of a new broker have a line.
+            // The first sample is taken early, so that the charts of a new broker are not empty.
             let mut next = context.clock.now().plus_millis(PAGE_SAMPLE_MS_MIN);
             loop {
                 tokio::time::sleep_until(context.clock.instant(next)).await;
@@ -67,7 +68,8 @@ impl Sampler {
         context.stop.run_until_cancelled(sampling).await;
     }
 
-    /// Returns the samples, after a new one if the last is older than the interval. Returns `None` if that has failed.
+    /// Returns the samples. Takes a new sample first if the last one is older than the interval, and returns `None` if
+    /// that fails.
     pub(super) async fn fresh(&self, context: &Context) -> Option<OwnedMutexGuard<Samples>> {
         let mut samples = Arc::clone(&self.0).lock_owned().await;
         if samples.at.is_some_and(|at| context.clock.now() < at.plus_millis(samples.interval_ms)) {
@@ -110,6 +112,7 @@ impl Samples {
         self.interval_ms = interval_ms(items as u64 + consumers);
     }
 
+    /// Adds the current sample to the charts.
     fn draw(&mut self, tenants: &Tenants, sessions: usize, now: Time) {
         let tenant = |key| name(tenants, key).to_owned();
         let incoming = self.traffics.iter().map(|(key, traffic)| (*key, traffic.incoming_per_s()));

@@ -1,4 +1,4 @@
-//! Builds the web page's table of this broker's client sessions, and the chart of its busiest clients (*agents*).
+//! Builds the dashboard's table of this broker's client sessions, and the chart of its busiest clients (*agents*).
 
 use glocal_core::access::identity::Principal;
 use glocal_core::limits::PAGE_ROWS_MAX;
@@ -13,19 +13,19 @@ use crate::ops::inquiry;
 
 /// Returns the sessions whose tenant or agent contains the text of the search.
 pub(super) async fn ask(context: &Context, query: &Query) -> Result<Report, String> {
-    let asked = usage::Query { sort: query.sort.parse()?, limit: query.rows.min(PAGE_ROWS_MAX) };
+    let selection = usage::Query { sort: query.sort.parse()?, limit: query.rows.min(PAGE_ROWS_MAX) };
     if query.find.is_empty() {
-        return inquiry::usage(context, asked).await;
+        return inquiry::usage(context, selection).await;
     }
     let find = query.find.clone();
     let matches = move |principal: &Principal| {
         let has_name = |(region, agent)| contains(&format!("{region}/{agent}"), &find);
         contains(principal.tenant().as_str(), &find) || principal.named().is_some_and(has_name)
     };
-    inquiry::usage_of(context, matches, asked).await
+    inquiry::usage_of(context, matches, selection).await
 }
 
-/// Returns the table. If the report has the busiest of all agents, it also becomes a sample of their chart.
+/// Returns the table. An unfiltered report that is sorted by messages is also added to the chart of agents.
 pub(super) fn table(report: &Report, query: &Query, samples: &mut Samples, sessions: usize, now: Time) -> Value {
     if query.find.is_empty() && query.sort == Sort::Messages.as_str() && samples.charts.agents.is_due(now) {
         let rate = |row: &Row| Sort::Messages.key(&row.figures).0 as f64;
@@ -38,7 +38,7 @@ pub(super) fn table(report: &Report, query: &Query, samples: &mut Samples, sessi
     json!({ "total": sessions.max(found), "found": found, "omitted": 0, "rows": rows })
 }
 
-/// Returns the cells of a session. Columns that can be sorted have the names of their orders.
+/// Returns the cells of a session. A sortable column has the name of its sort key.
 fn row(Row { tenant, agent, figures, session, .. }: &Row) -> Option<Value> {
     let session = session.as_ref()?;
     Some(json!({

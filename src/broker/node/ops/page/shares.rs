@@ -39,7 +39,7 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Value, String> {
         let row = |share| Row { edge: Arc::clone(edge), limit_bits_per_s, share };
         rows.extend(shares(context, edge, selected).into_iter().map(row));
     }
-    // This broker is an end of each of these edges, although no column has its name.
+    // A search for this broker's name matches all its edges, although no column contains that name.
     let is_own_name = query.find == context.shared.node.to_string();
     let find = if is_own_name { String::new() } else { query.find.clone() };
     let busiest = Query { find, sort: "rate".to_owned(), rows: query.rows, ..Query::default() };

@@ -1,4 +1,4 @@
-//! Builds the response to `/page/state`: everything that the operators' web page shows at one time.
+//! Builds the response to `/page/state`: everything that the dashboard shows at one time.
 
 use glocal_protocol::status::Outlook;
 use serde_json::{Value, json};
@@ -10,10 +10,10 @@ use crate::context::Context;
 use crate::ops::problems::Findings;
 use crate::ops::problems::look::edges::reachable;
 
-/// Number of problems that the page lists, and of notes. It counts the others.
+/// Maximum number of problems, and of notes, that the dashboard lists. The rest are only counted.
 const PAGE_PROBLEMS_MAX: usize = 40;
 
-/// Returns the report.
+/// Returns the JSON with the broker's state, its problems, the charts, and the map and table that `query` selects.
 ///
 /// # Errors
 /// A text for the operator.
@@ -43,7 +43,9 @@ fn table(context: &Context, samples: &Samples, query: &Query) -> Result<Value, S
             let mut table = edges::table(context, &samples.look.edges, &samples.own_edges, &reached, query)?;
             if let Some(table) = table.as_object_mut() {
                 table.insert("shares".into(), shares::table(context, query)?);
-                table.extend(lines::table(context, query)?.map(|lines| ("lines".into(), lines)));
+                if let Some(lines) = lines::table(context, query)? {
+                    table.insert("lines".into(), lines);
+                }
             }
             Ok(table)
         }
@@ -119,7 +121,7 @@ fn assemble(context: &Context, samples: &Samples, table: Value, query: &Query) -
     report
 }
 
-/// Returns the beginnings of the lists of problems and of notes, with the numbers of the others.
+/// Returns the first problems and notes, with the numbers of omitted ones.
 fn attention(Findings { problems, notes, summary }: &Findings) -> Value {
     json!({
         "summary": summary.map(|summary| summary.to_string()),
@@ -130,7 +132,7 @@ fn attention(Findings { problems, notes, summary }: &Findings) -> Value {
     })
 }
 
-/// Returns an outlook with only the site whose quota ends first.
+/// Returns a forecast with only the site whose quota will be used up first.
 fn with_first_site(outlook: &Outlook) -> Outlook {
     let sites = outlook.sites.iter().take(1).cloned().collect();
     Outlook { sites, limited_by: outlook.limited_by.clone(), ..*outlook }

@@ -1,4 +1,4 @@
-//! Builds the web page's tables of the streams and buckets on this broker, and of their sources and mirrors (*copies*).
+//! Builds the dashboard's tables of the streams and buckets on this broker, and of their sources and mirrors.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ struct StreamRow<'s> {
     tenant: &'s str,
     site: Option<SiteName>,
     stream: &'s StreamReport,
-    /// State of its most urgent copy, if the survey lists one.
+    /// State of the stream's most urgent source or mirror, if the survey lists one.
     state: Option<CopyState>,
 }
 
 struct CopyRow<'s> {
     tenant: &'s str,
     copy: &'s CopyReport,
-    /// Position in the survey, which begins with the most urgent copy.
+    /// Position in the survey, which begins with the most urgent source or mirror.
     rank: usize,
 }
 
@@ -80,7 +80,7 @@ pub(super) fn copies(tenants: &Tenants, survey: &Survey, query: &Query) -> Resul
     table::select(rows, columns, query, copies.saturating_sub(survey.copies.len() as u64))
 }
 
-/// Returns the name of a tenant's site on a broker, or `None` if the broker is no site of it.
+/// Returns the name of a tenant's site on a broker, or `None` if the broker is not one of the tenant's sites.
 fn own_site(tenants: &Tenants, tenant: TenantKey, node: &NodeId) -> Option<SiteName> {
     tenants.by_key(tenant)?.section().store_at(node)?.site.cloned()
 }

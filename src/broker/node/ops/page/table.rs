@@ -1,5 +1,5 @@
-//! Searches, sorts and truncates the tables of the operators' web page. The broker does this, so a response is small
-//! however many rows there are.
+//! Searches, sorts and truncates the tables of the dashboard. The broker does this instead of the browser, so that a
+//! response stays small however many rows there are.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -14,14 +14,14 @@ use serde_json::{Map, Value, json};
 pub(super) struct Query {
     /// `edges`, `tenants`, `sessions`, `queues`, `streams`, `copies`, `devices`, `usage` or `brokers`. Empty for none.
     pub(super) table: String,
-    /// Text that a row must contain, in any case.
+    /// Text that a row must contain, ignoring case.
     pub(super) find: String,
     /// Name of the column to sort by. Text is sorted in ascending order, and numbers in descending order.
     pub(super) sort: String,
     pub(super) reverse: bool,
     /// Number of rows, up to [`PAGE_ROWS_MAX`].
     pub(super) rows: usize,
-    /// True if the answer must have the map.
+    /// True if the response must include the map.
     pub(super) map: bool,
     /// Id of the tenant that is selected on the map. Empty for none.
     pub(super) tenant: String,
@@ -55,7 +55,7 @@ impl<'r> Cell<'r> {
         matches!(self, Self::Text(text) if contains(text, wanted))
     }
 
-    /// Compares two cells of a column. Unknown ones are last in both directions.
+    /// Compares two cells of a column. Unknown cells sort last in both directions.
     fn order(&self, other: &Self, reverse: bool) -> Ordering {
         let order = match (self, other) {
             (Self::Text(one), Self::Text(other)) => one.cmp(other),
@@ -66,8 +66,8 @@ impl<'r> Cell<'r> {
     }
 }
 
-/// Returns `{"total", "found", "omitted", "rows"}`. The first column decides between rows with equal cells. `omitted`
-/// is the number of further rows that the caller does not have.
+/// Filters, sorts and truncates rows, and returns `{"total", "found", "omitted", "rows"}`. The first column breaks
+/// ties. `omitted` is the number of further rows that the caller does not have.
 pub(super) fn select<R>(
     rows: impl Iterator<Item = R>,
     columns: &[Column<R>],
@@ -96,12 +96,12 @@ pub(super) fn select<R>(
     Ok(json!({ "total": total, "found": found, "omitted": omitted, "rows": rows }))
 }
 
-/// Returns true if a text contains another one, in any case of ASCII letters.
+/// Returns true if `text` contains `wanted`, ignoring ASCII case.
 pub(super) fn contains(text: &str, wanted: &str) -> bool {
     wanted.is_empty() || text.as_bytes().windows(wanted.len()).any(|part| part.eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// Returns the first `count` items of an order, sorted. It takes linear time, and holds at most twice that many.
+/// Returns the `count` smallest items by `order`, sorted. It takes linear time, and holds about `2 * count` items.
 pub(super) fn first_by<T>(items: impl Iterator<Item = T>, count: usize, order: impl Fn(&T, &T) -> Ordering) -> Vec<T> {
     let mut first = Vec::new();
     for item in items {

@@ -1,4 +1,4 @@
-//! Computes each tenant's traffic rates on this broker, and builds the web page's table of tenants.
+//! Computes each tenant's traffic rates on this broker, and builds the dashboard's table of tenants.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use super::table::{self, Cell, Column, Query};
 /// Traffic of the tenants that ever had any.
 pub(super) type Traffics = BTreeMap<TenantKey, Traffic>;
 
-/// Counter at the last sample.
+/// Value of a counter at the last sample, and its rate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rate {
     pub(super) total: u64,
-    /// Growth since the sample before.
+    /// Growth per second since the previous sample.
     pub(super) per_s: f64,
 }
 
@@ -39,6 +39,7 @@ struct Row<'s> {
 }
 
 impl Rate {
+    /// Records a new value of the counter, `seconds` after the previous one.
     pub(super) fn follow(&mut self, total: u64, seconds: f64) {
         self.per_s = total.saturating_sub(self.total) as f64 / seconds;
         self.total = total;
@@ -52,7 +53,7 @@ impl Traffic {
     }
 }
 
-/// Reads the counters of a tenant, `seconds` after the last time.
+/// Samples the counters of a tenant. `seconds` is the time since the previous sample.
 pub(super) fn sample(tenant: &Tenant, traffics: &mut Traffics, seconds: f64) {
     let key = tenant.key();
     let counters = tenant.counters();
@@ -104,7 +105,7 @@ pub(super) fn table(tenants: &Tenants, traffics: &Traffics, survey: &Survey, que
     table::select(rows, columns, query, 0)
 }
 
-/// Returns the used part of a tenant's quota for stored bytes.
+/// Returns the used fraction of a tenant's quota for stored bytes.
 fn used_part(storage: &Storage) -> f64 {
     (storage.bytes + storage.queued_bytes) as f64 / storage.quota.bytes.max(1) as f64
 }

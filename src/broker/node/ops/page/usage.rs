@@ -1,4 +1,4 @@
-//! Builds the web page's table of the present month's usage.
+//! Builds the dashboard's table of each tenant's usage in the current month.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::table::{self, Cell, Column, Query};
 use crate::context::Context;
 use crate::usage::{Question, ReportRow, report};
 
-/// The rows of the last report, and the time until which they are used. A report can take seconds.
+/// Cache of the last report's rows, with its expiry time. Building a report can take seconds.
 #[derive(Debug, Default)]
 pub(super) struct Usage(Mutex<Option<(Time, Vec<ReportRow>)>>);
 
@@ -22,6 +22,7 @@ fn figure(row: &ReportRow, name: &str) -> Cell<'static> {
 }
 
 impl Usage {
+    /// Returns the rows that `query` selects. Rebuilds the report if the cache has expired.
     pub(super) fn table(&self, context: &Context, query: &Query) -> Result<Value, String> {
         let columns: &[Column<ReportRow>] = &[
             ("tenant", |row| Cell::text(format!("{}{}", row.tenant, if row.removed { " (removed)" } else { "" }))),
@@ -34,15 +35,16 @@ impl Usage {
             ("edges", |row| figure(row, "edge_bytes")),
             ("stored", |row| figure(row, "peak_stored_bytes")),
         ];
-        let mut known = self.0.lock();
+        let mut cache = self.0.lock();
         let now = context.clock.now();
-        if known.as_ref().is_none_or(|(until, _)| now >= *until) {
-            *known = Some((now.plus_millis(USAGE_SAMPLE_MS), rows(context)?));
+        if cache.as_ref().is_none_or(|(expiry, _)| now >= *expiry) {
+            *cache = Some((now.plus_millis(USAGE_SAMPLE_MS), rows(context)?));
         }
-        table::select(known.iter().flat_map(|(_, rows)| rows.iter().cloned()), columns, query, 0)
+        table::select(cache.iter().flat_map(|(_, rows)| rows.iter().cloned()), columns, query, 0)
     }
 }
 
+/// Reads the usage records of the current month, with one row for each tenant.
 fn rows(context: &Context) -> Result<Vec<ReportRow>, String> {
     let today = Day::of(unix_now());
     let (from, to) = today.month();

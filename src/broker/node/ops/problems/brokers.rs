@@ -1,7 +1,7 @@
 //! Finds the problems of the other brokers at the *controller*, to which they report. Equal problems of many brokers
 //! are one entry.
 //!
-//! A broker's own words appear only in a cause and under its own name, never in a command.
+//! Text that a broker has reported appears only in a cause and under that broker's name, never in a command.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use glocal_protocol::problems::{Level, Problem, Summary};
 use super::facts::{ControllerRelation, Facts};
 use super::mesh::explain;
 
-/// Reported problems that share one entry.
+/// Grouping key. Reported problems with equal keys share one entry.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Likeness<'r> {
     is_critical: bool,
@@ -23,20 +23,21 @@ struct Likeness<'r> {
     tenant: Option<&'r str>,
     /// The text, if the reason is not known.
     text: Option<&'r str>,
-    /// Number of earlier problems of the same broker that are alike.
+    /// Number of earlier problems of the same broker with an otherwise equal key.
     position: usize,
 }
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
-    let all =
-        |is_wanted: &dyn Fn(&BrokerStatus) -> bool| Vec::from_iter(facts.brokers.iter().filter(|of| is_wanted(of)));
+    let select = |is_wanted: &dyn Fn(&BrokerStatus) -> bool| {
+        Vec::from_iter(facts.brokers.iter().filter(|status| is_wanted(status)))
+    };
     let mut found = Vec::new();
-    found.extend(silent(&all(&|of| of.state == BrokerState::Silent && !of.is_away())));
-    found.extend(cut_off(facts, &all(&|of| of.state == BrokerState::CutOff && !of.is_away())));
-    found.extend(awaited(facts, &all(&|of| of.state == BrokerState::Awaited)));
-    found.extend(away(facts, &all(&|of| of.state != BrokerState::Awaited && of.is_away())));
+    found.extend(silent(&select(&|status| status.state == BrokerState::Silent && !status.is_away())));
+    found.extend(cut_off(facts, &select(&|status| status.state == BrokerState::CutOff && !status.is_away())));
+    found.extend(awaited(facts, &select(&|status| status.state == BrokerState::Awaited)));
+    found.extend(away(facts, &select(&|status| status.state != BrokerState::Awaited && status.is_away())));
     found.extend(reported(&facts.brokers));
-    found.extend(cut_reports(&all(&|of| of.omitted > 0)));
+    found.extend(cut_reports(&select(&|status| status.omitted > 0)));
     found
 }
 
@@ -45,8 +46,11 @@ fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
     let cause = "It has stopped contacting this controller, so its state is unknown, and it may miss changes. Check \
                  that it runs and can reach the controller's port.";
     let problem = entry(brokers, Level::Critical, Reason::BrokerSilent, ["is silent", "are silent"], cause);
-    let since_s = brokers.iter().map(|of| of.last_call_s).min().flatten();
-    let since = since_s.map_or_else(|| "since its start".to_owned(), |s| format!("for {}", span(s)));
+    let since_s = brokers.iter().map(|status| status.last_call_s).min().flatten();
+    let since = match since_s {
+        Some(seconds) => format!("for {}", span(seconds)),
+        None => "since its start".to_owned(),
+    };
     let text = match brokers {
         [_] => format!("{} is silent: it has not called this controller {since}", first.broker),
         _ => format!("{}; they have not called this controller {since}", problem.title),
@@ -54,7 +58,7 @@ fn silent(brokers: &[&BrokerStatus]) -> Option<Problem> {
     Some(problem.text(text + "; run 'glocal status' there").since(since_s))
 }
 
-/// Returns a duration of some minutes or more in words.
+/// Formats a duration in minutes, from two hours on in hours, and from two days on in days.
 fn span(seconds: u64) -> String {
     match seconds {
         ..7_200 => counted(seconds / 60, "minute"),
@@ -65,7 +69,8 @@ fn span(seconds: u64) -> String {
 
 fn cut_off(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
     let first = &brokers.first()?.broker;
-    let edge = facts.mesh.own_edges.iter().find(|edge| edge.peer == *first).filter(|_| brokers.len() == 1);
+    // The state of an edge explains the outage only for a single broker.
+    let edge = if brokers.len() == 1 { facts.mesh.own_edges.iter().find(|edge| edge.peer == *first) } else { None };
     let detail = edge.and_then(|edge| edge.outage.as_ref()).map(|outage| explain(facts, outage));
     let detail = detail.as_deref().unwrap_or("'glocal edges' shows the cause.");
     let cause = format!("No path of working edges leads there, so messages wait or are refused. {detail}");
@@ -74,52 +79,61 @@ fn cut_off(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
 }
 
 fn away(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
-    brokers.first()?;
+    if brokers.is_empty() {
+        return None;
+    }
     let cause = "The state there is not known. This becomes critical when the grace period ends.";
     let problem = entry(brokers, Level::Note, Reason::BrokerAway, ["is away", "are away"], cause);
     Some(Problem { command: facts.ask("status").command, place: None, ..problem })
 }
 
 fn awaited(facts: &Facts, brokers: &[&BrokerStatus]) -> Option<Problem> {
-    brokers.first()?;
+    if brokers.is_empty() {
+        return None;
+    }
     let cause = "The state there is not known yet. This clears within seconds after a start.";
     let problem =
         entry(brokers, Level::Warning, Reason::BrokerAwaited, ["has not reported yet", "have not reported yet"], cause);
     Some(Problem { command: facts.ask("status").command, place: None, ..problem })
 }
 
+/// Returns the problem of brokers whose reports were truncated.
 fn cut_reports(brokers: &[&BrokerStatus]) -> Option<Problem> {
-    brokers.first()?;
-    let omitted: u64 = brokers.iter().map(|of| u64::from(of.omitted)).sum();
+    if brokers.is_empty() {
+        return None;
+    }
+    let omitted: u64 = brokers.iter().map(|status| u64::from(status.omitted)).sum();
     let [one, many] = ["reports", "report"].map(|verb| format!("{verb} {omitted} more"));
     let cause = "A report contains only the most severe problems. Run 'glocal status' there.";
     Some(entry(brokers, Level::Warning, Reason::ReportCut, [&one, &many], cause))
 }
 
+/// Returns the problems in the brokers' reports, with equal problems merged into one entry.
 fn reported(brokers: &[BrokerStatus]) -> impl Iterator<Item = Problem> {
     let mut entries = BTreeMap::<Likeness<'_>, (&health::Problem, Vec<&BrokerStatus>)>::new();
-    for of in brokers {
-        for problem in &of.problems {
+    for status in brokers {
+        for problem in &status.problems {
             let mut likeness = Likeness {
                 is_critical: problem.critical,
-                is_of_silent: of.state == BrokerState::Silent,
+                is_of_silent: status.state == BrokerState::Silent,
                 reason: problem.reason,
                 tenant: problem.tenant.as_deref(),
-                text: (problem.reason == Reason::Unknown).then_some(&problem.text),
+                text: if problem.reason == Reason::Unknown { Some(problem.text.as_str()) } else { None },
                 position: 0,
             };
+            // An entry lists each broker once, so a broker's second problem of this kind needs another entry.
             let has_broker =
-                |known: &(_, Vec<&BrokerStatus>)| known.1.last().is_some_and(|last| last.broker == of.broker);
+                |known: &(_, Vec<&BrokerStatus>)| known.1.last().is_some_and(|last| last.broker == status.broker);
             while entries.get(&likeness).is_some_and(has_broker) {
                 likeness.position += 1;
             }
-            entries.entry(likeness).or_insert((problem, Vec::new())).1.push(of);
+            entries.entry(likeness).or_insert((problem, Vec::new())).1.push(status);
         }
     }
     entries.into_iter().filter_map(|(likeness, (problem, brokers))| merged(&brokers, problem, likeness.is_of_silent))
 }
 
-/// Returns the entry of brokers that report alike problems. `problem` is that of the first one.
+/// Returns the entry of brokers that report equal problems. `problem` is the first broker's.
 fn merged(brokers: &[&BrokerStatus], problem: &health::Problem, are_silent: bool) -> Option<Problem> {
     let verbs = if are_silent { ["has last reported", "have last reported"] } else { ["reports", "report"] };
     let [verb, plural] = verbs;
@@ -132,9 +146,9 @@ fn merged(brokers: &[&BrokerStatus], problem: &health::Problem, are_silent: bool
     Some(Problem { kind: problem.kind, tenant: problem.tenant.clone(), ..entry.text(text) })
 }
 
-/// Returns a problem about some brokers. Its title has the predicate for one of them, or that for several.
+/// Returns a problem about some brokers. Its title uses the predicate `one` for a single broker, and otherwise `many`.
 fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [&str; 2], cause: &str) -> Problem {
-    let names: ClientNames = brokers.iter().map(|of| of.broker.clone()).collect();
+    let names: ClientNames = brokers.iter().map(|status| status.broker.clone()).collect();
     let (title, place) = match names.names.as_slice() {
         [broker] => (format!("Broker {broker} {one}"), format!("at {broker}")),
         all => (format!("{} brokers {many}: {names}", all.len()), "at each of them".to_owned()),
@@ -143,7 +157,8 @@ fn entry(brokers: &[&BrokerStatus], level: Level, reason: Reason, [one, many]: [
     Problem { brokers: names.names, ..Problem::new(level, reason, title, cause, step) }
 }
 
-/// Returns the summary of a controller with these problems.
+/// Counts the fabric's brokers by state, including this one. Returns `None` unless this broker is the controller and
+/// the facts cover all tenants.
 pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> {
     if facts.standing != ControllerRelation::Controller || facts.is_for_one_tenant {
         return None;
@@ -151,12 +166,12 @@ pub(super) fn summarise(facts: &Facts, problems: &[Problem]) -> Option<Summary> 
     let mut summary = Summary { brokers: 1 + facts.brokers.len(), ..Summary::default() };
     let own = problems.iter().filter(|problem| problem.brokers.is_empty());
     *count_of(&mut summary, own.map(|problem| problem.level).min()) += 1;
-    for of in &facts.brokers {
-        let count = match of.state {
-            _ if of.is_away() && of.problems.iter().any(|problem| problem.critical) => &mut summary.critical,
-            _ if of.is_away() => &mut summary.away,
+    for status in &facts.brokers {
+        let count = match status.state {
+            _ if status.is_away() && status.problems.iter().any(|problem| problem.critical) => &mut summary.critical,
+            _ if status.is_away() => &mut summary.away,
             BrokerState::Ok | BrokerState::Problems => {
-                count_of(&mut summary, of.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
+                count_of(&mut summary, status.problems.iter().map(|problem| Level::critical_if(problem.critical)).min())
             }
             BrokerState::Silent => &mut summary.silent,
             BrokerState::CutOff => &mut summary.cut_off,

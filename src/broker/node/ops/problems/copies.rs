@@ -1,5 +1,5 @@
-//! Finds problems in sources and mirrors (*copies*). Those that collect the messages of sites at the home matter most:
-//! while one has stopped, acknowledged readings pile up at its site.
+//! Finds problems in replication, that is, in sources and mirrors (*copies*). The sources that collect the messages of
+//! sites at the home matter most: while one has stopped, acknowledged messages pile up at its site.
 
 use glocal_core::name::SiteName;
 use glocal_protocol::health::Reason;
@@ -9,7 +9,8 @@ use glocal_stream::keeper::{CopyReport, CopyState, Gap};
 
 use super::facts::{ControllerRelation, Facts, Owner};
 
-/// Time without contact from which a copy counts as stalled, in milliseconds. An idle origin answers far more often.
+/// Time without contact after which replication counts as stalled, in milliseconds. An idle origin responds far more
+/// often.
 const STALLED_MS: u64 = 60_000;
 
 pub(super) fn find(facts: &Facts) -> Vec<Problem> {
@@ -24,15 +25,21 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found
 }
 
+/// Returns the problem of a site that cannot reach its home.
 fn lost_home(facts: &Facts, owner: &Owner) -> Option<Problem> {
-    let brokers = owner.lost_stores.get(&None).filter(|_| !facts.is_starting())?.join(", ");
+    if facts.is_starting() {
+        return None;
+    }
+    // The key `None` stands for the home.
+    let brokers = owner.lost_stores.get(&None)?.join(", ");
     let title = format!("{} cannot reach its home at {brokers}", owner.store());
     let cause = "It stores messages until its quota is full, and catches up when a bridge is back.";
     let level = if owner.away_stores.contains(&None) { Level::Note } else { Level::Critical };
     Some(Problem::new(level, Reason::HomeCutOff, title, cause, facts.ask("edges")).tenant(&owner.tenant))
 }
 
-/// Returns the problem of a copy that has stopped, or has heard nothing for longer than a restart of its origin takes.
+/// Returns the problem of a source or mirror that has stopped, or has had no contact for longer than a restart of its
+/// origin takes.
 fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     let is_stalled = copy.silent_ms.is_some_and(|silent_ms| silent_ms >= STALLED_MS);
     let lost = owner.lost_stores.get(&copy.site);
@@ -50,13 +57,13 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
         CopyState::Quiet => return None,
         CopyState::Current | CopyState::Copying | CopyState::Connecting if !is_stalled => return None,
         CopyState::Current | CopyState::Copying | CopyState::Connecting => (false, stalled),
-        // A lost broker has a problem of its own. Otherwise no edge on the way carries the tenant.
+        // A lost broker is reported separately. If none is lost, no edge on the path carries the tenant.
         CopyState::Unreachable => (lost.is_none() && is_overdue, stalled),
         CopyState::Missing => (
             is_not_taken(facts, owner, copy),
             ("finds no origin", "Create the origin, or remove the source or mirror."),
         ),
-        // A full quota or disk has a problem of its own, and the stream's own limit is meant to hold messages back.
+        // A full quota or disk is reported separately, and the stream's own limit is meant to hold messages back.
         CopyState::Full => {
             (false, ("has no room", "Purge the stream, or raise its limit or the quota. Replication then continues."))
         }
@@ -66,7 +73,10 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
         CopyState::Loop => (true, ("copies itself", "Remove one source or mirror from the loop.")),
         CopyState::Failed => (true, ("has failed", "Run 'glocal stream check' at both ends.")),
     };
-    let cause = copy.error.as_ref().map_or_else(|| advice.to_owned(), |error| format!("Cause: {error}. {advice}"));
+    let cause = match &copy.error {
+        Some(error) => format!("Cause: {error}. {advice}"),
+        None => advice.to_owned(),
+    };
     let level = Level::critical_if(is_failure && collects(copy));
     let mut problem = about(owner, copy, level, Reason::CopyStopped, what, &cause);
     if let Some(error) = &copy.error {
@@ -75,20 +85,22 @@ fn held_up(facts: &Facts, owner: &Owner, copy: &CopyReport) -> Option<Problem> {
     if facts.standing == ControllerRelation::Controller {
         problem.brokers = lost.cloned().unwrap_or_default();
     }
-    Some(problem.since(copy.silent_ms.filter(|_| is_silent).map(|ms| ms / 1000)))
+    let silent_ms = if is_silent { copy.silent_ms } else { None };
+    Some(problem.since(silent_ms.map(|ms| ms / 1000)))
 }
 
-/// Returns true if the site of a copy has refused its stream. Any other site that lacks the stream is about to get it.
+/// Returns true if the origin's site has refused to create the stream. Any other site that lacks the stream is about to
+/// create it.
 fn is_not_taken(facts: &Facts, owner: &Owner, copy: &CopyReport) -> bool {
-    facts.store.owned(&facts.store.survey.gaps).any(|(of, gap)| match gap {
+    facts.store.owned(&facts.store.survey.gaps).any(|(gap_owner, gap)| match gap {
         Gap::NotTaken { stream, site, .. } => {
-            of.tenant == owner.tenant && *stream == copy.stream && Some(site) == copy.site.as_ref()
+            gap_owner.tenant == owner.tenant && *stream == copy.stream && Some(site) == copy.site.as_ref()
         }
         Gap::Expected(_) | Gap::Orphaned(_) => false,
     })
 }
 
-/// Returns the line about a copy that has stopped.
+/// Returns the status line about a source or mirror that has stopped.
 pub(super) fn stopped(origin: &str, stream: &str, tenant: &str, state: &str, cause: &str) -> String {
     format!("not copied: {origin} into {stream} of {tenant} ({state}): {cause}")
 }
@@ -110,14 +122,16 @@ fn missed(owner: &Owner, copy: &CopyReport, idle_ms: Option<u64>) -> Option<Prob
 }
 
 fn maybe_missed(owner: &Owner, copy: &CopyReport) -> Option<Problem> {
-    let count = Some(copy.maybe_missed).filter(|count| *count > 0)?;
-    let what = format!("may have missed {}", counted(count, "message"));
+    if copy.maybe_missed == 0 {
+        return None;
+    }
+    let what = format!("may have missed {}", counted(copy.maybe_missed, "message"));
     let cause = "The origin deleted them, and cannot tell whether they matched the filters of this source or mirror.";
     Some(about(owner, copy, Level::Note, Reason::CopyMissed, &what, cause))
 }
 
-/// Returns true if a copy brings the messages of a site to the home. Any client can make other copies, and make them
-/// fail.
+/// Returns true for a source that replicates the messages of a site to the home. Only these can be critical, because
+/// any client can create other sources and mirrors, and make them fail.
 const fn collects(copy: &CopyReport) -> bool {
     copy.is_at_sites && !copy.is_mirror
 }
@@ -133,7 +147,7 @@ fn subject(owner: &Owner, copy: &CopyReport) -> String {
     format!("{kind} {} of stream {} of {}", origin(copy), copy.stream, owner.tenant)
 }
 
-/// Returns the origin of a copy as commands name it, such as `readings@plant`.
+/// Returns the origin of a source or mirror as commands name it, such as `readings@plant`.
 pub(in crate::ops) fn origin(copy: &CopyReport) -> String {
     format!("{}@{}", copy.origin, SiteName::store_name(copy.site.as_ref()))
 }

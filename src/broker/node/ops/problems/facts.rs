@@ -1,4 +1,5 @@
-//! The state of a broker from which its problems follow, as plain values. The facts for one tenant name no other.
+//! The state of a broker from which its problems are derived, as plain values. Facts that are gathered for one tenant
+//! name no other tenant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,13 +61,13 @@ pub(crate) struct Facts {
 #[derive(Debug, Default)]
 pub(crate) struct Publishers {
     pub(crate) tenant: String,
-    /// Those whose acknowledged messages reach no stream and no subscriber.
+    /// Clients whose acknowledged messages reach no stream and no subscriber.
     pub(crate) unreceived: Vec<FailingPublisher>,
-    /// Those whose publishes are all refused.
+    /// Clients whose publishes are all refused.
     pub(crate) refused: Vec<FailingPublisher>,
 }
 
-/// Place of the broker's log.
+/// Destination of the broker's log.
 #[derive(Debug, Default)]
 pub(crate) enum Log {
     /// A file, as a word for the shell.
@@ -79,23 +80,23 @@ pub(crate) enum Log {
 /// Relation of the broker to a controller. It decides who watches the other brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ControllerRelation {
-    /// It is the controller.
+    /// The broker is the controller.
     Controller,
-    /// It reports to a controller.
+    /// The broker reports to a controller.
     Follower { reaches_controller: bool },
-    /// It has copied files.
+    /// The fabric has no controller, and the operator distributes the files.
     #[default]
     Alone,
 }
 
-/// Problem for which a part of the broker has words of its own.
+/// Problem whose text is supplied by another component of the broker.
 #[derive(Debug)]
 pub(crate) struct Remark {
     pub(crate) reason: Reason,
     pub(crate) tenant: Option<String>,
     pub(crate) clients: ClientNames,
     pub(crate) text: String,
-    /// True if its cause has ended lately.
+    /// True if the cause has recently disappeared.
     pub(crate) is_over: bool,
 }
 
@@ -103,7 +104,7 @@ pub(crate) struct Remark {
 pub(crate) struct OwnCertificate {
     pub(crate) remark: String,
     pub(crate) ends: UnixTime,
-    /// True if it is not valid yet.
+    /// True if the certificate is not valid yet.
     pub(crate) is_ahead: bool,
 }
 
@@ -114,7 +115,7 @@ pub(crate) struct Mesh {
     pub(crate) own_edges: Vec<OwnEdge>,
     pub(crate) has_metered_edge: bool,
     pub(crate) slow_paths: Vec<SlowPath>,
-    /// Edges between other brokers that are down, although both ends are in reach.
+    /// Edges between other brokers that are down, although both brokers are reachable.
     pub(crate) far_edges: Vec<KnownEdge>,
     /// Brokers to which the plan has a path, but none that works.
     pub(crate) lost: BTreeSet<String>,
@@ -131,7 +132,7 @@ pub(crate) struct Routing {
     pub(crate) drain: Option<Drain>,
 }
 
-/// Brokers that are in reach, but not for a tenant to which the plan gives a path.
+/// Brokers that are reachable, but not for a tenant to which the plan gives a path.
 #[derive(Debug)]
 pub(crate) struct MissingPath {
     pub(crate) tenant: String,
@@ -162,7 +163,7 @@ pub(crate) struct SlowPath {
     pub(crate) tenant: String,
     pub(crate) target: String,
     pub(crate) first_edge: String,
-    /// The edges of other brokers, as far as the link state tells.
+    /// The edges of other brokers, as far as the link state shows them.
     pub(crate) further_edges: Vec<String>,
     /// Age of the oldest unacknowledged message, in milliseconds.
     pub(crate) waited_ms: u64,
@@ -172,7 +173,7 @@ pub(crate) struct SlowPath {
 pub(crate) struct OwnEdge {
     pub(crate) name: String,
     pub(crate) peer: String,
-    /// `None` while it is up.
+    /// The current outage, or `None` while the edge is up.
     pub(crate) outage: Option<Outage>,
     /// Tenants of a dedicated edge whose connections have failed.
     pub(crate) failed: Vec<(String, Outage)>,
@@ -182,7 +183,7 @@ pub(crate) struct OwnEdge {
     pub(crate) sent_bytes_per_s: u64,
     /// True if heavy loss keeps a send window below its ordinary size.
     pub(crate) is_window_capped: bool,
-    /// True if it is dedicated, and no stated rate makes its tenants take turns.
+    /// True if the edge is dedicated and has no stated rate, so that its tenants' weights have no effect.
     pub(crate) ignores_weights: bool,
     /// True if the plan states this broker's uplink or the peer's downlink, or says that the edge has its own line.
     pub(crate) has_known_line: bool,
@@ -208,9 +209,9 @@ pub(crate) struct Store {
     /// The latest survey. Only the tenants in `owners` count.
     pub(crate) survey: Arc<Survey>,
     pub(crate) owners: BTreeMap<TenantKey, Owner>,
-    /// Age of the survey in milliseconds, if the store has not answered this time.
+    /// Age of the survey in milliseconds, if the store has not responded this time.
     pub(crate) silent_ms: Option<u64>,
-    /// For each copy of the survey, the milliseconds since it has missed a message, if that was lately.
+    /// For each source or mirror in the survey, the milliseconds since it last missed a message, if that was recent.
     pub(crate) missed_ms: Vec<Option<u64>>,
     pub(crate) has_failed: bool,
     /// Names of the open files that were deleted or replaced.
@@ -227,9 +228,9 @@ pub(crate) struct Owner {
     pub(crate) tenant: String,
     /// Name of this store; `None` at the home.
     pub(crate) site: Option<SiteName>,
-    /// Its other stores that are out of reach, with their brokers.
+    /// The tenant's other stores that are unreachable, with their brokers. The key `None` is the home.
     pub(crate) lost_stores: BTreeMap<Option<SiteName>, Vec<String>>,
-    /// Its other stores whose outages a grace period covers.
+    /// The tenant's other stores whose outages a grace period covers.
     pub(crate) away_stores: BTreeSet<Option<SiteName>>,
 }
 
@@ -245,7 +246,7 @@ pub(crate) struct Incident {
     pub(crate) lasted_ms: u64,
     /// True if a grace period covers an outage of the tenant's home.
     pub(crate) is_home_away: bool,
-    /// Clients that it has hit, as far as they are known.
+    /// Affected clients, as far as they are known.
     pub(crate) clients: ClientNames,
     /// Clients within their shares that got no connection, and the milliseconds since the last of these refusals.
     pub(crate) locked_out: Option<(ClientNames, u64)>,
@@ -260,7 +261,7 @@ pub(crate) struct Load {
     /// True if queues take more of that memory than sessions.
     pub(crate) is_mostly_queued: bool,
     pub(crate) sessions: Use,
-    /// The tenants that use any.
+    /// The tenants that use memory or sessions.
     pub(crate) tenants: Vec<TenantLoad>,
 }
 
@@ -270,6 +271,9 @@ pub(crate) struct TenantLoad {
     pub(crate) memory: Use,
     pub(crate) sessions: Use,
 }
+
+/// Usage of a limit from which the operator should act, in percent.
+const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// Used part of a limit. A maximum of 0 stands for no limit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -281,7 +285,11 @@ pub(crate) struct Use {
 impl Facts {
     /// Returns the texts of the remarks with one of these reasons.
     pub(crate) fn texts(&self, reasons: &[Reason]) -> Vec<String> {
-        self.remarks.iter().filter(|one| reasons.contains(&one.reason)).map(|one| one.text.clone()).collect()
+        self.remarks
+            .iter()
+            .filter(|remark| reasons.contains(&remark.reason))
+            .map(|remark| remark.text.clone())
+            .collect()
     }
 
     /// Returns true while the edges of a new broker may still be dialling for the first time.
@@ -291,17 +299,17 @@ impl Facts {
 
     /// Returns the state of another broker, if this one is its controller.
     pub(super) fn state_of(&self, broker: &str) -> Option<BrokerState> {
-        self.brokers.iter().find(|one| one.broker == broker).map(|one| one.state)
+        self.brokers.iter().find(|status| status.broker == broker).map(|status| status.state)
     }
 
-    /// Returns true if a lost broker has an entry of its own, which also stands for its edges and its copies.
+    /// Returns true if a lost broker has its own entry, which also covers its edges and the replication from it.
     pub(super) fn tells_of_loss(&self, broker: &str) -> bool {
         matches!(self.state_of(broker), Some(BrokerState::Silent | BrokerState::CutOff | BrokerState::Awaited))
     }
 
-    /// Returns a command that asks this broker.
+    /// Returns a `glocal` command that queries this broker.
     pub(super) fn ask(&self, words: &str) -> Step {
-        let advice = (words != "status").then(|| format!("glocal {words}"));
+        let advice = if words == "status" { None } else { Some(format!("glocal {words}")) };
         Step { command: format!("glocal {words} --dir {}", self.directory), place: None, advice }
     }
 
@@ -365,7 +373,10 @@ impl Owner {
     /// Returns the store in words, such as `site plant of acme`.
     pub(super) fn store(&self) -> String {
         let tenant = &self.tenant;
-        self.site.as_ref().map_or_else(|| format!("the home of {tenant}"), |site| format!("site {site} of {tenant}"))
+        match &self.site {
+            Some(site) => format!("site {site} of {tenant}"),
+            None => format!("the home of {tenant}"),
+        }
     }
 }
 
@@ -378,8 +389,8 @@ impl Use {
         self.used.saturating_mul(100).checked_div(self.max).unwrap_or(0)
     }
 
-    /// Returns true if so much is used that the operator should act.
+    /// Returns true if the usage is so high that the operator should act.
     pub(super) fn is_nearly_full(self) -> bool {
-        self.percent() >= 90
+        self.percent() >= NEARLY_FULL_PERCENT
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the problems of forwards: stalls, messages that retention has deleted first, and dead letters.
+//! Finds the problems of *forwards*, running `glocal forward` commands: stalls, messages that retention has deleted
+//! before they were forwarded, and dead letters.
 //!
 //! Only the store's own counters make a problem critical. The forward's note adds the cause, or an early warning.
 
@@ -64,7 +65,8 @@ impl Forward<'_> {
         let title = format!("{state}, with a backlog of {}", counted(self.queue.backlog.messages(), "message"));
         let step = self.owner.command("stream metrics", None);
         let problem = Problem::new(Level::critical_if(is_stalled), Reason::ForwardStalled, state, cause, step);
-        Some(problem.title(title).since(has_waited.then_some(waiting_ms / 1000)))
+        let since_s = if has_waited { Some(waiting_ms / 1000) } else { None };
+        Some(problem.title(title).since(since_s))
     }
 
     fn dead_letters(&self) -> Option<Problem> {

@@ -1,4 +1,5 @@
-//! Finds the cases in which weights do not hold between the edges of a broker.
+//! Finds the cases in which tenants' weights have no effect, because edges share a link (*line*) whose rate the plan
+//! does not state, or a peer ignores the stated rate.
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::text::BitRate;
@@ -12,10 +13,10 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
     unstated(facts).into_iter().chain(ignored(facts))
 }
 
-/// Returns a problem if several edges are full together, or if one of them loses as many packets as many bridges in one
-/// buffer do.
+/// Returns a problem if edges seem to share a line that the plan does not state. The signs are several edges that are
+/// full at the same time, or heavy packet loss on a full edge, as when many bridges compete for one buffer.
 fn unstated(facts: &Facts) -> Option<Problem> {
-    // The total rate would tell one tenant about the traffic of others.
+    // The total rate would reveal the traffic of other tenants.
     if facts.is_for_one_tenant {
         return None;
     }
@@ -37,6 +38,7 @@ fn unstated(facts: &Facts) -> Option<Problem> {
     Some(problem.since(Some(full_ms / 1000)))
 }
 
+/// Returns a problem if peers run a release that ignores the stated rate of a line.
 fn ignored(facts: &Facts) -> Option<Problem> {
     let old = facts.mesh.own_edges.iter().filter(|edge| edge.peer_ignores_line);
     let peers: ClientNames = old.map(|edge| edge.peer.clone()).collect();

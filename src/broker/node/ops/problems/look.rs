@@ -1,4 +1,4 @@
-//! Takes one look at a running broker: gathers its [`Facts`], and finds their problems.
+//! Inspects a running broker: gathers its [`Facts`], and finds the problems in them. One inspection is called a *look*.
 
 mod absences;
 pub(crate) mod edges;
@@ -34,19 +34,19 @@ use crate::reload::awaited;
 use crate::state_dir::restored_clock::RestoredClock;
 use crate::trust::Trust;
 
-/// Time for which a request of an operator waits for the task of the home. It is well below the deadline of the
-/// request.
+/// Time for which an operator's request waits for the home's task. It is well below the deadline of the request.
 const SHORT: Duration = Duration::from_secs(1);
 
-/// Time for which a look waits for a busy store.
+/// Time for which an inspection waits for a busy store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoreWait {
+    /// At most one second, because an operator is waiting.
     Short,
-    /// As long as the store may take for each step.
+    /// The store's full timeout for each step.
     Long,
 }
 
-/// Result of a look.
+/// Result of an inspection.
 #[derive(Debug, Default)]
 pub(crate) struct Inspection {
     pub(crate) facts: Facts,
@@ -55,7 +55,7 @@ pub(crate) struct Inspection {
     pub(crate) edges: Vec<KnownEdge>,
 }
 
-/// The broker, and the part of it that a look may name.
+/// State of the broker that one inspection reads. With `only`, the result may name no other tenant.
 struct View<'c> {
     context: &'c Context,
     trust: Arc<Trust>,
@@ -65,15 +65,15 @@ struct View<'c> {
     grace: Grace,
 }
 
-/// Answers of other tasks.
+/// Responses of other tasks.
 struct Answers {
     has_survey: bool,
     refusals: Vec<HomeRefusal>,
     outlook: Option<Outlook>,
 }
 
-/// Looks whenever nobody else has done so for a while, until the node ends. So refusals have their times, and a site
-/// its growth.
+/// Inspects the broker whenever no other caller has done so for a while, until the node stops. Regular inspections date
+/// the refusals, and measure the growth of a site.
 pub(crate) async fn keep_looking(context: Context) {
     let looking = async {
         loop {
@@ -90,7 +90,7 @@ pub(crate) async fn keep_looking(context: Context) {
 }
 
 /// Returns the state and the problems of the broker, or those that concern `only` one tenant. Returns `None` while the
-/// broker ends.
+/// broker is stopping.
 pub(crate) async fn look(context: &Context, only: Option<Arc<Tenant>>, patience: StoreWait) -> Option<Inspection> {
     let began = context.clock.now();
     let (survey, refusals, outlook, edges) = tokio::join!(
@@ -127,7 +127,7 @@ impl View<'_> {
         let context = self.context;
         let date = unix_now();
         let state_dir = context.config().state_dir.clone();
-        let backup = self.is_whole().then(|| LastBackup::read(&state_dir, date));
+        let backup = if self.is_whole() { Some(LastBackup::read(&state_dir, date)) } else { None };
         let state_dir = std::fs::canonicalize(&state_dir).unwrap_or(state_dir);
         let mesh = edges::mesh(self, edges);
         let store = store::store(self, &mesh, has_survey, outlook);
@@ -153,7 +153,7 @@ impl View<'_> {
             grace: self.grace.clone(),
             publishers: publishers::failing(self),
             clock_skew: context.controller.enrolment.clock.skew(),
-            restored_clock: RestoredClock::read().filter(|_| !context.controller.enrolment.clock.agrees()),
+            restored_clock: if context.controller.enrolment.clock.agrees() { None } else { RestoredClock::read() },
             mesh,
             store,
         };
@@ -161,7 +161,7 @@ impl View<'_> {
         facts
     }
 
-    /// Returns the brokers that report to this one. For one tenant, they have only its problems.
+    /// Returns the brokers that report to this one. In a view of one tenant, they list only that tenant's problems.
     fn brokers(&self, facts: &Facts) -> Vec<BrokerStatus> {
         let known = &self.context.controller.brokers;
         let Some(only) = self.only else {
@@ -175,7 +175,7 @@ impl View<'_> {
         brokers
     }
 
-    /// Returns true if the look is at the whole broker.
+    /// Returns true if the inspection covers all tenants.
     const fn is_whole(&self) -> bool {
         self.only.is_none()
     }
@@ -220,7 +220,9 @@ impl View<'_> {
         let mut refused = reloader.refusals.open();
         // The details can name other tenants.
         if !self.is_whole() {
-            refused.iter_mut().for_each(|one| one.detail.clear());
+            for bundle in &mut refused {
+                bundle.detail.clear();
+            }
         }
         BundleStatus {
             epoch: head.epoch,
@@ -240,7 +242,10 @@ impl View<'_> {
             let account = tenant.memory();
             let memory = Use::of(account.used() + account.reserved(), account.max());
             let sessions = Use { used: tenant.session_count().into(), max: tenant.section().sessions_max.into() };
-            (memory.used > 0).then(|| TenantLoad { tenant: tenant.id().to_string(), memory, sessions })
+            if memory.used == 0 {
+                return None;
+            }
+            Some(TenantLoad { tenant: tenant.id().to_string(), memory, sessions })
         };
         Load {
             memory: Use::of(pool.taken(), pool.bounds().node_bytes),
@@ -251,6 +256,7 @@ impl View<'_> {
     }
 }
 
+/// Detects the destination of the broker's standard error.
 fn log() -> Log {
     match std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file()) {
         Some(file) => Log::File(shell_word(file.as_os_str().as_encoded_bytes())),

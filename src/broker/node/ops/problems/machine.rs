@@ -16,7 +16,10 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
 }
 
 fn lost_files(facts: &Facts) -> Option<Problem> {
-    let files = Some(&facts.store.lost_files).filter(|files| !files.is_empty())?;
+    let files = &facts.store.lost_files;
+    if files.is_empty() {
+        return None;
+    }
     let title = format!("Files of the running store were deleted or replaced: {}", files.join(", "));
     let cause = "A restart loses their messages, so keep the broker running. If the files were moved, move them back. \
                  Otherwise save what is still readable with 'glocal backup' or 'glocal export'.";

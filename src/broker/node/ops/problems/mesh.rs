@@ -1,7 +1,7 @@
 //! Finds problems in the links between brokers (*edges*).
 //!
-//! A lost broker is critical only for the one who watches it: the controller, or every broker of a fabric without one.
-//! Otherwise one site that is cut off would turn all others red.
+//! A lost broker is critical only at the broker that monitors it: the controller, or every broker of a fabric without a
+//! controller. Otherwise one disconnected site would raise an alarm at all others.
 
 use glocal_core::limits::{PROBLEM_LASTING_MS, RELIABLE_WAIT_MS_MAX};
 use glocal_core::outcome::ClientNames;
@@ -51,7 +51,8 @@ fn down(facts: &Facts, edge: &OwnEdge, outage: &Outage) -> Option<Problem> {
     let state = outage.failure.map_or("connecting", Failure::code);
     let problem = Problem::new(level, Reason::EdgeDown, title, explain(facts, outage), facts.ask("edges"));
     let problem = problem.text(format!("edge {name} to {peer} is down ({state})"));
-    Some(problem.since(has_failed.then_some(outage.since_ms / 1000)))
+    let since_s = if has_failed { Some(outage.since_ms / 1000) } else { None };
+    Some(problem.since(since_s))
 }
 
 /// Returns false if this controller knows that a broker cannot connect.
@@ -82,13 +83,13 @@ fn full(facts: &Facts, edge: &OwnEdge, tenant: &str, full_ms: u64) -> Problem {
     Problem::new(level, Reason::EdgeFull, title, cause, step).tenant(tenant).since(Some(full_ms / 1000))
 }
 
-/// Returns `None` if the problem of an own edge already names the tenant.
+/// Returns the problem of a slow path, or `None` if the problem of a full edge of this broker already names the tenant.
 fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
     let SlowPath { tenant, target, first_edge, further_edges, waited_ms } = path;
     let own_edge = facts.mesh.own_edges.iter().find(|edge| edge.name == *first_edge);
     let suspects = match own_edge.and_then(|edge| edge.filled_by.as_ref()) {
         Some((filler, _)) if filler == tenant => return None,
-        // The view of one tenant does not show that another one fills the first edge.
+        // A view of one tenant does not show whether another tenant fills the first edge, so there it stays a suspect.
         None if !further_edges.is_empty() && !facts.is_for_one_tenant => further_edges.join(" or "),
         _ => [std::slice::from_ref(first_edge), further_edges.as_slice()].concat().join(" or "),
     };
@@ -98,8 +99,9 @@ fn slow_path(facts: &Facts, path: &SlowPath) -> Option<Problem> {
     Some(Problem::new(level_of_congestion(facts, *waited_ms), Reason::PathSlow, title, cause, step).tenant(tenant))
 }
 
-/// Congestion is never critical, and any large file fills a slow link for a moment. It is a warning once publishers can
-/// be refused. A broker with a metered edge waits longer, because each new warning costs a report to the controller.
+/// Returns the level of congestion that has lasted `lasted_ms`. Congestion is never critical, because any large file
+/// fills a slow link for a moment. It becomes a warning once publishers can be refused. A broker with a metered edge
+/// waits longer, because each new warning costs a report to the controller.
 pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level {
     let grace_ms = if facts.mesh.has_metered_edge && !matches!(facts.standing, ControllerRelation::Controller) {
         PROBLEM_LASTING_MS
@@ -109,13 +111,12 @@ pub(super) const fn level_of_congestion(facts: &Facts, lasted_ms: u64) -> Level 
     if lasted_ms < grace_ms { Level::Note } else { Level::Warning }
 }
 
-/// Returns the problem of the lost brokers that are no neighbours. The problem of its edge already tells of a
-/// neighbour.
+/// Returns the problem of the lost brokers that are not neighbours. A lost neighbour is reported with its edge.
 fn far_brokers(facts: &Facts) -> Option<Problem> {
     let is_far = |broker: &&String| facts.mesh.own_edges.iter().all(|edge| edge.peer != **broker);
-    let is_untold = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);
+    let is_unreported = |broker: &&String| is_expected(facts, broker) && !facts.tells_of_loss(broker);
     let overdue = facts.mesh.lost.iter().filter(|broker| !facts.grace.covers(broker));
-    let lost: ClientNames = overdue.filter(is_far).filter(is_untold).cloned().collect();
+    let lost: ClientNames = overdue.filter(is_far).filter(is_unreported).cloned().collect();
     if lost.is_empty() {
         return None;
     }
@@ -134,7 +135,7 @@ fn far_brokers(facts: &Facts) -> Option<Problem> {
 }
 
 fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdge) -> Problem {
-    // With a controller, the two ends report it.
+    // In a fabric with a controller, the edge's two brokers report the outage themselves.
     let level =
         if facts.standing == ControllerRelation::Alone && !facts.is_starting() { Level::Warning } else { Level::Note };
     let cause = format!(
@@ -144,7 +145,7 @@ fn far_edge(facts: &Facts, KnownEdge { name, ends: [one, other], .. }: &KnownEdg
     Problem::new(level, Reason::EdgeDown, format!("Edge {name} is down"), cause, step)
 }
 
-/// Returns the cause of a connection that is down, with its repair.
+/// Returns the cause of a connection's outage, and its remedy.
 pub(super) fn explain(facts: &Facts, outage: &Outage) -> String {
     let Some(failure) = outage.failure else {
         let port = facts.mesh.bridge_port;

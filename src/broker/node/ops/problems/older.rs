@@ -1,5 +1,5 @@
-//! Takes the facts from the status of a broker before release 0.9.0. After an upgrade, the command line is newer than
-//! the broker until that restarts. Such a broker tells nothing about its refusals.
+//! Derives the facts from the status of a broker before release 0.9.0, which has no list of problems. After an upgrade,
+//! the command line is newer than the broker until the broker restarts. Such a status includes no refusals.
 
 use glocal_core::time::UnixTime;
 use glocal_os::clock::unix_now;
@@ -65,8 +65,12 @@ fn remarks(status: &Status) -> Vec<Remark> {
     each.map(|(reason, text)| Remark::new(reason, None, text)).collect()
 }
 
+/// Returns the outage of an edge, or `None` if the edge is up or its state is not a failure.
 fn failed_edge(EdgeSummary { bridge, up, .. }: &EdgeSummary) -> Option<OwnEdge> {
-    let failure = *Failure::ALL.iter().find(|failure| !up && failure.code() == bridge.state)?;
+    if *up {
+        return None;
+    }
+    let failure = *Failure::ALL.iter().find(|failure| failure.code() == bridge.state)?;
     let outage =
         Outage { failure: Some(failure), detail: bridge.detail.clone(), since_ms: bridge.since_s.saturating_mul(1000) };
     Some(OwnEdge { name: bridge.name.clone(), peer: bridge.peer.clone(), outage: Some(outage), ..OwnEdge::default() })

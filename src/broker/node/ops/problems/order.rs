@@ -1,22 +1,23 @@
-//! Orders problems so that a list can be cut anywhere: by severity, and then in turns. No tenant, cause or client with
-//! many problems can push the only problem of another far down.
+//! Orders problems so that a list can be truncated fairly at any point: by severity, and then round-robin. A tenant,
+//! cause or client with many problems cannot push the only problem of another far down.
 
 use std::collections::BTreeMap;
 
 use glocal_protocol::problems::Problem;
 
-/// Returns the problems in their order.
+/// Returns the problems in their fair order.
 pub(super) fn fair(problems: Vec<Problem>) -> Vec<Problem> {
-    // Each pass keeps the turns of the one before within its own groups.
-    let problems = in_turns(problems, |one| (one.level, party(one), one.reason, owner(one)));
-    let problems = in_turns(problems, |one| (one.level, party(one), one.reason));
-    let mut problems = in_turns(problems, |one| (one.level, party(one)));
-    problems.sort_by_key(|one| one.level);
+    // Interleave from the finest grouping to the coarsest. Each pass is stable, so it keeps the previous order within
+    // its groups.
+    let problems = in_turns(problems, |problem| (problem.level, party(problem), problem.reason, owner(problem)));
+    let problems = in_turns(problems, |problem| (problem.level, party(problem), problem.reason));
+    let mut problems = in_turns(problems, |problem| (problem.level, party(problem)));
+    problems.sort_by_key(|problem| problem.level);
     problems
 }
 
-/// Returns the one other broker that a problem is about, or else its tenant. A broker chooses the tenants in its report
-/// by itself, so these must not give it more turns.
+/// Returns the single other broker that a problem concerns, or else its tenant. A broker chooses which tenants its
+/// report names, so naming more tenants must not give it more turns.
 fn party(problem: &Problem) -> Option<String> {
     match problem.brokers.as_slice() {
         [broker] => Some(broker.clone()),

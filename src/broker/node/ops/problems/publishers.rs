@@ -1,4 +1,5 @@
-//! Finds the problems of clients whose messages go nowhere. They are warnings, because any client can cause them.
+//! Finds the problems of clients whose publishes are all refused, or reach no receiver. These problems are only
+//! warnings, because any client can cause them.
 
 use std::collections::BTreeMap;
 
@@ -32,14 +33,14 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
 }
 
 fn describe(reason: Reason, title: String, tenant: &str, publishers: &[FailingPublisher], settings: &str) -> Problem {
-    let clients: ClientNames = publishers.iter().map(|one| one.client.clone()).collect();
+    let clients: ClientNames = publishers.iter().map(|publisher| publisher.client.clone()).collect();
     let cause = format!("Topics such as {} come from {clients}. Compare them with {settings}.", examples(publishers));
     let step = Step::at("glocal tenant show", format!("as an administrator of {tenant}"));
     Problem::new(Level::Warning, reason, title, cause, step).tenant(tenant).clients(&clients)
 }
 
-/// Quotes one topic for each first level, the most common level first. So a single client cannot hide the mistake of a
-/// fleet.
+/// Quotes one topic for each first topic level, beginning with the most common level. A single client thus cannot hide
+/// a mistake that a whole fleet makes.
 fn examples(publishers: &[FailingPublisher]) -> String {
     let mut groups = BTreeMap::<_, Vec<&[u8]>>::new();
     for FailingPublisher { subject, .. } in publishers {

@@ -1,4 +1,4 @@
-//! Finds problems in the work that the store has lately refused for lack of room.
+//! Finds problems in the requests that the store has recently refused for lack of capacity.
 
 use glocal_core::outcome::StoreResource;
 use glocal_protocol::health::Reason;
@@ -25,15 +25,18 @@ pub(super) fn find(facts: &Facts) -> impl Iterator<Item = Problem> {
 
 fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Problem> {
     let RefusalReport { is_within_share, is_lasting, clients, stream, .. } = refusal;
-    // The store's own work has problems of its own, such as a copy that waits for room in a full work queue.
-    let is_told = Shortage::of_refusal(refusal).is_some() || (!is_within_share && clients.is_empty());
-    if is_told {
+    // Shortages and the store's own work, such as replication into a full work queue, are reported elsewhere.
+    let is_reported = Shortage::of_refusal(refusal).is_some() || (!is_within_share && clients.is_empty());
+    if is_reported {
         return None;
     }
     let (reason, lack, remedy, step) =
         if *is_within_share { of_store(facts, owner, refusal) } else { of_client(owner, refusal) };
     let verb = if *is_lasting { "refuses" } else { "has lately refused" };
-    let work = stream.as_ref().map_or_else(|| "requests".to_owned(), |stream| format!("messages of {stream}"));
+    let work = match stream {
+        Some(stream) => format!("messages of {stream}"),
+        None => "requests".to_owned(),
+    };
     let title = format!("{} {verb} {work}{}", owner.store(), naming(clients));
     let level = Level::critical_if(*is_within_share && *is_lasting);
     let is_over = *is_within_share && !is_lasting;
@@ -42,10 +45,10 @@ fn describe(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> Option<Pro
     Some(Problem { stream: stream.clone(), ..problem.tenant(&owner.tenant).clients(clients).last(refusal.idle_ms) })
 }
 
-/// Returns reason, cause, remedy and command of a refusal that the clients have not earned.
+/// Returns the reason, cause, remedy and command for a refusal of clients that are within their shares.
 fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
     let holders = || facts.ask(&format!("sessions --sort backlog --tenant {}", owner.tenant));
-    let (reason, room, remedy, step) = match refusal.room {
+    let (reason, resource, remedy, step) = match refusal.room {
         StoreResource::Quota | StoreResource::Backlog => {
             (Reason::QuotaFull, "Its quota", quota_remedy(owner), owner.command("stream list", None))
         }
@@ -65,10 +68,11 @@ fn of_store(facts: &Facts, owner: &Owner, refusal: &RefusalReport) -> (Reason, S
             (Reason::NoCapacity, "Its memory for streams", remedy, owner.command("stream usage", None))
         }
     };
-    (reason, format!("{room} {} full.", if refusal.is_lasting { "is" } else { "was" }), remedy, step)
+    (reason, format!("{resource} {} full.", if refusal.is_lasting { "is" } else { "was" }), remedy, step)
 }
 
-/// Returns the same for clients above their own shares, or above a limit that their owner has set.
+/// Returns the reason, cause, remedy and command for a refusal of clients that exceed their shares, or a limit that
+/// their owner has set.
 fn of_client(owner: &Owner, refusal: &RefusalReport) -> (Reason, String, &'static str, Step) {
     let stream = refusal.stream.as_deref();
     let (lack, remedy) = match refusal.room {

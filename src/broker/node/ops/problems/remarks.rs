@@ -1,4 +1,5 @@
-//! Gives a severity, a headline and a command to the problems for which a part of the broker has words of its own.
+//! Converts *remarks*, whose texts other components of the broker supply, into problems with a severity, a title and a
+//! command.
 
 use glocal_core::text::shell_word;
 use glocal_protocol::health::Reason;
@@ -32,6 +33,7 @@ fn describe(facts: &Facts, remark: &Remark) -> Problem {
     Problem { tenant: tenant.clone(), ..problem.text(line).clients(clients) }
 }
 
+/// Returns the severity and the title of a remark with this reason.
 const fn judge(reason: Reason) -> (Level, &'static str) {
     use Level::{Critical, Warning};
     match reason {

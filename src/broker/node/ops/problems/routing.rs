@@ -1,5 +1,5 @@
-//! Finds problems in the routes. Each is reported by a broker at the edge that causes it, so a controller shows it
-//! once.
+//! Finds problems in the routes. Each problem is reported by a broker on the edge that causes it, so the controller
+//! shows it only once.
 
 use glocal_core::outcome::ClientNames;
 use glocal_core::time::UnixTime;
@@ -22,7 +22,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found
 }
 
-/// Returns `None` for an edge that is down, which is a problem of its own.
+/// Returns the problem of a penalised edge, or `None` if the edge is down, which is reported separately.
 fn penalised(facts: &Facts, edge: &KnownEdge) -> Option<Problem> {
     let parts = edge.cost_parts?;
     let own = facts.mesh.own_edges.iter().find(|own| own.name == edge.name && own.outage.is_none())?;

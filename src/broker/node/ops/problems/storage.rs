@@ -16,7 +16,7 @@ use super::refusals::quota_remedy;
 use crate::context::problems::absences::DATABASE;
 use crate::limits::PROBLEM_CHECK_MS_MAX;
 
-/// Remaining time from which a quota or a disk is a problem, in seconds.
+/// Forecast time until a quota or the disk is full, below which it is reported, in seconds.
 const SOON_S: u64 = 24 * 60 * 60;
 
 /// Next step for a store that does not open.
@@ -34,12 +34,15 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found
 }
 
-/// Returns the advice for a store that does not open. It follows the refusals, whose errors may have none.
+/// Returns the advice for a store that does not open. It is listed after the refusals, whose errors may lack advice.
 pub(super) fn advice(facts: &Facts) -> Option<Problem> {
-    let is_needed = facts.store.has_failed && facts.remarks.iter().any(|one| one.reason == Reason::StreamsRefused);
+    let has_refusals = facts.remarks.iter().any(|remark| remark.reason == Reason::StreamsRefused);
+    if !facts.store.has_failed || !has_refusals {
+        return None;
+    }
     let title = "The files of the store cannot be used";
     let problem = Problem::new(Level::Critical, Reason::StoreFailed, title, STORE_ADVICE, facts.ask("status"));
-    is_needed.then(|| problem.text(STORE_ADVICE))
+    Some(problem.text(STORE_ADVICE))
 }
 
 fn of_store(facts: &Facts) -> Vec<Problem> {
@@ -52,7 +55,7 @@ fn of_store(facts: &Facts) -> Vec<Problem> {
         found.push(problem.text(format!("not ready: {cause}")));
     }
     if let Some(silent_ms) = store.silent_ms {
-        // A busy store can miss one request. Its last answer may be from the look before.
+        // A busy store can miss one request, and its last response may date from the previous inspection.
         let level = Level::critical_if(silent_ms >= PROBLEM_CHECK_MS_MAX + PROBLEM_LASTING_MS);
         let cause = "Its task is overloaded. Its figures and problems shown here may be out of date.";
         let title = "The home of streams does not respond";
@@ -85,26 +88,27 @@ fn disk(facts: &Facts) -> Option<Problem> {
     Some(problem.text("the store fills its disk within a day"))
 }
 
-/// Returns one problem for each quota that is full or nearly so, unless its refusals tell of it.
+/// Returns one problem for each quota that is full or nearly full, unless its refusals are already reported.
 fn quotas(facts: &Facts) -> Vec<Problem> {
     let store = &facts.store;
-    let refusing = store
-        .survey
-        .refusals
-        .iter()
-        .filter(|(_, of)| of.room == StoreResource::Quota && of.is_within_share && of.is_lasting);
+    let refusing =
+        store.survey.refusals.iter().filter(|(_, refusal)| {
+            refusal.room == StoreResource::Quota && refusal.is_within_share && refusal.is_lasting
+        });
     let refusing: BTreeSet<TenantKey> = refusing.map(|(key, _)| *key).collect();
     let mut found = Vec::new();
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for (key, storage) in &store.survey.tenants {
         let Some(owner) = store.owners.get(key) else { continue };
         if refusing.contains(key) || storage.is_out_of_capacity {
-            told.insert(&owner.tenant);
+            reported.insert(&owner.tenant);
         }
-        found.extend(used_quota(owner, storage).filter(|_| !refusing.contains(key)));
+        if !refusing.contains(key) {
+            found.extend(used_quota(owner, storage));
+        }
     }
     let sites = store.outlook.iter().flat_map(|outlook| &outlook.sites);
-    found.extend(sites.filter(|site| !told.contains(&site.tenant)).filter_map(|site| ending_quota(facts, site)));
+    found.extend(sites.filter(|site| !reported.contains(&site.tenant)).filter_map(|site| ending_quota(facts, site)));
     found
 }
 
@@ -132,6 +136,7 @@ fn used_quota(owner: &Owner, storage: &Storage) -> Option<Problem> {
     Some(problem.title(format!("{} has used {} % of its storage", owner.tenant, used.percent())).tenant(&owner.tenant))
 }
 
+/// Returns a problem if a site is forecast to reach its quota within [`SOON_S`].
 fn ending_quota(facts: &Facts, outlook: &SiteOutlook) -> Option<Problem> {
     let SiteOutlook { site, tenant, .. } = outlook;
     let lasts_s = outlook.quota_lasts_s.filter(|lasts_s| outlook.settled && *lasts_s < SOON_S)?;
@@ -150,8 +155,10 @@ fn hours(seconds: u64) -> String {
 fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage) -> Option<Problem> {
     let things = if streams >= quota.streams.into() {
         "streams"
+    } else if consumers > 0 && consumers >= quota.consumers.into() {
+        "consumers"
     } else {
-        (consumers > 0 && consumers >= quota.consumers.into()).then_some("consumers")?
+        return None;
     };
     let title = format!("{} has as many {things} as it may have", owner.tenant);
     let cause = format!("New ones are refused. Delete some, or raise {things}_max in the plan.");
@@ -160,7 +167,7 @@ fn at_count(owner: &Owner, &Storage { streams, consumers, quota, .. }: &Storage)
 }
 
 fn of_queue(owner: &Owner, Queue { stream, consumer, is_of_copy, backlog }: &Queue) -> Option<Problem> {
-    // The store of the copy knows why it waits.
+    // The consumer of a source or mirror is reported by the replicating store, which knows why it waits.
     if *is_of_copy {
         return None;
     }

@@ -20,8 +20,9 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
             IncidentKind::Dropped(class, reason) => Some(dropped(facts, incident, tenant, class, reason)),
             IncidentKind::Denied(reason) => {
                 found.extend(locked_out(facts, incident, tenant, reason));
-                let is_told = incident.locked_out.is_some() && incident.clients.is_empty();
-                (!is_told).then(|| denied(facts, incident, tenant, reason))
+                // If only locked-out clients were refused, their problem covers the whole incident.
+                let is_reported = incident.locked_out.is_some() && incident.clients.is_empty();
+                if is_reported { None } else { Some(denied(facts, incident, tenant, reason)) }
             }
             _ => of_broker(facts, incident),
         };
@@ -32,7 +33,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found
 }
 
-/// Returns the level of an incident, and its reason if it is not a client's own limit.
+/// Returns the level and the reason of an incident. `reason` is replaced if a client has hit its own limit.
 const fn judge(outcome: Outcome, incident: &Incident, reason: Reason) -> (Level, Reason) {
     match outcome {
         Outcome::Harmless | Outcome::Expected => (Level::Note, reason),
@@ -77,10 +78,13 @@ fn denied(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Pro
     let event = format!("of {tenant} refused ({}){}", reason.code(), naming(&incident.clients));
     let mut problem = Problem::new(level, kind, format!("operations {event}"), cause, step);
     // A client chooses the name in the example, so it stays out of the text.
-    problem.cause.extend(incident.example.iter().map(|example| format!(" The last one: {example}.")));
+    if let Some(example) = &incident.example {
+        problem.cause.push_str(&format!(" The last one: {example}."));
+    }
     problem.title(format!("{} {event}", counted(incident.count, "operation"))).tenant(tenant).clients(&incident.clients)
 }
 
+/// Returns the problem of clients that were refused a connection although they are within their shares.
 fn locked_out(facts: &Facts, incident: &Incident, tenant: &str, reason: Deny) -> Option<Problem> {
     let (clients, idle_ms): &(ClientNames, u64) = incident.locked_out.as_ref()?;
     let title = format!("connections of {tenant} refused ({}){}", reason.code(), naming(clients));
@@ -99,7 +103,7 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
             let event = format!("refused ({})", reason.code());
             (Level::Note, Reason::Refused, "handshake", event, plain(reason), facts.search_log("handshake refused"))
         }
-        // Strangers can cause these. A refused client of a tenant has a problem of its own.
+        // Unauthenticated peers can cause these refusals. A tenant's refused clients are reported separately.
         IncidentKind::Connections => {
             let cause = "A tenant or the broker had no capacity for a session, or too many handshakes were \
                          unfinished. Refused tenants are listed separately.";
@@ -124,7 +128,7 @@ fn of_broker(facts: &Facts, incident: &Incident) -> Option<Problem> {
     Some(problem.title(format!("{} {event}", counted(incident.count, thing))))
 }
 
-/// Returns the meaning of a refusal. The catalogue of reasons is written in Markdown.
+/// Returns the explanation of a refusal as plain text. The catalogue of reasons is written in Markdown.
 fn plain(reason: Deny) -> String {
     reason.doc().trim().replace('`', "")
 }
@@ -179,7 +183,7 @@ const fn explain_drop(reason: DropReason) -> (&'static str, &'static str) {
     }
 }
 
-/// Returns the cause of refused sessions or subscriptions, with its repair.
+/// Returns the cause of refused sessions or subscriptions, and its remedy.
 fn explain_no_capacity(facts: &Facts, tenant: &str, reason: Deny) -> &'static str {
     if reason == Deny::Memory {
         "Its sessions and subscriptions may reserve half of what other tenants have left, and at most a quarter of \
@@ -194,26 +198,27 @@ fn explain_no_capacity(facts: &Facts, tenant: &str, reason: Deny) -> &'static st
     }
 }
 
-/// Returns the warnings of limits that are near. The refusals themselves tell if they are reached.
+/// Returns warnings for the broker's limits that are nearly reached. A reached limit is reported through its refusals.
 fn limits_of_broker(facts: &Facts) -> impl Iterator<Item = Problem> {
     let load = &facts.load;
     let warning =
         |reason, title, cause| Problem::new(Level::Warning, reason, title, cause, facts.ask("top --sort memory"));
-    let memory = load.memory.is_nearly_full().then(|| {
+    let mut found = Vec::new();
+    if load.memory.is_nearly_full() {
         let cause = if load.is_mostly_queued {
             "Slow subscribers lose messages, and new sessions may be refused. Disconnect some, or raise memory_bytes."
         } else {
             "Sessions and their buffers take most of it, and leave little for queues. Close some, or raise \
              memory_bytes."
         };
-        warning(Reason::MemoryLow, "The broker's memory is nearly full", cause)
-    });
-    let sessions = load.sessions.is_nearly_full().then(|| {
+        found.push(warning(Reason::MemoryLow, "The broker's memory is nearly full", cause));
+    }
+    if load.sessions.is_nearly_full() {
         let cause =
             "Each session needs a file descriptor, and 120 KiB of memory_bytes. Raise memory_bytes or LimitNOFILE.";
-        warning(Reason::SessionsLow, "The broker has nearly all sessions that it can have", cause)
-    });
-    memory.into_iter().chain(sessions)
+        found.push(warning(Reason::SessionsLow, "The broker has nearly all sessions that it can have", cause));
+    }
+    found.into_iter()
 }
 
 fn limits_of_tenant(
@@ -224,13 +229,14 @@ fn limits_of_tenant(
         let step = facts.ask(&format!("sessions --sort memory --tenant {tenant}"));
         Problem::new(Level::Warning, Reason::TenantLow, title, cause, step).tenant(tenant)
     };
-    let memory = memory.is_nearly_full().then(|| {
+    let mut found = Vec::new();
+    if memory.is_nearly_full() {
         let cause = "Its slow subscribers lose messages. Disconnect them, or raise its memory_bytes.";
-        warning(format!("The memory of {tenant} is nearly full"), cause)
-    });
-    let sessions = (sessions.percent() >= 100).then(|| {
+        found.push(warning(format!("The memory of {tenant} is nearly full"), cause));
+    }
+    if sessions.percent() >= 100 {
         let cause = "New ones are refused. Disconnect some, or raise its sessions_max in the plan.";
-        warning(format!("{tenant} has as many sessions as it may have"), cause)
-    });
-    memory.into_iter().chain(sessions)
+        found.push(warning(format!("{tenant} has as many sessions as it may have"), cause));
+    }
+    found.into_iter()
 }

@@ -12,8 +12,8 @@ use glocal_protocol::status::BundleStatus;
 
 use super::facts::{ControllerRelation, Facts, OwnCertificate};
 
-/// Remaining validity below which the end of the broker's certificate or of the bundle is critical, in seconds. Both
-/// stop every client.
+/// Remaining validity below which the expiry of the broker's certificate or of the bundle is critical, in seconds.
+/// Either expiry stops every client.
 const URGENT_S: i64 = 24 * 60 * 60;
 const PLAN_MACHINE: &str = "on the machine with the plan";
 
@@ -27,7 +27,7 @@ pub(super) fn find(facts: &Facts) -> Vec<Problem> {
     found.extend(end_of_bundle(facts, bundle));
     found.extend(bundle.awaited.iter().map(|section| awaited(facts, section)));
     found.extend(bundle.undone.iter().map(|tenant| undone(facts, tenant)));
-    // A refused file that is tried again has its own remark.
+    // A refused file that is retried is already reported as a remark.
     let pending = facts.texts(&[Reason::FileRefused]);
     for refused in bundle.refused.iter().filter(|refused| !pending.contains(&refused.to_string())) {
         let title = format!("A bundle from {} was refused ({})", refused.from, refused.reason);

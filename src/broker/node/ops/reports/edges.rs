@@ -16,6 +16,7 @@ use super::{bridge, names, permitted, shares};
 use crate::context::Context;
 use crate::context::edges::status::{ConnectionState, EdgeStatus};
 
+/// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn edges(context: &Context, permit: &Permit<Administer<'_>>) -> Edges {
     let known = context.control.inspect().await.edges;
     let tenants = permitted(context, permit);
@@ -46,12 +47,13 @@ fn edge(
     let effective = edge.effective();
     let config = context.config();
     let trust = context.trust();
-    let configured = config.edges.iter().find(|e| e.name == *edge.name());
-    let by_configuration = |tenant: &Tenant| configured.is_none_or(|e| e.tenants.matches(tenant.id()));
+    let configured = config.edges.iter().find(|entry| entry.name == *edge.name());
+    let by_configuration = |tenant: &Tenant| configured.is_none_or(|entry| entry.tenants.matches(tenant.id()));
     let by_bundle = |tenant: &Tenant| trust.bundle().edge_allows(edge.name(), tenant.id().as_str());
     let crosses = |tenant: &Tenant| effective.contains(tenant.key());
-    let lacks_peer = |t: &Tenant| edge.is_up() && by_bundle(t) && by_configuration(t) && !crosses(t);
-    let globs = configured.into_iter().flat_map(|e| e.tenants.globs());
+    let lacks_peer =
+        |tenant: &Tenant| edge.is_up() && by_bundle(tenant) && by_configuration(tenant) && !crosses(tenant);
+    let globs = configured.into_iter().flat_map(|entry| entry.tenants.globs());
     let globs = globs.filter(|glob| one.is_none_or(|tenant| glob.matches(tenant.id())));
     let link = context.shared.link(edge.key());
     let lanes = link.as_ref().map_or_else(Vec::new, |link| lanes(link, tenants));
@@ -61,8 +63,8 @@ fn edge(
         cost: known.and_then(|known| known.cost),
         cost_parts: known.and_then(|known| known.cost_parts),
         metric: edge.stated_cost().metric,
-        rate_bits_per_s: configured.and_then(|e| e.rate_bits_per_second),
-        tenant_rate_bits_per_s: configured.and_then(|e| e.tenant_rate_bits_per_second),
+        rate_bits_per_s: configured.and_then(|entry| entry.rate_bits_per_second),
+        tenant_rate_bits_per_s: configured.and_then(|entry| entry.tenant_rate_bits_per_second),
         shares: shares(context, edge, one.map(|tenant| tenant.key())),
         tenants: Allowed {
             configured: globs.map(ToString::to_string).collect(),
@@ -81,7 +83,8 @@ fn edge(
 fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) -> Vec<Connection> {
     let states = status.tenants();
     let now = context.clock.now();
-    let mut found: Vec<_> = tenants.iter().filter_map(|t| Some((t.id(), states.get(&t.key())?))).collect();
+    let mut found: Vec<_> =
+        tenants.iter().filter_map(|tenant| Some((tenant.id(), states.get(&tenant.key())?))).collect();
     found.sort_by_key(|(tenant, _)| tenant.as_str());
     let connection = |(tenant, state): (&TenantId, &ConnectionState)| Connection {
         tenant: tenant.to_string(),
@@ -89,7 +92,11 @@ fn connections(context: &Context, status: &EdgeStatus, tenants: &[Arc<Tenant>]) 
         detail: state.detail.clone(),
         since_s: now.micros_since(state.since) / 1_000_000,
         remote: state.remote.clone(),
-        certificate: state.up.then(|| if state.under_tenant { "tenant" } else { "node" }.to_owned()),
+        certificate: match (state.up, state.under_tenant) {
+            (false, _) => None,
+            (true, true) => Some("tenant".to_owned()),
+            (true, false) => Some("node".to_owned()),
+        },
         rtt_us: state.rtt_micros,
         ups: state.ups,
     };

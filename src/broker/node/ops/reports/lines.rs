@@ -10,10 +10,15 @@ use glocal_protocol::edges::{Line, LineShare};
 use super::shares::IDLE_TENANTS_MAX;
 use crate::context::Context;
 
-/// Returns the directions that have a stated rate. With `only`, the result has nothing about any other tenant.
+/// Returns the report of each direction that has a stated rate. With `only`, it reveals nothing about other tenants.
 pub(in crate::ops) fn lines(context: &Context, only: Option<TenantKey>) -> Vec<Line> {
-    let stated = |direction| Some(line(context, direction, &context.shared.lines.load(direction)?, only));
-    Direction::ALL.into_iter().filter_map(stated).collect()
+    let mut lines = Vec::new();
+    for direction in Direction::ALL {
+        if let Some(load) = context.shared.lines.load(direction) {
+            lines.push(line(context, direction, &load, only));
+        }
+    }
+    lines
 }
 
 fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<TenantKey>) -> Line {
@@ -37,7 +42,7 @@ fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<T
     Line {
         direction: direction.as_str().to_owned(),
         rate_bits_per_s: 8 * load.rate,
-        used_bits_per_s: only.is_none().then_some(8 * load.wire_bytes_per_s),
+        used_bits_per_s: if only.is_none() { Some(8 * load.wire_bytes_per_s) } else { None },
         edges,
         ignored_by,
         shares: shares(context, load, &carried, only),

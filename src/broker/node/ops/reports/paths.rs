@@ -9,8 +9,8 @@ use glocal_protocol::routes::KnownEdge;
 
 use crate::context::Context;
 
-/// Returns the brokers behind confined regions. Plans often split tenants on purpose, so edges that are missing or
-/// lack the tenant count only if the user has named it.
+/// Returns the brokers that confined regions cut off from each tenant. Plans often split tenants on purpose, so an edge
+/// that is missing or does not carry the tenant is reported only if the user has named that tenant (`is_named`).
 pub(super) fn unreachable(
     context: &Context,
     tenants: &[Arc<Tenant>],

@@ -11,6 +11,7 @@ use glocal_protocol::routes::{Route, Routes, TenantRoutes};
 use super::permitted;
 use crate::context::Context;
 
+/// Returns the report, limited to the tenants that `permit` covers.
 pub(in crate::ops) async fn routes(context: &Context, permit: &Permit<Administer<'_>>) -> Routes {
     let edges = context.control.inspect().await.edges;
     let brokers = context.shared.brokers();

@@ -7,10 +7,10 @@ use glocal_protocol::edges::Share;
 
 use crate::context::Context;
 
-/// Number of tenants up to which an edge or a line also lists the idle ones. More would hide the busy ones.
+/// Maximum number of tenants for which an edge or a line also lists idle tenants. More would hide the busy ones.
 pub(super) const IDLE_TENANTS_MAX: usize = 16;
 
-/// Returns the shares of an edge, sorted by tenant. With `only`, the result has nothing about any other tenant.
+/// Returns the shares of an edge, sorted by tenant. With `only`, it reveals nothing about other tenants.
 pub(in crate::ops) fn shares(context: &Context, edge: &Edge, only: Option<TenantKey>) -> Vec<Share> {
     let Some(link) = context.shared.link(edge.key()) else { return Vec::new() };
     let is_wanted = |key: &TenantKey| only.is_none_or(|only| only == *key);

@@ -21,10 +21,10 @@ use crate::context::Context;
 use crate::ops::problems::facts::{Owner, Store};
 use crate::ops::problems::look::{Inspection, StoreWait, look};
 
-/// Maximum number of problems in a broker's status. It counts the others.
+/// Maximum number of problems in a broker's status. The rest are only counted.
 const STATUS_PROBLEMS_MAX: usize = 1_000;
 
-/// Returns the report, or `None` while the broker ends.
+/// Returns the report, or `None` while the broker is stopping.
 pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer<'_>>) -> Option<Status> {
     let one = permit.tenant();
     let inspection = context.control.inspect().await;
@@ -32,14 +32,16 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
     let trust = context.trust();
     let tenants = permitted(context, permit);
     let memory = context.shared.tenants().memory().clone();
-    let count = |counts: &[(String, usize)], id: &str| counts.iter().find(|(t, _)| t == id).map_or(0, |(_, n)| *n);
+    let count = |counts: &[(String, usize)], id: &str| {
+        counts.iter().find(|(tenant, _)| tenant == id).map_or(0, |(_, count)| *count)
+    };
     let reports = tenants.iter().filter_map(|tenant| {
         let id = tenant.id().as_str();
         tenant_status(tenant, count(&inspection.remote_filters, id), count(&inspection.present, id))
     });
     let revocations = Some(revocations(trust.bundle(), |tenant| one.is_none_or(|one| one.id() == tenant)));
-    // Commands act on these figures, so an earlier answer of the store must not stand in.
-    let fresh = Some(&facts.store).filter(|store| store.silent_ms.is_none());
+    // Commands act on these figures, so a stale survey of the store must not be used.
+    let fresh = if facts.store.silent_ms.is_none() { Some(&facts.store) } else { None };
     let problems_omitted = findings.problems.len().saturating_sub(STATUS_PROBLEMS_MAX);
     findings.problems.truncate(STATUS_PROBLEMS_MAX);
     Some(Status {
@@ -79,7 +81,7 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
         damaged_rows: facts.store.damaged_rows,
         outlook: facts.store.outlook,
         backup: facts.backup,
-        // The table's states are about all tenants.
+        // The brokers' states cover all tenants, so a report for one tenant omits them.
         brokers: if one.is_none() { facts.brokers } else { Vec::new() },
         ending_certificates: facts.clients.ending,
         sessions: context.counters.sessions.value(),
@@ -94,7 +96,8 @@ pub(in crate::ops) async fn status(context: &Context, permit: &Permit<Administer
 }
 
 fn drained_sites(store: &Store) -> Vec<String> {
-    let peers = store.owned(&store.survey.mqtt).flat_map(|(owner, of)| of.peers.iter().map(move |peer| (owner, peer)));
+    let peers =
+        store.owned(&store.survey.mqtt).flat_map(|(owner, report)| report.peers.iter().map(move |peer| (owner, peer)));
     let drained = peers.filter(|(_, peer)| peer.is_drained).filter_map(|(owner, peer)| match &peer.receiver {
         Receiver::Store(Some(site)) => Some(format!("{}/{site}", owner.tenant)),
         Receiver::Store(None) | Receiver::Client(_) => None,
@@ -117,9 +120,9 @@ fn waiting_copies(store: &Store) -> Vec<WaitingCopy> {
 }
 
 fn revocations(bundle: &Bundle, is_shown: impl Fn(&TenantId) -> bool) -> Vec<Revoked> {
-    let mut found: Vec<_> = bundle.head().revocations.iter().map(|one| revoked(None, one)).collect();
+    let mut found: Vec<_> = bundle.head().revocations.iter().map(|revocation| revoked(None, revocation)).collect();
     for section in bundle.sections().filter(|section| is_shown(&section.tenant)) {
-        found.extend(section.revocations.iter().map(|one| revoked(Some(&section.tenant), one)));
+        found.extend(section.revocations.iter().map(|revocation| revoked(Some(&section.tenant), revocation)));
     }
     found
 }
@@ -177,11 +180,15 @@ fn tenant_status(tenant: &Tenant, remote_filters: usize, present: usize) -> Opti
     if filters == 0 && denied == 0 && classes.is_empty() {
         return None;
     }
-    let sealed = tenant.seal().is_on().then(|| match tenant.seal().check_write() {
-        Ok(()) => "member",
-        Err(Deny::NoKey) => "no-key",
-        Err(_) => "relay",
-    });
+    let sealed = if tenant.seal().is_on() {
+        match tenant.seal().check_write() {
+            Ok(()) => Some("member"),
+            Err(Deny::NoKey) => Some("no-key"),
+            Err(_) => Some("relay"),
+        }
+    } else {
+        None
+    };
     Some(TenantStatus {
         tenant: tenant.id().to_string(),
         filters,

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 
 use tracing::Level;
 
-/// A child process inherits the variable even if its output is redirected, so the device and the inode must match.
+/// True if standard error leads to the journal. A child process inherits `JOURNAL_STREAM` even if its output is
+/// redirected, so the device and the inode must match.
 static IS_CONNECTED: LazyLock<bool> = LazyLock::new(|| {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
     rustix::fs::fstat(io::stderr()).is_ok_and(|own| stream == format!("{}:{}", own.st_dev, own.st_ino))
@@ -51,7 +52,7 @@ fn entry_of(event: &str) -> String {
     text.lines().flat_map(|line| [prefix(level), line, "\n"]).collect()
 }
 
-/// Returns the level of an event, and its text without the timestamp. JSON stays whole, because programs read its
+/// Returns the level of an event, and its text without the timestamp. JSON is kept unchanged, because tools parse its
 /// fields.
 fn parse(event: &str) -> Option<(Level, &str)> {
     if event.starts_with('{') {

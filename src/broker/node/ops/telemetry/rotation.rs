@@ -1,4 +1,5 @@
-//! Rotates the log file of a broker in the background: a full one gets the suffix `.1`, and replaces the one before it.
+//! Rotates the log file of a broker that runs in the background. A full file gets the suffix `.1`, and replaces the
+//! previous one.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -8,12 +9,11 @@ use std::path::Path;
 
 use glocal_files::SECRET;
 
-/// Size at which a broker in the background begins a new log file, in bytes: about 80,000 lines. It keeps one older
-/// file.
+/// Size at which the log file is rotated, in bytes: about 80,000 lines.
 const LOG_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Gives standard error a new file at `path`, if its present one is full. So the broker's final error is in the newest
-/// file, too.
+/// Redirects standard error to a new file at `path`, if its current file is full. Because the descriptor itself is
+/// replaced, the broker's final error also goes to the newest file.
 pub(super) fn rotate_standard_error(path: &Path) -> io::Result<()> {
     if let Some(next) = rotate(io::stderr(), path)? {
         rustix::stdio::dup2_stderr(next)?;
@@ -21,16 +21,16 @@ pub(super) fn rotate_standard_error(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the successor of `log`, or `None` if that still has room.
+/// Rotates `log` and returns the new file, or returns `None` if `log` is not full yet.
 fn rotate(log: impl AsFd, path: &Path) -> io::Result<Option<File>> {
-    // The size is not counted here, because an operator may empty the file.
+    // The size is read from the file instead of being counted, because an operator may truncate the file.
     let bytes = u64::try_from(rustix::fs::fstat(log)?.st_size).unwrap_or(0);
     if bytes < LOG_FILE_BYTES_MAX {
         return Ok(None);
     }
     let mut older = path.as_os_str().to_owned();
     older.push(".1");
-    // An operator may have deleted the file, whose space returns only when it is closed.
+    // An operator may have deleted the file. It is still replaced, because its space is freed only when it is closed.
     if let Err(error) = glocal_files::rename(path, Path::new(&older))
         && error.kind() != ErrorKind::NotFound
     {

@@ -1,23 +1,25 @@
-//! Describes in words, for the audit log, which rules, grants and revocations a tenant's administrator has added or
-//! removed.
+//! Describes, for the audit log, which rules, grants and revocations a tenant's administrator has added or removed.
 
 use std::collections::BTreeSet;
 
 use glocal_core::access::bundle::Section;
 
-/// Returns an item for each rule, grant and revocation that has come or gone.
+/// Returns an audit item for each rule, grant and revocation that was added or removed.
 pub(super) fn describe(old: &Section, new: &Section) -> Vec<String> {
     let tenant = &new.tenant;
-    let (before, after) = (permissions(old), permissions(new));
-    let mut items: Vec<_> = before.difference(&after).map(|one| format!("removed from {tenant}: {one}")).collect();
-    items.extend(after.difference(&before).map(|one| format!("added to {tenant}: {one}")));
+    let before = permissions(old);
+    let after = permissions(new);
+    let mut items: Vec<_> =
+        before.difference(&after).map(|permission| format!("removed from {tenant}: {permission}")).collect();
+    items.extend(after.difference(&before).map(|permission| format!("added to {tenant}: {permission}")));
     if old.owner_only_replies != new.owner_only_replies {
         items.push(format!("changed owner_only_replies of {tenant} to {}", new.owner_only_replies));
     }
-    items.extend(old.lacking(&new.revocations).map(|one| format!("revoked in {tenant}: {one}")));
+    items.extend(old.lacking(&new.revocations).map(|revocation| format!("revoked in {tenant}: {revocation}")));
     items
 }
 
+/// Returns the text of each rule and grant of a section.
 fn permissions(section: &Section) -> BTreeSet<String> {
     let grants = section.grants.iter().map(|grant| format!("grant {}: {grant}", grant.name));
     section.rules.iter().map(|rule| format!("rule {rule}")).chain(grants).collect()

@@ -1,5 +1,5 @@
-//! Authenticates and answers one request of a tenant's administrator to read or change the tenant's rules. Only its
-//! signature authenticates it, not the connection on which it came.
+//! Authenticates and serves one request of a tenant's administrator to read or change the tenant's rules. The request
+//! is authenticated only by its signature, not by the connection on which it arrived.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use crate::limits::{TENANT_CHANGE_SECONDS, TENANT_CHANGES_BURST};
 
 const NO_CONTROLLER: &str = "the controller is not running; try again later";
 
-/// Answers a signed request about a tenant's section. Returns when its change is in force. The answer leaves out the
-/// revocations with which it would take more than `bytes_max`.
+/// Serves a signed request about a tenant's section. Returns when its change has taken effect. The response omits the
+/// revocations that do not fit into `bytes_max`.
 ///
 /// # Errors
 /// The reason for a refusal, for the administrator. It is already logged.
@@ -40,7 +40,10 @@ pub async fn answer_administrator(
         && let Some(known) = context.shared.tenant(tenant.as_str())
         && known.lines().denials.allow(context.clock.now())
     {
-        let sender = authentic.map_or_else(|_| "unknown".to_owned(), |(sender, _)| sender.to_string());
+        let sender = match authentic {
+            Ok((sender, _)) => sender.to_string(),
+            Err(_) => "unknown".to_owned(),
+        };
         tracing::warn!(%tenant, %sender, "a request for the tenant's rules was refused: {refusal}");
     }
     answer
@@ -59,6 +62,7 @@ fn authenticate(context: &Context, payload: &[u8]) -> Result<(Principal, TenantR
     Ok((sender, signed.request().map_err(|error| error.to_string())?))
 }
 
+/// Authorises a request, submits its change if it has one, and returns the tenant's current rules.
 async fn answer(
     context: &Context,
     tenant: &TenantId,
@@ -66,9 +70,9 @@ async fn answer(
     request: &TenantRequest,
     bytes_max: usize,
 ) -> Result<TenantAnswer, String> {
-    let left = "the tenant has left the fabric";
+    let removed = "the tenant has left the fabric";
     let trust = context.trust();
-    let section = trust.bundle().section(tenant.as_str()).ok_or(left)?;
+    let section = trust.bundle().section(tenant.as_str()).ok_or(removed)?;
     request.check(section, sender, unix_now()).map_err(|refusal| refusal.to_string())?;
     if let Some(change) = request.change.clone() {
         if change.part.has_fleet_rules() && !section.has_fleets() {
@@ -84,16 +88,17 @@ async fn answer(
     }
     let bundle = Arc::clone(context.trust().bundle());
     let found = bundle.section(tenant.as_str()).zip(bundle.section_digest(tenant.as_str()));
-    let (section, digest) = found.ok_or(left)?;
+    let (section, digest) = found.ok_or(removed)?;
     let mut answer = TenantAnswer { version: bundle.head().version, digest, part: section.rules_part() };
     let rules_bytes = encode_answer(&Ok(answer.clone())).map_err(|error| error.to_string())?.len();
-    let room = bytes_max.min(TENANT_PART_BYTES_MAX).saturating_sub(rules_bytes);
-    answer.part.revocations = section.revocations_within(room);
+    let free_bytes = bytes_max.min(TENANT_PART_BYTES_MAX).saturating_sub(rules_bytes);
+    answer.part.revocations = section.revocations_within(free_bytes);
     Ok(answer)
 }
 
-/// Refuses a tenant's first rule for a fleet while a broker may not know such rules. That broker would refuse each
-/// bundle file of the controller, also for its other tenants. Without a controller, it refuses only this section.
+/// Refuses a tenant's first fleet rule while any of its brokers may not support such rules. That broker would refuse
+/// every bundle file of the controller, which also affects its other tenants. Without a controller, it refuses only
+/// this section, so no check is needed.
 async fn check_releases(context: &Context, tenant: &TenantId) -> Result<(), String> {
     if context.config().controller.is_none() {
         return Ok(());
@@ -122,8 +127,8 @@ async fn check_guards(context: &Context, tenant: &TenantId) -> Result<(), String
     }
 }
 
-/// Returns revocations for the known certificates that begin too late for these ones. Only a controller knows
-/// certificates.
+/// Returns additional revocations for the known certificates that were issued too late to be covered by `revocations`.
+/// Only a controller knows the issued certificates.
 async fn missed_by(
     context: &Context,
     tenant: &TenantId,
@@ -147,7 +152,8 @@ async fn search_records<T: Send + 'static>(
     found.ok_or_else(|| NO_CONTROLLER.to_owned())
 }
 
-/// Charges the tenant for a change, and waits until it is signed.
+/// Charges a change to the tenant's rate limit, and waits until it is signed. A failed change is refunded unless it
+/// `is_costly`.
 async fn submit(
     context: &Context,
     sender: &Principal,
@@ -167,8 +173,8 @@ async fn submit(
     taken.map_err(|micros| format!("too many changes: try again in {} s", micros.div_ceil(1_000_000)))?;
 
     if change.is_check() {
-        // A check needs the same room in the rate as its change. It reads no records, so it leaves the room to that
-        // change.
+        // A dry run must pass the same rate limit as the real change. It reads no records, so its tokens are refunded,
+        // and stay available for that change.
         if let Some(rate) = administration.rates.lock().get_mut(sender.tenant()) {
             rate.refund(TENANT_CHANGE_SECONDS);
         }

@@ -1,5 +1,5 @@
-//! Receives and answers the requests with which one tenant's administrators manage its rules, through an internal
-//! session of this broker.
+//! Serves the requests with which one tenant's administrators manage its rules, through an internal session of this
+//! broker.
 //!
 //! The session belongs to the node's own principal for the tenant, and speaks the native protocol with the engine, like
 //! a client without a connection. So requests arrive from all brokers, at the tenant's expense.
@@ -45,17 +45,17 @@ struct Request {
     payload: Bytes,
 }
 
-/// Answers the tenant's requests until it has no administrators, or until this node is not the re-signer any more.
+/// Serves the tenant's requests until it has no administrators, or until this node is no longer the re-signer.
 pub(super) async fn serve(context: Context, tenant: TenantId) {
     if let Some(tenant) = context.shared.tenant(tenant.as_str()) {
         turns::pay_as(&tenant);
     }
-    let mut news = context.changes.subscribe();
+    let mut changes = context.changes.subscribe();
     let mut responder = Responder::open(context.clone(), tenant.clone()).await;
     while serves(context.trust().bundle(), &context, &tenant) {
         tokio::select! {
             () = context.stop.cancelled() => break,
-            _ = news.changed() => {}
+            _ = changes.changed() => {}
             request = responder.next() => {
                 let Some(request) = request else { break };
                 responder.on_request(request).await;
@@ -131,7 +131,8 @@ impl Responder {
                     let now = self.context.clock.now();
                     let mut parts = Vec::new();
                     let mut take = |lanes: &mut SessionLanes| {
-                        (lanes.fill(TENANT_REQUEST_BYTES_MAX, now, &mut parts, &mut Drops::new()) > 0).then_some(())
+                        let filled = lanes.fill(TENANT_REQUEST_BYTES_MAX, now, &mut parts, &mut Drops::new());
+                        if filled > 0 { Some(()) } else { None }
                     };
                     poll_fn(|cx| handle.inbox().poll_drain(cx, &mut take)).await?;
                     for part in &parts {
@@ -143,7 +144,7 @@ impl Responder {
     }
 
     async fn on_request(&mut self, request: Request) {
-        // The node may write names that the sender may not, so it writes only reply subjects.
+        // The node may publish to subjects that the sender may not, so it responds only to genuine reply subjects.
         if !request.reply.starts_with(format!("{REPLY_TOKEN}.").as_bytes()) {
             return;
         }

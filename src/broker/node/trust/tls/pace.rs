@@ -1,10 +1,11 @@
-//! QUIC settings for the [`Pace`] of a bridge. A calm edge has rarer keep-alives. A metered one has very rare ones, and
-//! no path MTU discovery. An asymmetric edge has rarer acknowledgements, by QUIC's extension for their frequency.
+//! QUIC settings for the [`Pace`] of a bridge. A calm edge sends keep-alives less often. A metered edge sends them very
+//! rarely, and has no path MTU discovery. An asymmetric edge sends fewer acknowledgements, with QUIC's ACK frequency
+//! extension.
 //!
-//! quinn fixes the timers of a connection before its handshake, when the accepter does not know the edge yet. So the
-//! dialler asks for these timers with a mark in the connection id of its first packet. The handshake authenticates that
-//! id (RFC 9000, section 7.3). An accepter that does not know the mark keeps its own keep-alives, which show both ends
-//! that the other one lives.
+//! quinn fixes the timers of a connection before its handshake, when the accepting broker does not know the edge yet.
+//! The dialler therefore requests the timers with a mark in the connection id of its first packet. The handshake
+//! authenticates that id (RFC 9000, section 7.3). A broker that does not know the mark keeps its default keep-alives,
+//! which still show both ends that the other is alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +21,11 @@ use quinn::{AckFrequencyConfig, ConnectionId, TransportConfig};
 
 use super::{TlsError, bridge_transport, tunnel_transport};
 
-/// Beginnings of the connection id. Eight random bytes follow.
+/// Prefixes of the connection id, one for each pace. Eight random bytes follow.
 const CALM_MARK: &[u8] = b"calmedg1";
 const METERED_MARK: &[u8] = b"metered1";
 const FAST_MARK: &[u8] = b"fastedg1";
-/// End of the connection id, after the random bytes, if acknowledgements are rare.
+/// Suffix of the connection id, after the random bytes, that requests rare acknowledgements.
 const RARE_ACKS_MARK: &[u8] = b"ack1";
 
 /// Timers of a connection, which cannot change after its dial.
@@ -41,14 +42,15 @@ pub(crate) enum PacketTransport {
     Tunnel,
 }
 
-/// Changes the settings of a dial to those of the timers.
+/// Applies the timers to the configuration of a dial, and marks its connection id so that the peer applies them, too.
 pub(crate) fn ask(config: &mut quinn::ClientConfig, way: PacketTransport, timers: Timers) -> Result<(), TlsError> {
     let mut transport = match way {
         PacketTransport::Udp => bridge_transport()?,
         PacketTransport::Tunnel => tunnel_transport()?,
     };
     let mark = match timers.pace {
-        Pace::Fast => timers.has_rare_acks.then_some(FAST_MARK),
+        Pace::Fast if timers.has_rare_acks => Some(FAST_MARK),
+        Pace::Fast => None,
         Pace::Calm => {
             calm(&mut transport, CALM_KEEP_ALIVE_MS);
             Some(CALM_MARK)
@@ -70,7 +72,7 @@ pub(crate) fn ask(config: &mut quinn::ClientConfig, way: PacketTransport, timers
     Ok(())
 }
 
-/// Changes the accepter's settings for a connection to those that its dialler asks for.
+/// Applies the timers that the dialler's connection id requests to an incoming connection.
 pub(crate) fn answer(transport: &mut TransportConfig, incoming: &quinn::Incoming) -> Result<(), TlsError> {
     let id = incoming.orig_dst_cid();
     if id.starts_with(CALM_MARK) {
@@ -84,7 +86,7 @@ pub(crate) fn answer(transport: &mut TransportConfig, incoming: &quinn::Incoming
     Ok(())
 }
 
-/// Asks the peer to acknowledge this end's packets less often.
+/// Requests that the peer acknowledge this end's packets less often.
 fn ask_for_rare_acks(transport: &mut TransportConfig) {
     let mut frequency = AckFrequencyConfig::default();
     frequency
@@ -98,7 +100,8 @@ fn calm(transport: &mut TransportConfig, keep_alive_ms: u64) {
 }
 
 fn meter(transport: &mut TransportConfig, keep_alive_ms: u64) -> Result<(), TlsError> {
-    // A probe for a larger packet is not repeated, so its loss would look like a silent peer.
+    // MTU discovery is disabled, because its probes are not retransmitted, and a lost one would look like a silent
+    // peer.
     transport
         .mtu_discovery_config(None)
         .keep_alive_interval(Some(Duration::from_millis(keep_alive_ms)))

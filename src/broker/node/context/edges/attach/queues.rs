@@ -30,13 +30,12 @@ struct Inner {
 #[derive(Debug)]
 struct Queue {
     batches: mpsc::Sender<Writes>,
-    /// Ends the connection.
+    /// Token that closes the connection when it is cancelled.
     cancel: CancellationToken,
 }
 
 impl TenantQueues {
-    /// Opens the queue to a connection, and returns its receiving end. `cancel` ends the connection if the queue is
-    /// full.
+    /// Opens the queue to a connection, and returns its receiver. `cancel` is cancelled if the queue overflows.
     pub(crate) fn open(&self, link: &Link, tenant: TenantKey, cancel: CancellationToken) -> mpsc::Receiver<Writes> {
         let (sender, batches) = mpsc::channel(TENANT_BATCHES_MAX);
         {
@@ -79,7 +78,7 @@ impl TenantQueues {
             if let Some(queue) = inner.queues.get(&tenant)
                 && let Err(mpsc::error::TrySendError::Full(_)) = queue.batches.try_send(batch)
             {
-                // The stream of this connection now lacks slices.
+                // Dropping the batch has left a gap in the connection's stream, so the connection must close.
                 queue.cancel.cancel();
             }
         }

@@ -1,4 +1,4 @@
-//! Finds the brokers that are out of reach, and keeps the record of their absences up to date.
+//! Finds the brokers that are unreachable, and keeps the record of their absences up to date.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::state_dir::absence_file;
 /// Interval at which a broker reads its own link state for absences. An alarm can be late by this much.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Samples for ever. Looks alone are too rare to tell two short outages from a long one.
+/// Samples the absences periodically, and saves those that must survive a restart. Inspections alone are too rare to
+/// distinguish two short outages from a long one.
 pub(super) async fn keep_sampling(context: &Context) {
     let state_dir = context.config().state_dir.clone();
     let mut saved = absence_file::read(&state_dir);
@@ -33,7 +34,7 @@ pub(super) async fn keep_sampling(context: &Context) {
         }
         sample(context, &periods, &context.control.edges().await);
         let durable = context.ops.watch.absences.lock().as_ref().map(Absences::durable).unwrap_or_default();
-        // A broker that is shutting down loses all its neighbours.
+        // A broker that is shutting down loses all its neighbours. These absences must not be saved.
         if durable == saved || context.lame_duck.is_cancelled() {
             continue;
         }
@@ -55,7 +56,7 @@ pub(super) async fn keep_sampling(context: &Context) {
 pub(super) fn sample(context: &Context, periods: &GracePeriods, edges: &[KnownEdge]) -> Grace {
     let own = context.shared.node.to_string();
     let absent = absent(context, &own, edges);
-    // For a ship at sea, all others are absent. Its own period applies to them.
+    // If this broker is itself cut off from the hub, like a ship at sea, its own grace period applies to all others.
     let is_away = context.trust().bundle().head().resigner.as_ref().is_none_or(|hub| absent.contains(&hub.to_string()));
     let own_period_s = if is_away { periods.of(&own) } else { 0 };
 
@@ -73,7 +74,7 @@ fn absent(context: &Context, own: &str, edges: &[KnownEdge]) -> BTreeSet<String>
     let mut absent = lost(own, edges);
     for status in context.controller.brokers.list(context.clock.now()) {
         match status.state {
-            // A broker without a planned path to its controller shows only by its calls.
+            // The state of a broker without a planned path to its controller is known only from its calls.
             BrokerState::Silent | BrokerState::Awaited if !reached.contains(status.broker.as_str()) => {
                 absent.insert(status.broker);
             }

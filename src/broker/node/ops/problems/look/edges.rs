@@ -35,7 +35,7 @@ pub(super) fn lost(own: &str, edges: &[KnownEdge]) -> BTreeSet<String> {
     planned.difference(&reachable(own, edges)).map(|broker| (*broker).to_owned()).collect()
 }
 
-/// Returns the brokers to which edges that are up lead from `own`, including `own`.
+/// Returns the brokers that are reachable from `own` over edges that are up, including `own`.
 pub(in crate::ops) fn reachable<'e>(own: &'e str, edges: &'e [KnownEdge]) -> BTreeSet<&'e str> {
     connected(own, edges.iter().filter(|edge| edge.cost.is_some()))
 }
@@ -53,13 +53,13 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
     let failed = status.tenants().into_iter().filter(|(_, state)| !state.up && state.failure.is_some());
     let failed = failed.filter_map(|(key, state)| {
         let tenant = view.tenants.by_key(key)?.id();
-        view.shows(tenant).then(|| (tenant.to_string(), outage(state)))
+        if view.shows(tenant) { Some((tenant.to_string(), outage(state))) } else { None }
     });
     let config = view.context.config();
     let configured = config.edges.iter().find(|edge| edge.name == *status.edge().name());
     let StatedPath { own, peer } = configured.map(|edge| edge.path).unwrap_or_default();
     let filled_by = filled_by(view, status);
-    let link = view.context.shared.link(status.edge().key()).filter(|_| status.edge().is_up());
+    let link = if status.edge().is_up() { view.context.shared.link(status.edge().key()) } else { None };
     let is_peer_old = link.as_ref().is_some_and(|link| !link.inbox().with(|lanes| lanes.peer_grants()));
     let mut sent_bytes_per_s = 0;
     if filled_by.is_some()
@@ -73,7 +73,7 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
     let describe = |(direction, broker, rate)| format!("the {direction} of {broker} ({})", BitRate(rate));
     OwnEdge {
         lines: uplink.into_iter().chain(downlink).map(describe).collect(),
-        // Headers and acknowledgements take the rest of the rate.
+        // Two thirds of the rate count as all of it, because headers and acknowledgements take the rest.
         is_at_own_rate: own.rate_bits_per_s.is_some_and(|rate| 8 * sent_bytes_per_s >= rate / 3 * 2),
         name: status.edge().name().to_string(),
         peer: status.edge().peer().to_string(),
@@ -92,11 +92,17 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
 /// Returns the tenant with most waiting bytes on a full edge, and the milliseconds for which the edge has been full.
 fn filled_by(view: &View<'_>, status: &EdgeStatus) -> Option<(String, u64)> {
     let edge = status.edge();
-    let link = view.context.shared.link(edge.key()).filter(|_| edge.is_up())?;
+    if !edge.is_up() {
+        return None;
+    }
+    let link = view.context.shared.link(edge.key())?;
     let since = link.inbox().with(|lanes| lanes.saturated_since())?;
     let busiest = link.inbox().with(|lanes| lanes.busiest(edge.effective().iter()))?;
     let tenant = view.tenants.by_key(busiest)?.id();
-    view.shows(tenant).then(|| (tenant.to_string(), view.millis_since(since)))
+    if !view.shows(tenant) {
+        return None;
+    }
+    Some((tenant.to_string(), view.millis_since(since)))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Reads the counters of drops and refusals, and finds the clients that the recent ones have hit.
+//! Reads the counters of drops and refusals, and finds the clients that the recent ones have affected.
 
 use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::deny::Deny;
@@ -11,6 +11,7 @@ use super::View;
 use crate::context::problems::incidents::{Events, IncidentKind, Incidents};
 use crate::ops::problems::facts::{Incident, Store};
 
+/// Records the current counters, and returns the recent incidents that the view may show.
 pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
     let recent = {
         let mut incidents = view.context.ops.watch.incidents.lock();
@@ -20,18 +21,24 @@ pub(super) fn recent(view: &View<'_>, store: &Store) -> Vec<Incident> {
         }
         incidents.recent(view.now)
     };
-    let describe = |(kind, key, events): (_, Option<_>, Events)| {
-        let lasted_ms = events.last.micros_since(events.began) / 1000;
-        let incident = Incident { lasted_ms, ..Incident::new(kind, events.count, view.millis_since(events.last)) };
+    let mut shown = Vec::new();
+    for (kind, key, events) in recent {
+        let Events { count, began, last, .. } = events;
+        let lasted_ms = last.micros_since(began) / 1000;
+        let incident = Incident { lasted_ms, ..Incident::new(kind, count, view.millis_since(last)) };
         match key {
-            None => view.is_whole().then_some(incident),
+            None if view.is_whole() => shown.push(incident),
+            None => {}
             Some(key) => {
-                let tenant = view.tenants.by_key(key).filter(|tenant| view.shows(tenant.id()))?;
-                Some(with_clients(view, store, tenant, incident))
+                if let Some(tenant) = view.tenants.by_key(key)
+                    && view.shows(tenant.id())
+                {
+                    shown.push(with_clients(view, store, tenant, incident));
+                }
             }
         }
-    };
-    recent.into_iter().filter_map(describe).collect()
+    }
+    shown
 }
 
 fn note_broker(view: &View<'_>, store: &Store, incidents: &mut Incidents) {
@@ -54,12 +61,13 @@ fn note_tenant(view: &View<'_>, tenant: &Tenant, incidents: &mut Incidents) {
             note(IncidentKind::Dropped(class, reason), count);
         }
     }
-    // Refusals for a rate are drops, too.
+    // Refusals by a rate limit are skipped, because they were already counted as drops.
     for (reason, count) in tenant.counters().denials_by_reason().filter(|(reason, _)| *reason != Deny::Rate) {
         note(IncidentKind::Denied(reason), count);
     }
 }
 
+/// Adds the tenant and the affected clients to an incident.
 fn with_clients(view: &View<'_>, store: &Store, tenant: &Tenant, mut incident: Incident) -> Incident {
     let lines = tenant.lines_so_far();
     let refused = |reason, is_within_share| lines?.refused_clients(reason, is_within_share, view.now);
@@ -83,10 +91,11 @@ fn with_clients(view: &View<'_>, store: &Store, tenant: &Tenant, mut incident: I
     incident
 }
 
-/// Returns the clients whose sessions have lost messages for lack of room, in memory or in the store.
+/// Returns the clients whose sessions have lost messages to a full queue, in memory or in the store.
 fn slow_receivers(view: &View<'_>, store: &Store, tenant: &Tenant) -> ClientNames {
     let losing = view.context.shared.session_registry.losing(tenant.key());
-    let stored = store.survey.mqtt.iter().filter(|(key, _)| *key == tenant.key()).flat_map(|(_, of)| &of.holders);
+    let stored =
+        store.survey.mqtt.iter().filter(|(key, _)| *key == tenant.key()).flat_map(|(_, report)| &report.holders);
     let stored = stored.filter(|holder| holder.dropped > 0 && is_client(&holder.name));
     losing.iter().map(|client| client.short_name()).chain(stored.map(|holder| holder.name.to_string())).collect()
 }

@@ -10,7 +10,7 @@ use glocal_protocol::routes::KnownEdge;
 use super::View;
 use crate::ops::problems::facts::SlowPath;
 
-/// Maximum number of slow paths in one look. Each costs a search of the mesh.
+/// Maximum number of slow paths in one inspection. Each costs a search of the mesh.
 const SLOW_PATHS_MAX: usize = 32;
 
 /// Returns the slowest path of each tenant that has a slow one.
@@ -18,6 +18,7 @@ pub(super) fn slow(view: &View<'_>, edges: &[KnownEdge]) -> Vec<SlowPath> {
     view.shown_tenants().filter_map(|tenant| slowest(view, tenant, edges)).take(SLOW_PATHS_MAX).collect()
 }
 
+/// Returns the path with the tenant's oldest unacknowledged message, if it has waited [`RELIABLE_WAIT_MS_MAX`] or more.
 fn slowest(view: &View<'_>, tenant: &Tenant, edges: &[KnownEdge]) -> Option<SlowPath> {
     let shared = &view.context.shared;
     let table = tenant.table();

@@ -1,4 +1,4 @@
-//! Gathers the clients whose messages go nowhere.
+//! Gathers the clients whose publishes fail: all are refused, or they reach no stream and no subscriber.
 
 use glocal_core::name::{Class, RawName};
 use glocal_core::tenant::Tenant;
@@ -6,6 +6,7 @@ use glocal_core::tenant::Tenant;
 use super::super::facts::Publishers;
 use super::View;
 
+/// Returns the failing publishers of each tenant that has any.
 pub(super) fn failing(view: &View<'_>) -> Vec<Publishers> {
     view.shown_tenants().filter_map(|tenant| of_tenant(view, tenant)).collect()
 }
@@ -14,8 +15,10 @@ fn of_tenant(view: &View<'_>, tenant: &Tenant) -> Option<Publishers> {
     let publishers = &tenant.lines_so_far()?.publishers;
     let unreceived = publishers.unreceived(|subject| is_repaired(tenant, subject), view.now);
     let refused = publishers.refused(view.now);
-    let has_any = !unreceived.is_empty() || !refused.is_empty();
-    has_any.then(|| Publishers { tenant: tenant.id().to_string(), unreceived, refused })
+    if unreceived.is_empty() && refused.is_empty() {
+        return None;
+    }
+    Some(Publishers { tenant: tenant.id().to_string(), unreceived, refused })
 }
 
 /// Returns true if a subject certainly has a receiver now. A table that is not in sync assumes remote receivers for all

@@ -1,5 +1,5 @@
-//! Collects the problems for which a part of the broker has words of its own. `glocal status --json` also has each as a
-//! field.
+//! Collects *remarks*: problems whose texts other components of the broker supply. `glocal status --json` also has a
+//! field for each kind.
 
 use glocal_core::limits::PROBLEM_LASTING_MS;
 use glocal_core::name::{SiteName, TenantId};
@@ -47,8 +47,12 @@ pub(super) fn all(
     for text in system_advice(view) {
         add(Reason::System, None, text);
     }
-    found.extend(awaits_restart(view).map(|text| Remark::new(Reason::RestartAwaited, None, text)));
-    found.extend(backup.and_then(|of| of.problem.clone()).map(|text| Remark::new(Reason::BackupUnknown, None, text)));
+    if let Some(text) = awaits_restart(view) {
+        found.push(Remark::new(Reason::RestartAwaited, None, text));
+    }
+    if let Some(text) = backup.and_then(|backup| backup.problem.clone()) {
+        found.push(Remark::new(Reason::BackupUnknown, None, text));
+    }
     found.extend(failing_devices(view));
     found.extend(dropping_queues(view, store));
     found.extend(shortages(store));
@@ -99,11 +103,14 @@ fn of_proxy(found: proxies::RecordFile) -> Vec<(Reason, String)> {
     record.problems.iter().take(problems_max).map(describe).collect()
 }
 
-/// Returns a line if the bundle has a setting that the broker has read only at its start.
+/// Returns a text if the bundle has changed a setting that the broker reads only at its start.
 fn awaits_restart(view: &View<'_>) -> Option<String> {
-    let (planned, used) = (view.trust.bundle().head().max_payload_bytes, view.context.shared.max_payload_bytes);
-    (planned != used)
-        .then(|| format!("max_payload is {planned} in the plan, and {used} here until this broker restarts"))
+    let planned = view.trust.bundle().head().max_payload_bytes;
+    let used = view.context.shared.max_payload_bytes;
+    if planned == used {
+        return None;
+    }
+    Some(format!("max_payload is {planned} in the plan, and {used} here until this broker restarts"))
 }
 
 fn system_advice(view: &View<'_>) -> Vec<String> {
@@ -118,18 +125,20 @@ fn system_advice(view: &View<'_>) -> Vec<String> {
     lines
 }
 
+/// Returns a text if devices at this site publish to subjects that only the home stores.
 fn far_topics(view: &View<'_>, tenant: &Tenant) -> Option<String> {
     let shared = &view.context.shared;
     let site = tenant.section().store_at(&shared.node)?.site?.clone();
     let subjects = Vec::from_iter(shared.far_topics.subjects(tenant)).join(", ");
-    (!subjects.is_empty()).then(|| {
-        format!(
-            "devices of {} publish to {subjects}, which only the home stores: an outage makes the site refuse these \
-             messages, and in MQTT 3.1.1 all later ones wait; 'glocal stream create NAME --at-sites --update' stores \
-             them at the site {site}, too",
-            tenant.id()
-        )
-    })
+    if subjects.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "devices of {} publish to {subjects}, which only the home stores: an outage makes the site refuse these \
+         messages, and in MQTT 3.1.1 all later ones wait; 'glocal stream create NAME --at-sites --update' stores \
+         them at the site {site}, too",
+        tenant.id()
+    ))
 }
 
 fn failing_devices(view: &View<'_>) -> impl Iterator<Item = Remark> {
@@ -140,9 +149,10 @@ fn failing_devices(view: &View<'_>) -> impl Iterator<Item = Remark> {
     })
 }
 
-/// Returns a remark for each queue of MQTT messages for another store that has lately dropped acknowledged ones.
+/// Returns a remark for each MQTT queue towards another store that has recently dropped acknowledged messages.
 fn dropping_queues(view: &View<'_>, store: &Store) -> Vec<Remark> {
-    let queues = store.survey.mqtt.iter().flat_map(|(tenant, of)| of.peers.iter().map(|queue| (*tenant, queue)));
+    let queues =
+        store.survey.mqtt.iter().flat_map(|(tenant, report)| report.peers.iter().map(|queue| (*tenant, queue)));
     let queues = queues.filter_map(|(tenant, queue)| match &queue.receiver {
         Receiver::Store(site) => Some((tenant, SiteName::store_name(site.as_ref()), queue)),
         Receiver::Client(_) => None,
@@ -167,10 +177,12 @@ fn dropping_queues(view: &View<'_>, store: &Store) -> Vec<Remark> {
 }
 
 fn shortages(store: &Store) -> impl Iterator<Item = Remark> {
-    let full =
-        store.owned(&store.survey.mqtt).flat_map(|(owner, of)| Shortage::of_limits(of).map(move |one| (owner, one)));
-    let refused =
-        store.owned(&store.survey.refusals).filter_map(|(owner, of)| Some((owner, Shortage::of_refusal(of)?)));
+    let full = store
+        .owned(&store.survey.mqtt)
+        .flat_map(|(owner, report)| Shortage::of_limits(report).map(move |shortage| (owner, shortage)));
+    let refused = store
+        .owned(&store.survey.refusals)
+        .filter_map(|(owner, refusal)| Some((owner, Shortage::of_refusal(refusal)?)));
     full.chain(refused).map(|(owner, shortage)| {
         let tenant = &owner.tenant;
         let text = format!("{}; {}", shortage.title(tenant), shortage.remedy(tenant));

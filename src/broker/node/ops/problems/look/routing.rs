@@ -1,5 +1,5 @@
-//! Gathers what is wrong with the routes: penalised edges, tenants without a path, traffic on metered edges, and a
-//! drain.
+//! Gathers the facts about routing problems: penalised edges, tenants without a path, traffic on metered edges, and the
+//! progress of a drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,14 @@ use super::View;
 use crate::limits::PROBLEM_CONNECTING_MS;
 use crate::ops::problems::facts::{MeteredRoute, MissingPath, Routing};
 
-/// Maximum number of tenants whose paths one look explains. Each costs a search of the mesh.
+/// Maximum number of tenants whose paths one inspection explains. Each costs a search of the mesh.
 const EXPLAINED_TENANTS_MAX: usize = 32;
-/// Least unplanned cost of another broker's edge that is taken for a penalty. It equals a round trip of 250 ms.
+/// Minimum unplanned cost of another broker's edge that is assumed to be a penalty. It equals a round trip of 250 ms.
 const PENALTY_MIN: u32 = 50;
 
 type ByName<'e> = BTreeMap<&'e str, &'e KnownEdge>;
 
-/// `reached` has the brokers to which any edges lead that are up.
+/// Returns the state of the routes. `reached` has the brokers that are reachable over edges of any tenant.
 pub(super) fn routing(view: &View<'_>, edges: &[KnownEdge], reached: &BTreeSet<&str>) -> Routing {
     let by_name: ByName<'_> = edges.iter().map(|edge| (edge.name.as_str(), edge)).collect();
     let is_penalised = |edge: &&KnownEdge| edge.cost_parts.is_some_and(|parts| parts.penalty_left_s.is_some());
@@ -43,7 +43,7 @@ pub(super) fn routing(view: &View<'_>, edges: &[KnownEdge], reached: &BTreeSet<&
     }
 }
 
-/// Returns true if a tenant has no route to an end of one of its edges, although that broker is in reach.
+/// Returns true if a tenant has no route to a broker on one of its edges, although that broker is reachable.
 fn lacks_a_route(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>, reached: &BTreeSet<&str>) -> bool {
     let section = tenant.section();
     let ends = section.edges.iter().filter_map(|name| edges.get(name.as_str())).flat_map(|edge| &edge.ends);
@@ -57,7 +57,7 @@ fn has_route(view: &View<'_>, tenant: &Tenant, broker: &NodeId) -> bool {
         || shared.brokers().index(broker).is_some_and(|index| tenant.table().routes().hop(index).is_some())
 }
 
-/// Returns the edges that keep a tenant from brokers that are in reach, and to which the plan gives it a path.
+/// Returns the edges that cut a tenant off from reachable brokers to which the plan gives it a path.
 fn missing_paths(view: &View<'_>, tenant: &Tenant, edges: &[KnownEdge], reached: &BTreeSet<&str>) -> Vec<MissingPath> {
     let shared = &view.context.shared;
     let head = view.trust.bundle().head();
@@ -97,8 +97,8 @@ fn has_other_edge(edge: &Edge, edges: &[KnownEdge]) -> bool {
     edges.iter().any(|other| other.cost.is_some() && other.name != edge.name().as_str() && other.ends.contains(&peer))
 }
 
-/// Returns a route that takes a metered edge, although an unmetered path is up. It prefers one that a change of costs
-/// has moved.
+/// Returns a route that uses a metered edge, although an unmetered path is up. A route that a change of costs has
+/// displaced is preferred.
 fn metered_route(view: &View<'_>, edge: &Edge, edges: &ByName<'_>) -> Option<MeteredRoute> {
     let peer = view.context.shared.brokers().index(edge.peer())?;
     // Every route over an edge begins with the route to its peer.
@@ -114,7 +114,7 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByNa
     let section = tenant.section();
     let (traffic, lines) = (section.edge_traffic(), section.lines());
     let metered: BTreeSet<&str> = section.metered_edges().collect();
-    // Each unmetered edge that is up, with its present cost, and with the cost that it would have without surcharges.
+    // Collect the unmetered edges that are up, each with its current cost and its cost without surcharges.
     let mut unmetered = Vec::new();
     for entry in edges_of(view.trust.bundle().head(), &section).filter(|entry| !metered.contains(entry.name.as_str())) {
         let Some(known @ KnownEdge { cost: Some(cost), .. }) = edges.get(entry.name.as_str()) else { continue };
@@ -129,7 +129,7 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByNa
     let mut found = Vec::new();
     for ((target, present), usual) in present.into_iter().zip(usual.into_values()) {
         let Some(hop) = shared.brokers().index(target).and_then(|index| table.routes().hop(index)) else { continue };
-        // A cheaper path that the tenant does not take is closed to it.
+        // If the tenant does not use a cheaper unmetered path, that path is not available to it.
         if hop.edge.key() != edge.key() || present.cost < u64::from(hop.cost) {
             continue;
         }
@@ -143,7 +143,8 @@ fn metered_routes_of(view: &View<'_>, tenant: &Tenant, edge: &Edge, edges: &ByNa
     found
 }
 
-/// Returns the part of an edge's cost that is due to its rate, a penalty or a drain. Only its ends know that exactly.
+/// Returns the part of an edge's cost that is due to its rate, a penalty or a drain. Only the edge's two brokers know
+/// the exact parts, so it is otherwise estimated from the planned cost.
 fn surcharge(edge: &KnownEdge, planned: StatedCost) -> u32 {
     if let Some(parts) = edge.cost_parts
         && parts.peer == 0
@@ -164,13 +165,16 @@ fn drain(view: &View<'_>, edges: &ByName<'_>) -> Option<Drain> {
     // After a start, an edge that is still connecting may be a tenant's only path.
     let is_starting = view.now.as_millis() < PROBLEM_CONNECTING_MS;
     let mut costs = drained.iter().map(|edge| edges.get(edge.name.as_str()).and_then(|known| known.cost));
-    let is_announced = costs.all(|cost| cost.map_or(!is_starting, |cost| cost >= DRAIN_METRIC));
+    let is_announced = costs.all(|cost| match cost {
+        Some(cost) => cost >= DRAIN_METRIC,
+        None => !is_starting,
+    });
     let in_transit = view.shown_tenants().filter(|tenant| needs_this_broker(view, tenant, edges));
     let in_transit: Vec<_> = in_transit.map(|tenant| tenant.id().to_string()).collect();
     Some(Drain { may_stop: is_announced && in_transit.is_empty(), in_transit })
 }
 
-/// Returns true if two neighbours have no other path for a tenant that is up and not drained.
+/// Returns true if a tenant's only working, undrained path between two neighbours leads through this broker.
 fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>) -> bool {
     let own = &view.context.shared.node;
     let section = tenant.section();
@@ -184,7 +188,7 @@ fn needs_this_broker(view: &View<'_>, tenant: &Tenant, edges: &ByName<'_>) -> bo
             others.push([&edge.a, &edge.b]);
         }
     }
-    // A confined region relays nothing, so a path from there proves less.
+    // Start outside confined regions if possible. They relay nothing, so a search from there would miss paths.
     let start = neighbours.iter().min_by_key(|broker| section.confined_region(broker.region()).is_some());
     let graph = Graph::new(others).confining(&section.confined_regions());
     start.is_some_and(|start| !neighbours.is_subset(&graph.reachable_from(start)))

@@ -1,4 +1,4 @@
-//! Gathers the state of a broker's store.
+//! Gathers the facts about a broker's store, from which the problems of storage and replication are derived.
 
 use glocal_core::access::bundle;
 use glocal_core::keys::TenantKey;
@@ -10,6 +10,7 @@ use crate::context::home::recent::Count;
 use crate::ops::problems::copies::origin;
 use crate::ops::problems::facts::{Mesh, Owner, Store};
 
+/// Returns the state of the store. If `has_survey` is false, the store has not responded, and its last survey is used.
 pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Option<Outlook>) -> Store {
     let watch = &view.context.ops.watch;
     let files = view.context.streams.store();
@@ -23,12 +24,12 @@ pub(super) fn store(view: &View<'_>, mesh: &Mesh, has_survey: bool, outlook: Opt
     });
     Store {
         owners: keys.filter_map(|key| Some((key, owner(view, mesh, key)?))).collect(),
-        silent_ms: (!has_survey).then(|| view.millis_since(surveyed_at)),
+        silent_ms: if has_survey { None } else { Some(view.millis_since(surveyed_at)) },
         missed_ms: watch.missed.review(missed, view.now),
         has_failed: files.has_failed(),
         lost_files: files.lost_files(),
         is_disk_full: files.is_full(),
-        damaged_rows: Some(survey.damaged).filter(|rows| *rows > 0 && view.is_whole()),
+        damaged_rows: if survey.damaged > 0 && view.is_whole() { Some(survey.damaged) } else { None },
         cell: files.cell_status().as_ref().map(cell),
         outlook,
         survey,
@@ -39,17 +40,23 @@ fn keys<T>(items: &[(TenantKey, T)]) -> impl Iterator<Item = TenantKey> {
     items.iter().map(|(key, _)| *key)
 }
 
+/// Returns a tenant's store on this broker, and which of its other stores are unreachable.
 fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<Owner> {
     let tenant = view.tenants.by_key(key).filter(|tenant| view.shows(tenant.id()))?;
     let section = tenant.section();
-    let lost = |store: bundle::Store<'_>| {
-        let brokers = Vec::from_iter(store.terms.home.brokers().iter().map(ToString::to_string));
-        brokers.iter().all(|broker| mesh.lost.contains(broker)).then(|| (store.site.cloned(), brokers))
-    };
+    let mut lost_stores = Vec::new();
+    if !mesh.lost.is_empty() {
+        for store in section.stores() {
+            let brokers = Vec::from_iter(store.terms.home.brokers().iter().map(ToString::to_string));
+            if brokers.iter().all(|broker| mesh.lost.contains(broker)) {
+                lost_stores.push((store.site.cloned(), brokers));
+            }
+        }
+    }
     Some(Owner {
         tenant: tenant.id().to_string(),
         site: section.store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
-        lost_stores: section.stores().filter(|_| !mesh.lost.is_empty()).filter_map(lost).collect(),
+        lost_stores: lost_stores.into_iter().collect(),
         away_stores: section
             .stores()
             .filter(|store| is_away(view, &store.terms.home))
