@@ -1,13 +1,13 @@
 //! Decides what a closed standard output means for each command.
 //!
-//! For a command that prints data, it is the ordinary end of a pipe. A command that changes something must not stop
-//! halfway, and report success. `docs/reference/exit-codes.md` has the promise of each.
+//! For a command that only prints data, a closed pipe is a normal reason to exit. A command that changes state must not
+//! stop halfway and still report success. `docs/reference/exit-codes.md` documents the behaviour of each command.
 
 use clap::ArgMatches;
 
 use crate::shared::terminal::output::OnClosedPipe;
 
-/// Commands whose output only describes their work.
+/// Commands that continue after the pipe is closed, because their output only describes their work.
 const GO_ON: &[&str] = &[
     "backup",
     "context add",
@@ -67,7 +67,7 @@ const GO_ON: &[&str] = &[
     "tenant apply",
     "token delete",
 ];
-/// Commands that print a secret of which there is no other copy.
+/// Commands that fail if the pipe is closed, because they print the only copy of a secret.
 const FAIL: &[&str] = &["fabric add broker", "proxy add-login", "token create"];
 
 /// Returns the behaviour of the command that these arguments name.

@@ -21,8 +21,8 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Commands for your shell", &["completions", "man"]),
 ];
 
-/// Commands with the shared flags that have no effect on them. They still accept these flags, because scripts may pass
-/// them.
+/// Shared flags that have no effect, by command. The help hides them, but the commands still accept them, because
+/// scripts may pass them.
 const IDLE_FLAGS: [(&str, &[&str]); 13] = [
     ("revoke", &["root_key", "upgraded"]),
     ("token list", &["root_key", "upgraded", "wait"]),
@@ -39,7 +39,7 @@ const IDLE_FLAGS: [(&str, &[&str]); 13] = [
     ("fabric rekey", &["upgraded"]),
 ];
 
-/// Hides flags of the command at a path below this one.
+/// Hides `flags` in the help of the subcommand at `path`, a space-separated list of names such as "token list".
 fn hide(command: Command, path: &str, flags: &[&str]) -> Command {
     if path.is_empty() {
         return command.mut_args(|arg| if flags.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg });
@@ -48,7 +48,7 @@ fn hide(command: Command, path: &str, flags: &[&str]) -> Command {
     command.mut_subcommands(|below| if below.get_name() == name { hide(below, rest, flags) } else { below })
 }
 
-/// Returns the command with groups in its help, and without idle flags.
+/// Returns the command with grouped subcommands in its help, and with the flags in `IDLE_FLAGS` hidden.
 pub(super) fn grouped(command: Command) -> Command {
     let command = IDLE_FLAGS.iter().fold(command, |command, (path, flags)| hide(command, path, flags));
     let header = *command.get_styles().get_header();
@@ -58,8 +58,9 @@ pub(super) fn grouped(command: Command) -> Command {
     for (heading, names) in GROUPS {
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
         // A build may lack `bench`.
-        for each in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let _ = writeln!(template, "  {literal}{:width$}{literal:#}  {}", each.get_name(), summary(each));
+        for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
+            let _ =
+                writeln!(template, "  {literal}{:width$}{literal:#}  {}", subcommand.get_name(), summary(subcommand));
         }
     }
     let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");

@@ -98,7 +98,7 @@ impl FromStr for Address {
             None if scheme == Scheme::Quic => DEFAULT_QUIC_PORT,
             None => DEFAULT_TLS_PORT,
         };
-        // TLS will use the same type for the name.
+        // Validate the host with the type that TLS will later use for the server name.
         if rustls_pki_types::ServerName::try_from(host).is_err() {
             return Err(AddressError::Host);
         }
@@ -116,7 +116,7 @@ fn split_host(text: &str) -> Result<(&str, Option<&str>), AddressError> {
         };
     }
     match text.split_once(':') {
-        // An IPv6 address needs brackets, or its last group could be taken for the port.
+        // An IPv6 address needs brackets, or its last group could be mistaken for the port.
         Some((_, port)) if port.contains(':') => Err(AddressError::Host),
         Some((host, port)) => Ok((host, Some(port))),
         None => Ok((text, None)),

@@ -14,7 +14,7 @@ use crate::options::ConnectOptions;
 use crate::state::{Inner, Session};
 use crate::transport::Dialled;
 
-/// Number of events that such a client keeps. Each costs memory, and a broker has many of these clients.
+/// Capacity of an attached client's event channel. It is minimal because a broker runs many attached clients.
 const KEPT_EVENTS: usize = 1;
 
 impl Client {

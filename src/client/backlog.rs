@@ -1,7 +1,7 @@
 //! The buffer between the connection's reader and one subscription or request.
 //!
-//! It limits messages and bytes; one message always fits into an empty buffer. It counts dropped messages. After the
-//! last message, the subscription or request gets the reason for the end.
+//! The buffer limits both messages and bytes, but one message always fits into an empty buffer. Dropped messages are
+//! counted. After the buffer has been closed and emptied, its consumer receives the reason ([`End`]).
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ use crate::message::Delivery;
 use crate::options::{Buffering, Overflow};
 use crate::sync::lock;
 
-/// Reason for the end of a buffer.
+/// Reason why a buffer was closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     /// The subscription was unsubscribed, or the client closed.
@@ -30,9 +30,9 @@ pub(crate) enum End {
 
 /// Result of [`Backlog::offer`].
 pub(crate) enum Offer {
-    /// The message is in the buffer, or the buffer has ended.
+    /// The message is in the buffer, or was discarded because the buffer is closed.
     Taken,
-    /// A message was dropped: this one or the oldest.
+    /// A message was dropped: either the offered message or the oldest one.
     Dropped {
         /// True for the first drop since a message last fitted.
         first: bool,
@@ -41,7 +41,7 @@ pub(crate) enum Offer {
     Full(Delivery),
 }
 
-/// Bounded message buffer; see the module.
+/// Bounded message buffer between the connection's reader and one consumer.
 pub(crate) struct Backlog {
     limits: Buffering,
     items: Mutex<Items>,
@@ -94,7 +94,7 @@ impl Backlog {
             (Overflow::ByClass, Class::Ctrl | Class::Bulk) => Overflow::Wait,
             (rule, _) => rule,
         };
-        // After a wait without success, the reader does not wait again until a message has fitted.
+        // `is_slow` means that a wait has already timed out. The reader does not wait again until a message has fitted.
         if rule == Overflow::Wait && may_wait && !items.is_slow {
             return Offer::Full(delivery);
         }
@@ -123,12 +123,12 @@ impl Backlog {
         items.messages.push_back(delivery);
     }
 
-    /// Waits until a message was taken out or the buffer ended.
+    /// Waits until a message is removed or the buffer is closed.
     pub(crate) async fn space(&self) {
         self.space.notified().await;
     }
 
-    /// Waits for the next message. Returns the reason for the end after the last one.
+    /// Waits for the next message. Once the buffer is closed and empty, returns the reason as an error.
     pub(crate) async fn next(&self) -> Result<Delivery, End> {
         loop {
             if let Some(next) = self.try_next() {
@@ -139,7 +139,7 @@ impl Backlog {
         }
     }
 
-    /// Returns the next message or the end, without waiting.
+    /// Like [`Self::next`], but returns `None` instead of waiting.
     pub(crate) fn try_next(&self) -> Option<Result<Delivery, End>> {
         let mut items = lock(&self.items);
         match items.messages.pop_front() {
@@ -153,7 +153,7 @@ impl Backlog {
         }
     }
 
-    /// Ends the buffer: it accepts no more messages. The first reason is kept.
+    /// Closes the buffer, so that it accepts no more messages. Only the first reason is kept.
     pub(crate) fn end(&self, end: End) {
         lock(&self.items).end.get_or_insert(end);
         // Both sides may be waiting: the consumer for a message, the reader for space.
@@ -161,7 +161,7 @@ impl Backlog {
         self.space.notify_one();
     }
 
-    /// Returns the reason for the end, if the buffer has ended.
+    /// Returns the reason if the buffer is closed.
     pub(crate) fn ended(&self) -> Option<End> {
         lock(&self.items).end.clone()
     }

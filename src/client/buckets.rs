@@ -1,8 +1,9 @@
 //! Creates, opens and manages *buckets*: key-value stores and object stores, each built on a stream.
 //! `docs/develop/buckets.md` describes them.
 //!
-//! Streams, subjects and headers are those of NATS clients (ADR-8 and ADR-20 of NATS), so that each can read what the
-//! other has stored. The broker that stores the streams knows nothing of buckets.
+//! Streams, subjects and headers follow the conventions of NATS clients (ADR-8 and ADR-20 of NATS), so that this
+//! library and NATS clients can read each other's data. Buckets exist only in the client; the broker sees ordinary
+//! streams.
 
 mod config;
 mod error;
@@ -119,9 +120,9 @@ struct Bucket {
     kind: BucketKind,
     name: String,
     stream: String,
-    /// Bucket that this one mirrors. It is known only after [`Self::open`].
+    /// Bucket that this bucket mirrors. It is set only after [`Self::open`].
     origin: Option<Box<Self>>,
-    /// True if the caller has come here through a mirror.
+    /// True if this handle was obtained as the origin of a mirror.
     is_origin: bool,
 }
 
@@ -145,12 +146,12 @@ impl Bucket {
         self.streams.api(&format!("{request}.{}", self.stream), body).await.map_err(|error| self.named(error))
     }
 
-    /// Sends a request that is safe to repeat, and waits for the end of an outage.
+    /// Sends an idempotent request, and retries it during an outage until the retry budget is spent.
     async fn api_patiently(&self, request: &str, body: Value) -> Result<Value, BucketError> {
         let mut budget = RetryBudget::of(&self.streams);
         loop {
             match self.api(request, body.clone()).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => budget.outlast(error).await?,
             }
         }
@@ -181,16 +182,16 @@ impl Bucket {
 
     /// Converts an error about the stream into one that names the bucket.
     fn named(&self, error: StreamError) -> BucketError {
-        let is_away = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
+        let is_unreachable = matches!(error, StreamError::Request(RequestError::NoResponders(_)));
         match error.kind() {
             Some(ErrorKind::StreamNotFound) => BucketError::NoBucket(self.title()),
-            None if is_away && self.is_origin => BucketError::OriginAway(self.title()),
+            None if is_unreachable && self.is_origin => BucketError::OriginAway(self.title()),
             _ => error.into(),
         }
     }
 }
 
-/// Adds a header with a constant name and a short word or number, which cannot fail.
+/// Adds a header. The caller must pass a valid constant name and a short word or number, so that adding cannot fail.
 fn with_header(mut publish: Publish, name: &'static str, value: &str) -> Publish {
     let _ = publish.headers.add(name, value);
     publish

@@ -1,4 +1,4 @@
-//! [`Client`], the handle through which a program connects, publishes and subscribes.
+//! [`Client`], the handle through which an application connects, publishes and subscribes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::progress::{Deadline, expiry, within};
 use crate::state::{Event, Inner, Session, Statistics};
 use crate::sync::lock;
 
-/// Maximum number of unanswered pings of one client.
+/// Maximum number of outstanding pings of one client.
 const CLIENT_PINGS_MAX: usize = 4_096;
 
 /// One client of a mesh. Clones share one connection. When the last clone, subscription and message is dropped, the
@@ -47,7 +47,7 @@ impl Client {
         let established = establish(&options).await?;
         let inner = Arc::new(Inner::new(options, established.session.clone()));
         inner.go_online(&established.session);
-        // The task gets the state but no handle, so that dropping the last handle ends it.
+        // The task gets the state but no handle, so that dropping the last handle stops it.
         tokio::spawn(supervise(Arc::clone(&inner), established));
         Ok(Self::of(inner))
     }
@@ -106,13 +106,13 @@ impl Client {
         let inner = self.inner();
         let token = inner.number();
         let ping = Control::from(Ping { token });
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, pong) = oneshot::channel();
         let mut waiter = Some(waiter);
-        let patience = inner.options.timeouts.answer;
-        let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
+        let timeout = inner.options.timeouts.answer;
+        let pushed = inner.outbox.push(expiry(inner, timeout), |buffer| {
             let mut state = lock(&inner.state);
             if state.pings.len() >= CLIENT_PINGS_MAX {
-                // A caller that dropped its future has left its ping behind.
+                // Remove the pings of callers that have dropped their futures.
                 state.pings.retain(|_, waiter| !waiter.is_closed());
             }
             if state.pings.len() >= CLIENT_PINGS_MAX {
@@ -130,7 +130,7 @@ impl Client {
             PushError::Timeout => FlushError::Timeout,
             PushError::Encode(error) => error,
         })?;
-        match within(inner, patience, answer).await {
+        match within(inner, timeout, pong).await {
             Ok(Ok(())) => Ok(()),
             // `go_offline` has dropped the waiter.
             Ok(Err(_)) => Err(FlushError::Disconnected),
@@ -159,7 +159,8 @@ impl Client {
     }
 
     async fn await_answers(&self, mut deadline: Deadline) -> Result<(), FlushError> {
-        // Each unanswered publish holds a permit, so all permits are free only when all are answered.
+        // Each unacknowledged publish holds a permit, so all permits are free only when the broker has responded to
+        // all.
         let all = self.inner().options.in_flight_max.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         let all = u32::try_from(all).unwrap_or(u32::MAX);
         match deadline.wait(self.inner(), self.inner().in_flight.acquire_many(all)).await {
@@ -175,7 +176,7 @@ impl Client {
     /// [`FlushError`]; the client is closed in any case.
     pub async fn drain(&self) -> Result<(), FlushError> {
         let inner = self.inner();
-        // The state is unlocked again before the send buffer is used, because of the lock order.
+        // Release the state's lock before using the send buffer, because the lock order is send buffer first.
         let sids: Vec<u32> = {
             let state = lock(&inner.state);
             state.entries.values().filter(|entry| !entry.is_for_replies).map(|entry| entry.sid).collect()
@@ -183,7 +184,7 @@ impl Client {
         for sid in sids {
             crate::subscription::send_unsubscribe(inner, sid, None);
         }
-        // The pong follows all deliveries that the broker sent before it ended the subscriptions.
+        // The pong follows all deliveries that the broker sent before it cancelled the subscriptions.
         let mut result = self.flush().await;
         if result.is_ok() {
             result = self.await_answers(Deadline::of_option(inner.options.timeouts.answer)).await;

@@ -1,7 +1,7 @@
 //! The connection task: one reader, one writer, one prober, and the reconnects.
 //!
 //! The writer takes all buffered bytes and writes up to [`CLIENT_WRITE_BYTES`] at once. The reader decodes frames in
-//! place. An invalid frame ends the connection, never the program.
+//! place. An invalid frame closes the connection, and never causes a panic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,10 +33,11 @@ const CLOSE_WAIT: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_millis(250);
 /// Time for the reader to receive the broker's reason after the writer has failed.
 const REASON_WAIT: Duration = Duration::from_secs(1);
+/// Step by which the read buffer grows while it is small, in bytes. Each read has at least a quarter of this free.
 const READ_BYTES: usize = 64 * 1024;
-/// Memory that an empty buffer of a client may keep, in bytes.
+/// Capacity that an empty write buffer may keep, in bytes.
 const KEPT_BYTES: usize = 4 * glocal_core::limits::CLIENT_OUTBOX_BYTES_MAX;
-/// The same for a client inside a broker.
+/// Capacity that each empty buffer of a client inside a broker may keep, in bytes.
 const ATTACHED_KEPT_BYTES: usize = READ_BYTES / 2;
 
 /// Serves one client until it is closed. `established` is its first connection.
@@ -50,7 +51,7 @@ pub(crate) async fn supervise(inner: Arc<Inner>, mut established: Established) {
         tracing::debug!(%reason, "disconnected");
         inner.emit(Event::Disconnected { reason });
         established = match redial(&inner).await {
-            Some(again) => again,
+            Some(reconnected) => reconnected,
             None => break,
         };
         inner.go_online(&established.session);
@@ -89,8 +90,8 @@ async fn redial(inner: &Inner) -> Option<Established> {
     None
 }
 
-/// Emits [`Event::Refused`] if a broker or the proxy has refused the client, unless the reason is the one that was
-/// `reported` last.
+/// Emits [`Event::Refused`] if a broker or the proxy has refused the client, unless the same reason was `reported`
+/// last.
 fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<String>) {
     let errors = match error {
         ConnectError::Exhausted(errors) => errors.as_slice(),
@@ -100,14 +101,15 @@ fn report_refusal(inner: &Inner, error: &ConnectError, reported: &mut Option<Str
         matches!(error, ConnectError::Refused { .. } | ConnectError::RefusedCertificate { .. })
             || error.obstacle().is_some_and(crate::dial::DialError::is_lasting)
     });
-    // Addresses may be tried in any order, and the same brokers must give the same reason.
+    // Addresses are tried in random order, so take the minimum to get the same reason on every attempt.
     let Some(reason) = refusals.map(ToString::to_string).min() else { return };
-    if reported.replace(reason.clone()).as_ref() != Some(&reason) {
+    if reported.as_ref() != Some(&reason) {
+        *reported = Some(reason.clone());
         inner.emit(Event::Refused { reason });
     }
 }
 
-/// Serves one connection. Returns the reason for its end.
+/// Serves one connection until it is lost or closed, and returns the reason.
 async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let Established { link, session, received } = established;
     let activity = AtomicU64::new(0);
@@ -118,7 +120,7 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
     let reason = tokio::select! {
         reason = &mut reading => reason,
         reason = probe(inner, &activity) => reason,
-        // A broker says why before it closes, and its reason is more useful than the failed write.
+        // A broker sends its reason before it closes, and that reason is more useful than the write error.
         written = &mut writer => match timeout(REASON_WAIT, &mut reading).await {
             Ok(reason) => reason,
             Err(_) => match written {
@@ -128,7 +130,7 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
         },
         () = inner.closing.cancelled() => {
             inner.outbox.close();
-            // Reading goes on, because closing a socket with unread bytes resets the connection, and the broker could
+            // Keep reading, because closing a socket with unread bytes resets the connection, and the broker could then
             // lose the last publishes.
             let finished = async {
                 tokio::select! {
@@ -146,15 +148,15 @@ async fn serve(inner: &Arc<Inner>, established: Established) -> String {
         let _ = writer.await;
     }
     let Some(quic) = link.quic else { return reason };
-    // This is asked first, because `close` consumes the link.
+    // Check for a reset first, because `close` consumes the link.
     let is_reset = quic.is_reset();
     quic.close().await;
     if is_reset { "the broker has restarted or given up the connection (stateless reset)".to_owned() } else { reason }
 }
 
-/// Serves the only connection of a client in the caller's task, until the other side ends it.
+/// Serves the only connection of a client in the caller's task, until the other side closes it.
 pub(crate) async fn serve_attached(inner: Arc<Inner>, established: Established) {
-    /// Ends all waits of the client, also if the future is dropped.
+    /// Guard that wakes all of the client's waiting operations, even if the future is dropped.
     struct Finish(Arc<Inner>);
     impl Drop for Finish {
         fn drop(&mut self) {
@@ -193,7 +195,7 @@ async fn write_all(inner: Arc<Inner>, mut writer: Writer, kept_bytes: usize) -> 
                 }
                 writer.flush().await?;
                 chunk.clear();
-                // One large message must not leave its memory with the client for ever.
+                // Release the buffer after a large message, so that the client does not hold that memory forever.
                 if chunk.capacity() > kept_bytes {
                     chunk = BytesMut::new();
                 }
@@ -267,7 +269,7 @@ async fn take_frames(inner: &Inner, buffer: &mut BytesMut, limits: &FrameLimits)
     Ok(missing)
 }
 
-/// Returns the reason for ending a connection on which the broker has sent something invalid.
+/// Returns the reason for closing a connection on which the broker has violated the protocol.
 fn violation(what: impl fmt::Display) -> String {
     format!("the broker broke the protocol: {what}")
 }
@@ -312,7 +314,7 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
             deliver(inner, &entry, delivery.clone()).await;
             continue;
         }
-        // Replies never make the reader wait, and a reply to a request that has ended is discarded.
+        // Replies never block the reader, and a reply to a finished request is discarded.
         if let Some(queue) = inner.request_of(frame.name)
             && let Offer::Dropped { .. } = queue.offer(delivery.clone(), false)
         {
@@ -324,11 +326,12 @@ async fn on_data(inner: &Inner, frame: &DataFrame<'_>) -> Result<(), String> {
 
 async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
     count(&entry.received);
-    // The client applies the limit too, because deliveries may be under way before the broker learns of it.
-    let wanted = entry.remaining.load(Ordering::Relaxed);
-    if wanted != UNLIMITED {
-        entry.remaining.store(wanted.saturating_sub(1), Ordering::Relaxed);
-        if wanted == 0 {
+    // The client enforces the subscription's message limit too, because deliveries may be in flight before the broker
+    // receives the limit.
+    let remaining = entry.remaining.load(Ordering::Relaxed);
+    if remaining != UNLIMITED {
+        entry.remaining.store(remaining.saturating_sub(1), Ordering::Relaxed);
+        if remaining == 0 {
             return;
         }
     }
@@ -347,13 +350,14 @@ async fn deliver(inner: &Inner, entry: &Entry, delivery: Delivery) {
             inner.emit(Event::SlowConsumer { filter: entry.filter.clone(), dropped: entry.queue.dropped() });
         }
     }
-    if wanted == 1 {
+    if remaining == 1 {
         lock(&inner.state).entries.remove(&entry.sid);
         entry.queue.end(End::Closed);
     }
 }
 
-/// Sends a ping after a time of silence. Returns if the silence continues.
+/// Sends a ping whenever the connection has been idle for a while. Returns the reason for closing the connection if the
+/// broker stays silent after a ping.
 async fn probe(inner: &Inner, activity: &AtomicU64) -> String {
     let mut seen = activity.load(Ordering::Relaxed);
     let mut probed = false;

@@ -42,18 +42,22 @@ pub(crate) async fn connect_until(
     proxy: Option<&Proxy>,
     deadline: Instant,
 ) -> Result<TcpStream, DialError> {
-    let Some(proxy) = proxy.filter(|proxy| proxy.serves(host, port)) else {
-        return direct(host, port, deadline).await;
+    let proxy = match proxy {
+        Some(proxy) if proxy.serves(host, port) => proxy,
+        _ => return direct(host, port, deadline).await,
     };
     let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let head = request::head(proxy, host, &target)?;
-    if let Some(status) = head.password.as_ref().and_then(|password| proxy.last_refusal.status_for(password)) {
+    // Do not resend a password that the proxy has recently refused, because that could lock the account.
+    if let Some(password) = &head.password
+        && let Some(status) = proxy.last_refusal.status_for(password)
+    {
         return Err(DialError::PasswordRefused { proxy: proxy.to_string(), status });
     }
     let opened = direct(proxy.address().host(), proxy.address().port(), deadline).await;
     let mut stream = opened.map_err(|error| error.of_proxy(proxy))?;
-    let answered = timeout_at(deadline, request::exchange(&mut stream, &head, proxy, &target)).await;
-    let verdict = answered.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })?;
+    let exchanged = timeout_at(deadline, request::exchange(&mut stream, &head, proxy, &target)).await;
+    let verdict = exchanged.map_err(|_| DialError::ProxySilent { proxy: proxy.to_string(), target })?;
     if let (Err(DialError::PasswordRefused { status, .. }), Some(password)) = (&verdict, head.password) {
         proxy.last_refusal.note(password, *status);
     }

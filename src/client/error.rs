@@ -133,8 +133,8 @@ pub enum ConnectError {
     Exhausted(Vec<ConnectError>),
 }
 
-/// Reason of [`ConnectError::RefusedCertificate`] for the TLS alert `certificate_revoked`. Programs build and match
-/// that variant with its two fields, so it cannot get a code. This constant serves as one.
+/// Reason of [`ConnectError::RefusedCertificate`] for the TLS alert `certificate_revoked`. Adding a code field to that
+/// variant would break applications that construct or match it, so this text serves as the code.
 pub(crate) const REVOKED: &str = "it is revoked";
 
 impl ConnectError {

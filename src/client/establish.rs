@@ -20,6 +20,9 @@ use crate::state::Session;
 use crate::tls;
 use crate::transport::{self, Dialled, Route};
 
+/// Largest share by which jitter shortens the pause before a dial, in thousandths.
+const JITTER_PERMILLE_MAX: u64 = 500;
+
 /// A connection after the broker's `Welcome`.
 pub(crate) struct Established {
     pub(crate) link: Dialled,
@@ -37,8 +40,7 @@ pub(crate) async fn establish(options: &ConnectOptions) -> Result<Established, C
     race_addresses(options, &addresses, |address, route, deadline| attempt_at(options, address, route, deadline)).await
 }
 
-/// Tries every address once, beginning with a random one. An address that does not answer delays the next one only
-/// briefly.
+/// Tries every address once, beginning with a random one. An unresponsive address delays the next one only briefly.
 pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectError>>>(
     options: &ConnectOptions,
     addresses: &[&'a Address],
@@ -48,7 +50,7 @@ pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectEr
     if count == 0 {
         return Err(ConnectError::NoAddress);
     }
-    // A broken file is one error, whatever the addresses and their lookups do.
+    // Load the TLS files first, so that an invalid file gives one error instead of one per address.
     tls::config(options)?;
     // A random start spreads the clients over the brokers.
     let start = usize::try_from(random() >> 32).unwrap_or(0) % count;
@@ -60,7 +62,7 @@ pub(crate) async fn race_addresses<'a, T, F: Future<Output = Result<T, ConnectEr
     raced.map_err(|mut errors| if errors.len() == 1 { errors.remove(0) } else { ConnectError::Exhausted(errors) })
 }
 
-/// Tries the IP addresses of one broker. They and the lookup share one time limit.
+/// Resolves one broker's address, and races its IP addresses. The lookup and the attempts share one timeout.
 async fn attempt<'a, T, F: Future<Output = Result<T, ConnectError>>>(
     timeout: Duration,
     address: &'a Address,
@@ -81,17 +83,17 @@ async fn attempt_at(
     route: Route,
     deadline: Instant,
 ) -> Result<Established, ConnectError> {
-    // The verifier notes what it has seen, so attempts cannot share one.
+    // Each attempt needs its own configuration, because the verifier records the certificate that it has seen.
     let tls = &tls::config(options)?;
     let timeout = options.timeouts.connect;
-    let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
+    let timed_out = |step| ConnectError::Timeout { address: address.clone(), step, timeout };
     let mut link = timeout_at(deadline, transport::dial(address, route, tls))
         .await
-        .map_err(|_| late("connection and TLS handshake"))??;
+        .map_err(|_| timed_out("connection and TLS handshake"))??;
     let failed = |failure, link: &Dialled| transport::refusal(address, tls, &failure, link.quic.as_ref());
     let (mut welcome, received) = timeout_at(deadline, exchange_hello(options, address, &mut link, failed))
         .await
-        .map_err(|_| late("the broker's welcome"))??;
+        .map_err(|_| timed_out("the broker's welcome"))??;
     // The name in the certificate takes precedence; the welcome only repeats it.
     if let Some(node) = tls.verifier.node() {
         welcome.node = node.to_string();
@@ -100,7 +102,8 @@ async fn attempt_at(
     Ok(Established { link, session, received })
 }
 
-/// Sends the `Hello` and reads the answer. `failed` explains a failure of the link.
+/// Sends the `Hello`, and reads the broker's response. `failed` converts an I/O error on the link to a
+/// [`ConnectError`].
 pub(crate) async fn exchange_hello(
     options: &ConnectOptions,
     address: &Address,
@@ -117,7 +120,8 @@ pub(crate) async fn exchange_hello(
     };
     let mut out = BytesMut::new();
     Control::from(hello).encode_into(&mut out).map_err(|error| protocol(error.to_string()))?;
-    // A broker that refused our certificate may have closed already. Its TLS alert can still be read.
+    // Do not fail on a write error yet. A broker that refused the certificate may have closed already, and its TLS
+    // alert can still be read.
     let written = async {
         link.writer.write_all(&out).await?;
         link.writer.flush().await
@@ -136,7 +140,7 @@ pub(crate) async fn exchange_hello(
             };
         }
         let failure = match link.reader.read_buf(&mut received).await {
-            // Without an alert to read, a failed write says more than the end of the stream.
+            // Without a TLS alert, a write error is more informative than the end of the stream.
             Ok(0) => written.err().unwrap_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof)),
             Ok(_) => continue,
             Err(error) => error,
@@ -176,8 +180,8 @@ pub(crate) fn random() -> u64 {
 /// Returns the pause before the next dial. It doubles from `min` to `max` and is shortened by up to half at random.
 pub(crate) fn pause(failures: u32, min: Duration, max: Duration, random: u64) -> Duration {
     let full = Backoff { first: min, longest: max }.nth(failures);
-    // Clients that lost one broker at the same moment must not all come back at once.
-    let permille = u32::try_from(random % 501).unwrap_or(0);
+    // Add jitter, so that the clients of a failed broker do not all reconnect at the same moment.
+    let permille = u32::try_from(random % (JITTER_PERMILLE_MAX + 1)).unwrap_or(0);
     full - full * permille / 1000
 }
 

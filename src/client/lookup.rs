@@ -5,17 +5,17 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use tokio::sync::oneshot;
 
-/// Asks the system's resolver. The lookup has a thread of its own, because a runtime waits for its blocking threads
-/// when the program ends.
+/// Resolves a host with the system's resolver. The lookup runs on a dedicated thread instead of the runtime's blocking
+/// pool, because a runtime waits for its blocking threads at shutdown.
 pub(crate) async fn by_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     let host = host.to_owned();
-    let (sender, answer) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("name lookup".to_owned()).spawn(move || {
-        // The client may have connected to another address.
+        // The receiver is gone if the client has already connected to another address.
         let _ = sender.send((host, port).to_socket_addrs());
     })?;
-    Ok(answer.await.map_err(io::Error::other)??.collect())
+    Ok(receiver.await.map_err(io::Error::other)??.collect())
 }

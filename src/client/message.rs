@@ -74,7 +74,7 @@ impl Delivery {
     pub(crate) fn from_frame(frame: &DataFrame<'_>) -> Option<Self> {
         std::str::from_utf8(frame.reply).ok()?;
         let fields = frame.ext.fields();
-        // A pulled message travels to an inbox, but shows the subject under which it is stored.
+        // A pulled message is delivered to an inbox, but the application sees the subject under which it is stored.
         let subject = fields.shown.unwrap_or(std::str::from_utf8(frame.name).ok()?);
         let sender = fields.sender_text.unwrap_or_default().as_bytes();
         let lengths = frame.tail_lengths();
@@ -136,7 +136,7 @@ impl Message {
     #[must_use]
     pub fn reply(&self) -> Option<&str> {
         let reply = self.delivery.text(self.delivery.reply_at..self.delivery.headers_at);
-        (!reply.is_empty()).then_some(reply)
+        if reply.is_empty() { None } else { Some(reply) }
     }
 
     /// Returns the headers.
@@ -185,7 +185,7 @@ impl Message {
     #[must_use]
     pub fn sender(&self) -> Option<&str> {
         let sender = self.delivery.text(self.delivery.sender_at..u32::try_from(self.delivery.body.len()).ok()?);
-        (!sender.is_empty()).then_some(sender)
+        if sender.is_empty() { None } else { Some(sender) }
     }
 
     /// Returns the sequence number, if the broker sent one.

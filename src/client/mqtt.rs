@@ -1,5 +1,5 @@
-//! Opens a connection to a broker's MQTT port for `glocal proxy`. It has no buffer beside those of TLS, because a proxy
-//! holds thousands.
+//! Opens a connection to a broker's MQTT port for `glocal proxy`. The connection has no buffers besides those of TLS,
+//! because a proxy holds thousands of connections.
 
 use std::fmt;
 use std::io;
@@ -20,7 +20,7 @@ use crate::race::race_targets;
 use crate::tls::{self, TlsConfig};
 use crate::transport::{self, Route};
 
-/// First byte of the answer to `CONNECT`.
+/// First byte of a `CONNACK` packet, the response to `CONNECT`.
 const CONNACK: u8 = 0x20;
 
 /// Connection whose certificate the broker may still refuse. This is for the other crates of Glocal.
@@ -38,7 +38,7 @@ impl fmt::Debug for MqttLink {
 }
 
 impl ConnectOptions {
-    /// Makes the TLS handshake with an MQTT port. This is for the other crates of Glocal.
+    /// Performs the TLS handshake with an MQTT port. This is for the other crates of Glocal.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -51,9 +51,10 @@ impl ConnectOptions {
         let routes = transport::routes(address, deadline, timeout).await?;
         let is_unreachable = |error: &ConnectError| matches!(error, ConnectError::Unreachable { .. });
         let dial = race_targets(routes, |route| handshake(address, route, &tls), is_unreachable);
-        let late =
+        let timed_out =
             |_| ConnectError::Timeout { address: address.clone(), step: "connection and TLS handshake", timeout };
-        let stream = timeout_at(deadline, dial).await.map_err(late)?.unwrap_or(Err(ConnectError::NoAddress))?;
+        let raced = timeout_at(deadline, dial).await.map_err(timed_out)?;
+        let stream = raced.unwrap_or(Err(ConnectError::NoAddress))?;
         Ok(MqttLink { address: address.clone(), tls, stream })
     }
 }
@@ -77,7 +78,7 @@ impl MqttLink {
     /// [`ConnectError::RefusedCertificate`], or another reason why there is no response.
     pub async fn greet(mut self, bytes: &[u8], patience: Duration) -> Result<TlsStream<TcpStream>, ConnectError> {
         let exchange = async {
-            // If the broker has closed the connection, its alert can still be read.
+            // Ignore write errors, because the broker's TLS alert can still be read after it has closed the connection.
             if self.stream.write_all(bytes).await.is_ok() {
                 let _ = self.stream.flush().await;
             }

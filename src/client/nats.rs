@@ -56,12 +56,11 @@ async fn attempt(
 ) -> Result<NatsSession, ConnectError> {
     let mut tls = tls::config(options)?;
     Arc::make_mut(&mut tls.rustls).alpn_protocols = vec![ALPN.to_vec()];
-    let late = |step| ConnectError::Timeout { address: address.clone(), step, timeout: options.timeouts.connect };
+    let timed_out = |step| ConnectError::Timeout { address: address.clone(), step, timeout: options.timeouts.connect };
     let link = timeout_at(deadline, transport::dial(address, route, &tls)).await;
-    let link = link.map_err(|_| late("connection and TLS handshake"))??;
-
+    let link = link.map_err(|_| timed_out("connection and TLS handshake"))??;
     let mut reader = BufReader::new(link.reader);
-    let read = timeout_at(deadline, read_line(&mut reader)).await.map_err(|_| late("the broker's INFO"))?;
+    let read = timeout_at(deadline, read_line(&mut reader)).await.map_err(|_| timed_out("the broker's INFO"))?;
     let line = read.map_err(|error| transport::refusal(address, &tls, &error, None))?;
     let unknown =
         || ConnectError::Protocol { address: address.clone(), reason: "the first line is not INFO".to_owned() };

@@ -24,7 +24,8 @@ impl Client {
 }
 
 impl Inner {
-    /// Processes a notice of the broker. One with a number precedes the answer to its publish or request.
+    /// Processes a notice from the broker. A notice with a sequence number precedes the response to that publish or
+    /// request. A notice with the number 0 summarises publishes without numbers.
     pub(crate) fn on_unreached(&self, notice: control::Unreached) {
         let (number, messages) = (notice.seq, notice.messages);
         let unreached = Unreached::new(notice);
@@ -33,14 +34,16 @@ impl Inner {
         }
         let mut state = lock(&self.state);
         if let Some(request) = state.requests.get_mut(&number) {
-            // A subscriber in reach keeps the broker from saying that there are no responders, but only the home may
-            // answer.
-            let is_over = request.is_for_home && unreached.stream && !unreached.sent;
+            // The broker does not report "no responders" while any subscriber is reachable. Only the home can respond
+            // to this request, so fail it if it has missed the home.
+            let has_missed_home = request.is_for_home && unreached.stream && !unreached.sent;
             request.unreached = Some(unreached);
-            if is_over {
+            if has_missed_home {
                 state.end_unanswered(number);
             }
-        } else if let Some(pending) = state.pending.get_mut(&number).filter(|pending| !pending.is_request) {
+        } else if let Some(pending) = state.pending.get_mut(&number)
+            && !pending.is_request
+        {
             pending.unreached = Some(match pending.unreached.take() {
                 Some(earlier) => Box::new(earlier.and(unreached)),
                 None => Box::new(unreached),
@@ -48,7 +51,7 @@ impl Inner {
         }
     }
 
-    /// Counts publishes, and emits their event.
+    /// Adds `messages` publishes to the totals of unreached publishes, and emits an event for them.
     pub(crate) fn report_unreached(&self, unreached: &Unreached, messages: u64) {
         let mut state = lock(&self.state);
         let totals = &mut state.unreached;
@@ -71,7 +74,7 @@ impl Inner {
 }
 
 impl crate::state::State {
-    /// Ends a request that has no responders.
+    /// Fails a request that has no responders.
     pub(crate) fn end_unanswered(&mut self, number: u64) {
         if let Some(request) = self.requests.remove(&number) {
             self.cut_of_last_request = request.unreached;

@@ -45,8 +45,6 @@ pub struct Identity {
     pub key: PemSource,
 }
 
-impl Identity {}
-
 /// Behaviour after a lost connection.
 #[derive(Clone, Debug)]
 pub struct Reconnect {
@@ -61,8 +59,8 @@ pub struct Reconnect {
     pub attempts_max: Option<u32>,
 }
 
-/// Default of [`Timeouts::publish`] and [`Timeouts::answer`]. The extra nanosecond tells it from 10 s that an
-/// application has set. A further field would break programs that construct [`Timeouts`].
+/// Default of [`Timeouts::publish`] and [`Timeouts::answer`]. The extra nanosecond distinguishes the default from a
+/// value of 10 s that an application has set. A separate flag would break applications that construct [`Timeouts`].
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::new(10, 1);
 
 /// Timeouts of the client.

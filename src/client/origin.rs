@@ -51,7 +51,7 @@ impl Origin {
         I: Iterator<Item = (&'a str, &'a str)>,
     {
         let stamp = Stamp::among(headers()).unwrap_or_else(|| {
-            // A copy of release 0.8.0 has only its path.
+            // A message that release 0.8.0 has replicated has no stamp. Its path header names the first store.
             let path = headers().find(|(name, _)| *name == PATH_HEADER);
             let first = path.and_then(|(_, path)| split_place(path.split(", ").next()?));
             Stamp { store: first.map_or(own.store, |(_, store)| store), ..own }
@@ -81,7 +81,7 @@ impl Origin {
     }
 }
 
-/// Returns a time in nanoseconds since 1970. It saturates at both ends.
+/// Returns a time in nanoseconds since 1970, saturated to the range of `u64`.
 pub(crate) fn unix_ns(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)

@@ -35,7 +35,7 @@ enum State {
     Open,
     /// The writer sends the remaining bytes and closes the connection.
     Closing,
-    /// The client is closed for good.
+    /// The client is permanently closed.
     Closed,
 }
 
@@ -72,9 +72,8 @@ impl Outbox {
         }
     }
 
-    /// Appends a frame, waiting for space and a connection until `expired` completes.
-    /// `encode` runs while the buffer is locked
-    /// and succeeds at most once, so state that it changes elsewhere matches the buffer.
+    /// Appends a frame, waiting for space and a connection until `expired` completes. `encode` runs while the buffer is
+    /// locked and succeeds at most once, so any other state that it updates stays consistent with the buffer.
     pub(crate) async fn push<E>(
         &self,
         expired: impl Future<Output = ()>,
@@ -138,7 +137,7 @@ impl Outbox {
         if buffer.bytes.is_empty() {
             return if buffer.state == State::Open { WriterStep::Nothing } else { WriterStep::Close };
         }
-        // The two buffers take turns, so the bytes are not copied and the lock is short.
+        // Swap the two buffers, so that no bytes are copied and the lock is held only briefly.
         std::mem::swap(&mut buffer.bytes, into);
         drop(buffer);
         self.changed.notify_waiters();
@@ -163,7 +162,7 @@ impl Outbox {
         self.changed.notify_waiters();
     }
 
-    /// Ends the current connection and discards the buffered frames.
+    /// Records the loss of the connection, and discards the buffered frames.
     pub(crate) fn go_offline(&self) {
         let mut buffer = lock(&self.buffer);
         buffer.bytes.clear();

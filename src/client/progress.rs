@@ -1,8 +1,8 @@
-//! Timeouts that measure the time without progress, so that a slow path fails no transfer.
+//! Timeouts that measure the time without progress, so that a slow path does not make a transfer fail.
 //!
 //! Progress is a response to an earlier operation, a part of a large frame, or the broker's report that messages are in
-//! transit. A wait that lasts longer than a second sends pings, which the broker precedes with such reports. A dead
-//! broker or store causes no progress, so the timeout expires as a fixed one would.
+//! transit. A wait that lasts longer than a second sends pings, and the broker sends its transit report before each
+//! pong. A dead broker or store causes no progress, so the timeout then expires like a fixed timeout.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -17,17 +17,19 @@ use crate::options::DEFAULT_TIMEOUT;
 use crate::state::Inner;
 use crate::sync::lock;
 
-/// Interval at which a wait looks for progress, and least time between the pings of all waits.
+/// Interval at which a wait checks for progress. It is also the minimum interval between pings, across all waits.
 pub(crate) const POLL: Duration = Duration::from_secs(1);
 
-/// End of a wait.
+/// Deadline of a wait. It is either fixed, or *sliding*: extended by each sign of progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     at: Instant,
     /// Time that the wait continues after progress; `None` for a fixed deadline.
     extension: Option<Duration>,
-    /// Time at which the wait has begun, or has last seen a response. Reports alone extend it only for a limited time.
+    /// Time at which the wait began or last saw a response. Transit reports alone extend the deadline only for a
+    /// limited time after this.
     answered_at: Instant,
+    /// True if responses to earlier operations count as progress.
     counts_responses: bool,
 }
 
@@ -58,12 +60,12 @@ impl Deadline {
         Self { counts_responses: false, ..self }
     }
 
-    /// Adds a time in which no response is expected.
+    /// Postpones the deadline by `idle`, a period in which no response is expected.
     pub(crate) fn delayed(self, idle: Duration) -> Self {
         Self { at: after(self.at, idle), answered_at: after(self.answered_at, idle), ..self }
     }
 
-    /// Leaves at least `timeout` from now on.
+    /// Extends the deadline to at least `timeout` from now.
     pub(crate) fn renew(&mut self, timeout: Duration) {
         self.answered_at = Instant::now();
         self.at = self.at.max(after(self.answered_at, timeout));
@@ -72,7 +74,8 @@ impl Deadline {
     /// Waits for a future until the deadline.
     pub(crate) async fn wait<F: Future>(&mut self, inner: &Inner, future: F) -> Result<F::Output, Expired> {
         let mut future = pin!(future);
-        // Responses to later operations say nothing about this one, and would never end on a busy connection.
+        // Only responses to earlier operations count as progress. On a busy connection, responses to later ones would
+        // extend the wait forever.
         let first_later = inner.next_number.load(Ordering::Relaxed);
         loop {
             if let Ok(output) = timeout_at(self.wakes_at(), &mut future).await {
@@ -96,12 +99,17 @@ impl Deadline {
     fn slide(&mut self, inner: &Inner, first_later: u64) {
         let Some(extension) = self.extension else { return };
         let progress = lock(&inner.state).progress;
-        if let Some((_, time)) = progress.response.filter(|(number, _)| self.counts_responses && *number < first_later)
+        if self.counts_responses
+            && let Some((number, time)) = progress.response
+            && number < first_later
         {
             self.answered_at = self.answered_at.max(time);
         }
         let latest = self.answered_at + Duration::from_millis(TRANSIT_WAIT_MS_MAX);
-        let moved_at = progress.in_transit_at.map_or(self.answered_at, |time| time.clamp(self.answered_at, latest));
+        let moved_at = match progress.in_transit_at {
+            Some(time) => time.clamp(self.answered_at, latest),
+            None => self.answered_at,
+        };
         self.at = self.at.max(after(moved_at, extension));
     }
 }
@@ -114,14 +122,14 @@ impl Client {
     }
 }
 
-/// Waits for a future within a value of [`crate::Timeouts`].
+/// Waits for a future until `timeout`, a value of [`crate::Timeouts`], expires.
 pub(crate) async fn within<F: Future>(inner: &Inner, timeout: Duration, future: F) -> Result<F::Output, Expired> {
     Deadline::of_option(timeout).wait(inner, future).await
 }
 
 /// Returns when a value of [`crate::Timeouts`] has expired, counted from the first poll.
 pub(crate) async fn expiry(inner: &Inner, timeout: Duration) {
-    // Few publishes wait, so the timer should not enlarge the future of each.
+    // Box the timer. Few publishes have to wait, so it should not enlarge the future of every publish.
     let _ = Box::pin(within(inner, timeout, std::future::pending::<()>())).await;
 }
 
@@ -131,7 +139,7 @@ fn after(time: Instant, duration: Duration) -> Instant {
     time + duration.min(DECADE)
 }
 
-/// Sends a ping, unless another wait has just done so.
+/// Sends a ping to request a transit report, unless another wait has just done so.
 fn ask_for_report(inner: &Inner) {
     let mut state = lock(&inner.state);
     let is_due = state.progress.asked_at.is_none_or(|time| time.elapsed() >= POLL);

@@ -33,11 +33,11 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) payload: &'a [u8],
     pub(crate) class: Option<Class>,
     pub(crate) ttl: Option<Duration>,
-    /// Sequence number that the broker uses in its answers. `ctrl` and `bulk` always have one.
+    /// Sequence number that the broker uses in acknowledgements and refusals. `ctrl` and `bulk` always have one.
     pub(crate) number: Option<u64>,
     /// True if the caller gets the outcome from the replies.
     pub(crate) is_request: bool,
-    /// Receives the broker's answer.
+    /// Receives the broker's acknowledgement or refusal.
     pub(crate) waiter: Option<oneshot::Sender<Answer>>,
 }
 
@@ -112,30 +112,33 @@ impl Client {
         }
         let number = inner.number();
         let is_reliable = outgoing.is_reliable(inner);
-        let (waiter, mut answer) = oneshot::channel();
+        let (waiter, mut outcome) = oneshot::channel();
         outgoing.number = Some(number);
         outgoing.waiter = Some(waiter);
-        // Runs also if this future is dropped.
+        // The guard removes the pending entry even if this future is dropped.
         let _forget = Forget { inner, number, is_reliable };
         send(inner, outgoing).await?;
-        if is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0) {
-            let (targets, unreached) = within(inner, inner.options.timeouts.answer, answer)
+
+        let expects_ack = is_reliable || (reply.is_empty() && self.whoami().features & FEATURE_UNREACHED != 0);
+        if expects_ack {
+            let (targets, unreached) = within(inner, inner.options.timeouts.answer, outcome)
                 .await
                 .map_err(|_| PublishError::Timeout)?
                 .map_err(|_| PublishError::Closed)??;
-            return Ok((
-                if is_reliable { Published::Acknowledged { targets } } else { Published::Accepted },
-                unreached,
-            ));
+            let published = if is_reliable { Published::Acknowledged { targets } } else { Published::Accepted };
+            return Ok((published, unreached));
         }
-        // The broker sends no acknowledgement. It sends a refusal or a notice before the pong, so a flush tells.
+
+        // The broker sends no acknowledgement here. Any refusal or notice precedes the pong, so a flush reveals the
+        // outcome.
         let flushed = self.flush().await;
         if flushed.is_ok() {
             inner.resolve(number, Ok(0));
         }
-        match (answer.try_recv(), flushed) {
+        match (outcome.try_recv(), flushed) {
             (Ok(Err(error)), _) => Err(error),
-            (answer, Ok(())) => Ok((Published::Accepted, answer.ok().and_then(|answer| answer.ok()?.1))),
+            (Ok(Ok((_, unreached))), Ok(())) => Ok((Published::Accepted, unreached)),
+            (Err(_), Ok(())) => Ok((Published::Accepted, None)),
             (_, Err(FlushError::Timeout)) => Err(PublishError::Timeout),
             (_, Err(FlushError::Disconnected)) => Err(PublishError::Disconnected),
             (_, Err(FlushError::Closed)) => Err(PublishError::Closed),
@@ -143,7 +146,8 @@ impl Client {
     }
 }
 
-/// Removes a pending publish of an unacknowledged class. Acknowledgements remove all other publishes.
+/// Guard that removes a pending `live` or `tele` publish when dropped. Publishes in the reliable classes are removed by
+/// their acknowledgements.
 struct Forget<'a> {
     inner: &'a Inner,
     number: u64,
@@ -199,12 +203,12 @@ impl<'a> Outgoing<'a> {
 
 /// Encodes a publish into the send buffer.
 pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<(), PublishError> {
-    // The limit is checked here, so that the caller learns of it at once and nothing is sent.
+    // Check the size here, so that the caller gets the error immediately and nothing is sent.
     let max = inner.max_payload.load(Ordering::Relaxed) as usize;
     if outgoing.payload.len() > max {
         return Err(PublishError::TooLarge { bytes: outgoing.payload.len(), max });
     }
-    let patience = inner.options.timeouts.publish;
+    let timeout = inner.options.timeouts.publish;
     let is_reliable = outgoing.is_reliable(inner);
     let mut permit = None;
     if is_reliable {
@@ -212,23 +216,26 @@ pub(crate) async fn send(inner: &Inner, mut outgoing: Outgoing<'_>) -> Result<()
         // The fast path needs no timer.
         permit = match inner.in_flight.try_acquire() {
             Ok(permit) => Some(permit),
-            Err(_) => Some(Box::pin(wait_for_permit(inner, patience)).await?),
+            Err(_) => Some(Box::pin(wait_for_permit(inner, timeout)).await?),
         };
     }
-    let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
+    let pushed = inner.outbox.push(expiry(inner, timeout), |buffer| {
         outgoing.encode(buffer)?;
         let waiter = outgoing.waiter.take();
-        // The publish is recorded while the buffer is locked, so its answer cannot arrive first.
+        // Record the publish while the buffer is locked, so that its acknowledgement cannot arrive first.
         if let Some(number) = outgoing.number
             && (is_reliable || waiter.is_some())
         {
             let is_request = outgoing.is_request;
             let bytes = outgoing.payload.len();
             let mut state = lock(&inner.state);
-            let paced = (is_reliable && bytes >= PACED_BYTES_MIN).then(|| (bytes, Instant::now()));
-            if paced.is_some() {
+            let paced = if is_reliable && bytes >= PACED_BYTES_MIN {
+                let sent_at = Instant::now();
                 state.window.send(bytes);
-            }
+                Some((bytes, sent_at))
+            } else {
+                None
+            };
             state.pending.insert(number, Pending { waiter, is_reliable, is_request, unreached: None, paced });
         }
         if let Some(permit) = permit.take() {

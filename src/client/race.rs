@@ -1,4 +1,5 @@
-//! Connection attempts that overlap, so that an address without an answer costs little time (RFC 8305, section 5).
+//! Overlapping connection attempts ("Happy Eyeballs"), so that an unresponsive address costs little time (RFC 8305,
+//! section 5).
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,17 +21,17 @@ where
     let mut running = FuturesUnordered::new();
     let mut errors = Vec::new();
     loop {
-        let ended = match waiting.next() {
+        let finished = match waiting.next() {
             Some((number, attempt)) => {
                 running.push(async move { attempt.await.map_err(|error| (number, error)) });
-                let Ok(ended) = timeout(Duration::from_millis(DIAL_HEAD_START_MS), running.next()).await else {
+                let Ok(finished) = timeout(Duration::from_millis(DIAL_HEAD_START_MS), running.next()).await else {
                     continue;
                 };
-                ended
+                finished
             }
             None => running.next().await,
         };
-        match ended {
+        match finished {
             Some(Ok(value)) => return Ok(value),
             Some(Err(error)) => errors.push(error),
             None => break,
@@ -56,11 +57,15 @@ where
         attempts.push(async move {
             match dialled.await {
                 Err(error) if is_unreachable(&error) => Err(error),
-                answer => Ok(answer),
+                // Any other error counts as a result of the race, which stops the remaining attempts.
+                result => Ok(result),
             }
         });
     }
-    race(attempts).await.map_or_else(|mut errors| errors.pop().map(Err), Some)
+    match race(attempts).await {
+        Ok(result) => Some(result),
+        Err(mut errors) => errors.pop().map(Err),
+    }
 }
 
 /// Resolves a host name, and dials its IP addresses in overlapping attempts. This is for the other crates of Glocal.

@@ -1,4 +1,4 @@
-//! Finds out which certificate a broker shows, after a connection to it has failed.
+//! Fetches the certificate that a broker presents, to diagnose a failed connection.
 
 use crate::address::Address;
 use crate::dial::Foreign;
@@ -22,14 +22,14 @@ impl ConnectOptions {
 
     async fn outcome_at(&self, address: &Address) -> Option<Outcome> {
         let tls = config(self).ok()?;
-        let patience = self.timeouts.connect;
-        let deadline = tokio::time::Instant::now() + patience;
+        let timeout = self.timeouts.connect;
+        let deadline = tokio::time::Instant::now() + timeout;
         let dial = async {
-            let routes = crate::transport::routes(address, deadline, patience).await.ok()?;
+            let routes = crate::transport::routes(address, deadline, timeout).await.ok()?;
             let dial = |route| crate::transport::dial(address, route, &tls);
             crate::race::race_targets(routes, dial, |error| matches!(error, ConnectError::Unreachable { .. })).await
         };
-        // The dial is expected to fail. Its result is what the verifier has noted.
+        // The dial is expected to fail. Only the outcome that the verifier records is of interest.
         let _ = tokio::time::timeout_at(deadline, dial).await;
         Some(std::mem::take(&mut *lock(&tls.verifier.outcome)))
     }

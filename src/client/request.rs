@@ -69,7 +69,8 @@ impl Client {
         self.open_request(publish, replies_max, Deadline::fixed(timeout), false).await
     }
 
-    /// Sends a request. With `is_for_home`, it has no responders if the tenant's home is out of reach.
+    /// Sends a request. If `is_for_home` is true, the request fails with "no responders" when the tenant's home is
+    /// unreachable.
     pub(crate) async fn open_request(
         &self,
         publish: Publish,
@@ -78,8 +79,8 @@ impl Client {
         is_for_home: bool,
     ) -> Result<Replies, RequestError> {
         let inner = self.inner();
-        let standing = lock(&inner.state).mux.clone();
-        let prefix = match standing {
+        let existing_prefix = lock(&inner.state).mux.clone();
+        let prefix = match existing_prefix {
             Some(prefix) => prefix,
             None => deadline.wait(inner, Box::pin(mux(inner))).await.map_err(|_| RequestError::Timeout)??,
         };
@@ -194,7 +195,7 @@ async fn mux(inner: &Inner) -> Result<Arc<str>, RequestError> {
     let subscribe = Subscribe { filter: format!("{prefix}*"), queue: None, buffering: None };
     let subscribed = subscribe_entry(inner, subscribe, true).await;
     let mut state = lock(&inner.state);
-    // The prefix belongs to the session for which it was made.
+    // After a reconnect the prefix is invalid, because it belongs to the previous session.
     if state.epoch != epoch {
         return Err(RequestError::Disconnected);
     }
@@ -208,7 +209,7 @@ pub(crate) fn token() -> String {
     let mut bytes = [0u8; 8];
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     if provider.secure_random.fill(&mut bytes).is_err() {
-        // The seed of hash maps is random, too, but not made for secrets.
+        // Fall back to the seed of hash maps, which is random but not cryptographically secure.
         bytes = crate::establish::random().to_le_bytes();
     }
     hex(&bytes)

@@ -1,8 +1,8 @@
 //! End-to-end encryption: *seals* (signs and encrypts) payloads so that only their recipients can read them, and opens
 //! them. `docs/develop/sealing.md` describes its use.
 //!
-//! The envelope is an ordinary payload, so brokers take no part. Nothing here returns a payload that was not sealed,
-//! and nothing trusts a name that a broker has given.
+//! The envelope is an ordinary payload, so brokers are not involved. This module never returns a payload that was not
+//! sealed, and never trusts an identity that a broker reports.
 
 mod agents;
 mod envelope;
@@ -247,12 +247,14 @@ impl Sealer {
         Ok((contents.id, envelope::seal(&contents, keys, self.signer.as_ref())?.into()))
     }
 
-    /// Returns a chain that is valid now. With any other, a stored message could never be opened.
+    /// Returns a certificate chain that is valid at `now`. A message that is signed with an invalid chain could never
+    /// be opened.
     fn chain_at(&self, now: UnixTime) -> Result<Arc<OwnChain>, SealError> {
         let mut chain = lock(&self.chain);
-        // After a rekey, recipients refuse a certificate that is still valid. So the file is read again, at most once a
-        // second.
-        if self.read_at.swap(now.0, Ordering::Relaxed) != now.0
+        // After a rekey, recipients refuse the old certificate although it has not expired. The file is therefore
+        // reread, at most once a second.
+        let is_reread_due = self.read_at.swap(now.0, Ordering::Relaxed) != now.0;
+        if is_reread_due
             && let Ok((agent, renewed)) = OwnChain::read(&self.identity)
             && agent == self.own
             && renewed.is_valid_at(now)
@@ -283,7 +285,7 @@ impl Sealer {
         origin: agents::Arrival,
     ) -> Result<Opened, OpenError> {
         let opened = self.unseal(envelope, |contents| match contents.answers {
-            // Otherwise a broker could turn a reply into a command to the requester.
+            // Refuse a reply here. Otherwise a broker could replay it to the requester as an ordinary message.
             Some(_) => Err(OpenError::Reply),
             None => self.senders.identify(&self.own.tenant, &contents.chain, contents.time, origin),
         })?;
@@ -316,7 +318,8 @@ impl Sealer {
         })
     }
 
-    /// This is the last check, so that a refused copy does not use up the id of the true message.
+    /// Refuses a replay, and records the message's id. This must be the last check, so that a refused duplicate does
+    /// not consume the id of the genuine message.
     fn once(&self, opened: Opened, now: UnixTime) -> Result<Opened, OpenError> {
         let sender = replay::Sender { tenant: opened.sender.tenant.clone(), key: opened.sender.key };
         lock(&self.replays).admit(sender, opened.id, opened.time, now)?;
@@ -399,7 +402,7 @@ impl fmt::Debug for Opened {
     }
 }
 
-/// A subject with its tenant. It has no class, because a home changes the class of its copy.
+/// A subject with its tenant. The class is omitted, because a home delivers a stored message in a different class.
 #[derive(Clone, PartialEq, Eq)]
 struct Subject {
     tenant: TenantId,
@@ -412,7 +415,7 @@ impl Subject {
         Some(Self { tenant: TenantId::parse_namespace(tenant).ok()?, raw: raw.to_owned() })
     }
 
-    /// Reads a raw name of the tenant `own`, or a qualified name with or without its class.
+    /// Parses a raw name of the tenant `own`, or a qualified name with or without its class.
     fn parse(own: &TenantId, text: &str) -> Option<Self> {
         let Some(qualified) = text.strip_prefix("T.") else { return Self::new(own.as_str(), text) };
         let (tenant, rest) = qualified.split_once('.')?;
@@ -427,7 +430,7 @@ impl Subject {
     }
 }
 
-/// The own certificates, leaf first, with the time in which all of them are valid.
+/// The sealer's certificates, leaf first, with the period in which all of them are valid.
 struct OwnChain {
     certificates: Vec<CertificateDer<'static>>,
     not_before: UnixTime,
@@ -438,8 +441,10 @@ impl OwnChain {
     fn read(identity: &Identity) -> Result<(Agent, Self), SealError> {
         let unusable = |reason: &str| SealError::certificate(&identity.certificate, reason);
         let certificates = tls::leaf_first(identity)?;
-        let leaf = certificates.first().filter(|_| certificates.len() <= CHAIN_CERTIFICATES_MAX);
-        let agent = Agent::of(leaf.ok_or_else(|| unusable("its chain is too long"))?).map_err(unusable)?;
+        let agent = match certificates.first() {
+            Some(leaf) if certificates.len() <= CHAIN_CERTIFICATES_MAX => Agent::of(leaf).map_err(unusable)?,
+            _ => return Err(unusable("its chain is too long")),
+        };
         let mut not_before = UnixTime(i64::MIN);
         let mut not_after = UnixTime(i64::MAX);
         for certificate in &certificates {

@@ -1,8 +1,8 @@
 //! State of one client, shared by its handles and its connection task.
 //!
 //! Lock order: the send buffer before [`State`]. A publish, ping or subscription is recorded while the send buffer is
-//! locked and open. After the buffer went offline, publishes and pings are removed. Subscriptions stay for the next
-//! connection. So no caller waits for an answer from a lost connection.
+//! locked and open. After the buffer has gone offline, pending publishes and pings are removed, so no caller waits for
+//! a response from a lost connection. Subscriptions are kept for the next connection.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -148,7 +148,7 @@ pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Value of [`Entry::remaining`] for a subscription that does not end by itself.
+/// Value of [`Entry::remaining`] for a subscription without a message limit.
 pub(crate) const UNLIMITED: u64 = u64::MAX;
 
 /// One subscription, shared by its handle and the connection task.
@@ -162,9 +162,9 @@ pub(crate) struct Entry {
     pub(crate) queue: Backlog,
     /// Messages received over the current connection. The broker counts them in the same way.
     pub(crate) received: AtomicU64,
-    /// Number of messages until the subscription ends, or [`UNLIMITED`].
+    /// Number of messages until the subscription is cancelled automatically, or [`UNLIMITED`].
     pub(crate) remaining: AtomicU64,
-    /// Receives the broker's first answer.
+    /// Receives the broker's first confirmation or refusal of the subscription.
     pub(crate) answer: Mutex<Option<oneshot::Sender<Result<(), Denied>>>>,
 }
 
@@ -177,14 +177,14 @@ impl Entry {
     }
 
     fn answer(&self, answer: Result<(), Denied>) {
-        // Only the first answer has a waiter. Later ones follow a reconnect or a change of policy.
+        // Only the first response has a waiter. Later responses follow a reconnect or a policy change.
         if let Some(waiter) = lock(&self.answer).take() {
             let _ = waiter.send(answer);
         }
     }
 }
 
-/// A publish that the broker may still answer.
+/// A publish that the broker may still acknowledge or refuse.
 pub(crate) struct Pending {
     pub(crate) waiter: Option<oneshot::Sender<Answer>>,
     /// True in `ctrl` and `bulk`. The publish then holds a permit of `in_flight`.
@@ -196,13 +196,13 @@ pub(crate) struct Pending {
     pub(crate) paced: Option<(usize, Instant)>,
 }
 
-/// Answer of the broker to a publish: the number of its targets, and the brokers that it has missed.
+/// The broker's response to a publish: the number of its targets, and the brokers that it has missed.
 pub(crate) type Answer = Result<(u32, Option<Unreached>), PublishError>;
 
 /// A request that waits for replies.
 pub(crate) struct OpenRequest {
     pub(crate) queue: Arc<Backlog>,
-    /// True if only the tenant's home can answer it.
+    /// True if only the tenant's home can respond to the request.
     pub(crate) is_for_home: bool,
     pub(crate) unreached: Option<Unreached>,
 }
@@ -210,11 +210,11 @@ pub(crate) struct OpenRequest {
 /// Latest signs of progress, which extend sliding deadlines.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Progress {
-    /// Number of the operation that has got the last response, and the time of that response.
+    /// Number of the operation that received the last response, and the time of that response.
     pub(crate) response: Option<(u64, Instant)>,
     /// Last time at which messages were known to be in transit.
     pub(crate) in_transit_at: Option<Instant>,
-    /// Time of the last ping that has asked the broker for that.
+    /// Time of the last ping that requested a transit report from the broker.
     pub(crate) asked_at: Option<Instant>,
 }
 
@@ -228,6 +228,7 @@ impl Progress {
     }
 }
 
+/// The part of a client's state that is protected by a lock.
 pub(crate) struct State {
     pub(crate) session: Arc<Session>,
     /// Number of connects and disconnects so far.
@@ -246,7 +247,7 @@ pub(crate) struct State {
     pub(crate) window: Window,
 }
 
-/// State of one client; see the module.
+/// State of one client, shared by its handles and its connection task.
 pub(crate) struct Inner {
     pub(crate) options: ConnectOptions,
     pub(crate) outbox: Outbox,
@@ -347,7 +348,7 @@ impl Inner {
         self.outbox.open(frames);
     }
 
-    /// Ends a connection: reports the loss to all callers that wait for an answer.
+    /// Handles the loss of a connection: fails all operations that are waiting for a response.
     pub(crate) fn go_offline(&self) {
         // The send buffer stops first, so that nothing is recorded after the lists below are emptied.
         self.outbox.go_offline();
@@ -380,7 +381,7 @@ impl Inner {
         }
     }
 
-    /// Closes the client for good and ends its subscriptions.
+    /// Closes the client permanently, together with its subscriptions.
     pub(crate) fn finish(&self) {
         self.outbox.close();
         self.go_offline();
@@ -392,32 +393,35 @@ impl Inner {
         self.closed.cancel();
     }
 
-    /// Passes the broker's answer to the pending publish.
+    /// Completes a pending publish with the broker's acknowledgement or refusal.
     pub(crate) fn resolve(&self, seq: u64, answer: Result<u32, PublishError>) {
         let Some(pending) = self.take_pending(seq) else { return };
-        let settle = |unreached: Box<Unreached>, targets: u32| {
-            // In `live` and `tele`, an acknowledgement does not count the other brokers.
-            let delivered = targets > 0 || (unreached.delivered && !pending.is_reliable);
-            Unreached { delivered, ..*unreached }
+        let outcome = match (answer, pending.unreached) {
+            (Ok(targets), Some(unreached)) => {
+                // In `live` and `tele`, an acknowledgement does not count the other brokers.
+                let delivered = targets > 0 || (unreached.delivered && !pending.is_reliable);
+                Ok((targets, Some(Unreached { delivered, ..*unreached })))
+            }
+            (Ok(targets), None) => Ok((targets, None)),
+            (Err(error), _) => Err(error),
         };
-        let answer = answer.map(|targets| (targets, pending.unreached.map(|unreached| settle(unreached, targets))));
-        let unreached = answer.as_ref().ok().and_then(|(_, unreached)| unreached.as_ref());
+        let unreached = outcome.as_ref().ok().and_then(|(_, unreached)| unreached.as_ref());
         if let Some(unreached) = unreached {
             self.report_unreached(unreached, 1);
         }
         if pending.is_reliable {
-            if answer.is_ok() && !unreached.is_some_and(Unreached::is_failure) {
+            if outcome.is_ok() && !unreached.is_some_and(Unreached::is_failure) {
                 count(&self.counters.acknowledged);
             }
-            // Last, so that `acknowledged` returns only when the counters are complete.
+            // Release the permit last, so that `Client::acknowledged` returns only when the counters are up to date.
             self.in_flight.add_permits(1);
         }
         if let Some(waiter) = pending.waiter {
-            let _ = waiter.send(answer);
+            let _ = waiter.send(outcome);
         }
     }
 
-    /// Removes a publish that the broker has answered, and frees its part of the window.
+    /// Removes a publish to which the broker has responded, and frees its part of the window.
     fn take_pending(&self, seq: u64) -> Option<Pending> {
         let mut state = lock(&self.state);
         let pending = state.pending.remove(&seq)?;
@@ -455,7 +459,7 @@ impl Inner {
         };
         if let Some(number) = number {
             lock(&self.state).end_unanswered(number);
-            // The notice also answers the publish, which has reached no target.
+            // The notice also acknowledges the publish, which has reached no target.
             self.resolve(number, Ok(0));
         }
     }
@@ -490,7 +494,7 @@ impl Inner {
         self.emit(Event::Denied(denied));
     }
 
-    /// Returns the request to which a reply subject belongs, and notes the reply as progress.
+    /// Returns the buffer of the request to which a reply subject belongs, and records the reply as progress.
     pub(crate) fn request_of(&self, inbox: &[u8]) -> Option<Arc<Backlog>> {
         let number = number_of(std::str::from_utf8(inbox).ok()?)?;
         let mut state = lock(&self.state);

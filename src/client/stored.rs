@@ -35,7 +35,7 @@ pub struct StoredMessage {
     pub header_block: Bytes,
 }
 
-/// One answer to `STREAM.MSG.GET`. Headers and payload are in base64.
+/// One response to `STREAM.MSG.GET`. Headers and payload are in base64.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Part {
@@ -58,7 +58,8 @@ impl Streams {
         loop {
             let first = self.part(stream, which.clone(), 0).await?;
             match self.complete(stream, first).await {
-                // The message was deleted between two parts, so `which` selects another one, or none.
+                // The message was deleted between two parts. Start again, because `which` may now select another
+                // message.
                 Err(error) if error.kind() == Some(ErrorKind::NoMessage) => {
                     if began.elapsed() >= self.timeout {
                         return Err(RequestError::Timeout.into());
@@ -69,7 +70,7 @@ impl Streams {
         }
     }
 
-    /// Reads the rest of a message. In base64, a large one does not fit into one answer.
+    /// Reads the remaining parts of a message. A large message does not fit into one response in base64.
     async fn complete(&self, stream: &str, mut part: Part) -> Result<StoredMessage, StreamError> {
         let mut headers = Vec::new();
         let mut payload = Vec::new();
@@ -99,13 +100,13 @@ impl Streams {
         Ok((part.seq, parse_time(&part.time)?))
     }
 
-    /// Asks for the part of a message that begins at a byte of its headers and payload.
+    /// Requests the part of a message that begins at the offset `from_byte` in its concatenated headers and payload.
     async fn part(&self, stream: &str, mut which: Value, from_byte: usize) -> Result<Part, StreamError> {
         if let Some(keys) = which.as_object_mut() {
             keys.insert("glocal_from_byte".to_owned(), from_byte.into());
         }
-        let answer = self.api(&format!("STREAM.MSG.GET.{stream}"), which).await?;
-        answer.get("message").and_then(|part| Part::deserialize(part).ok()).ok_or(StreamError::Malformed)
+        let response = self.api(&format!("STREAM.MSG.GET.{stream}"), which).await?;
+        response.get("message").and_then(|part| Part::deserialize(part).ok()).ok_or(StreamError::Malformed)
     }
 }
 

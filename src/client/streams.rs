@@ -86,7 +86,7 @@ pub struct Streams {
     pub(crate) timeout: Duration,
     /// True if `timeout` limits only the time without progress.
     is_patient: bool,
-    /// Store that the caller has named.
+    /// Store that the caller has selected with [`Self::at_site`].
     site: Option<Arc<str>>,
 }
 
@@ -131,7 +131,7 @@ pub struct Storing(Replies);
 #[derive(Debug)]
 pub struct Pull {
     replies: Replies,
-    /// Longest wait after a delivery.
+    /// Timeout for the next message after a delivery.
     timeout: Duration,
     remaining: usize,
     is_served: bool,
@@ -234,7 +234,7 @@ impl Streams {
         self.request_many(publish, 1).await?.next().await
     }
 
-    /// Works as [`Client::request_many`], with the timeout of this handle.
+    /// Like [`Client::request_many`], but uses the timeout of this handle.
     ///
     /// # Errors
     /// [`RequestError`] if the request cannot be sent.
@@ -297,9 +297,9 @@ impl Streams {
     pub async fn list(&self, request: &str, key: &str) -> Result<Vec<Value>, StreamError> {
         let mut pages = Pages::default();
         while let Some(offset) = pages.next_offset() {
-            let mut answer = self.api(request, json!({ "offset": offset })).await?;
-            let total = answer.get("total").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
-            let page = answer.get_mut(key).and_then(Value::as_array_mut).ok_or(StreamError::Malformed)?;
+            let mut response = self.api(request, json!({ "offset": offset })).await?;
+            let total = response.get("total").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
+            let page = response.get_mut(key).and_then(Value::as_array_mut).ok_or(StreamError::Malformed)?;
             pages.add(std::mem::take(page), total);
         }
         Ok(pages.into_items())
@@ -353,7 +353,8 @@ impl Streams {
     /// [`StreamError::Request`].
     pub async fn pull(&self, stream: &str, consumer: &str, batch: usize, wait: Duration) -> Result<Pull, StreamError> {
         let batch = batch.max(1);
-        // The reply buffer drops messages above its limit. Half of it leaves room for their reply subjects.
+        // The reply buffer drops messages above its limit. Request only half of it, to leave space for the reply
+        // subjects.
         let bytes = self.client.inner().options.buffering.bytes_max / 2;
         let body = json!({ "batch": batch, "max_bytes": bytes, "no_wait": true, "expires": nanos(wait) });
         let publish = control(self.api_subject(&format!("CONSUMER.MSG.NEXT.{stream}.{consumer}")), body.to_string());
@@ -381,7 +382,7 @@ impl Streams {
             Acknowledgement::Terminate(reason) => format!("+TERM {reason}"),
         };
         let mut publish = control(subject.to_owned(), body);
-        // The header asks the home to say if the delivery is stale. It is constant, so adding it cannot fail.
+        // The header makes the home report a stale delivery. It is constant, so adding it cannot fail.
         let _ = publish.headers.add("Glocal-Tell", "stale");
         match self.request(publish).await?.status() {
             None => Ok(()),
@@ -392,7 +393,7 @@ impl Streams {
 }
 
 impl Storing {
-    /// Leaves the response at least `timeout` from now on.
+    /// Extends the deadline for the response to at least `timeout` from now.
     pub(crate) fn renew(&mut self, timeout: Duration) {
         self.0.deadline.renew(timeout);
     }
@@ -470,7 +471,7 @@ impl Pull {
             return Ok(None);
         }
         let message = self.replies.next().await?;
-        // A publisher can put a status line into its message, so the reply subject decides.
+        // Recognise a delivery by its reply subject, because a publisher can put a status line into its message.
         if let Some(Lease { deliveries, seq, .. }) = message.reply().and_then(Lease::parse) {
             self.remaining -= 1;
             self.is_served = true;
@@ -497,16 +498,16 @@ pub(crate) fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Returns the JSON of an answer, or the error in it.
+/// Parses the JSON of a response, and converts an error response to a [`StreamError`].
 fn parse(message: &Message) -> Result<Value, StreamError> {
-    // A broker sends each publish to a bucket on to the named store, so only this store can say that it lacks the
-    // bucket.
+    // A broker forwards each publish for a bucket to the selected store, so only that store can report a missing
+    // bucket. It does so with this status.
     if message.status().is_some_and(|(code, _)| refusal::is_unserved(code)) {
         let subject = message.headers().value("Nats-Subject").unwrap_or_default().to_owned();
         return Err(RequestError::NoResponders(subject).into());
     }
-    let answer: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
-    let Some(error) = answer.get("error") else { return Ok(answer) };
+    let response: Value = serde_json::from_slice(message.payload()).map_err(|_| StreamError::Malformed)?;
+    let Some(error) = response.get("error") else { return Ok(response) };
     let err_code = error.get("err_code").and_then(Value::as_u64).ok_or(StreamError::Malformed)?;
     let code = error.get("code").and_then(Value::as_u64).and_then(|code| code.try_into().ok()).unwrap_or(0);
     let description = error.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -520,7 +521,7 @@ pub(crate) struct Lease<'a> {
     stream: &'a str,
     deliveries: u32,
     seq: u64,
-    /// Number of the delivery among all of its consumer.
+    /// Consumer sequence, which numbers all deliveries of the consumer.
     pub(crate) delivery: u64,
     pub(crate) stored_ns: u64,
     pub(crate) pending: u64,
@@ -544,7 +545,7 @@ impl<'a> Lease<'a> {
     }
 }
 
-/// Parses a time in an answer of the home.
+/// Parses an RFC 3339 time in a response from the home.
 pub(crate) fn parse_time(text: &str) -> Result<SystemTime, StreamError> {
     OffsetDateTime::parse(text, &Rfc3339).map(SystemTime::from).map_err(|_| StreamError::Malformed)
 }

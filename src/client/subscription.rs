@@ -1,4 +1,4 @@
-//! Subscriptions: their options, and the handle from which a program reads their messages.
+//! Subscriptions: their options, and the handle from which an application reads their messages.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,13 +56,13 @@ impl Client {
     }
 }
 
-/// Subscribes and waits for the broker's answer.
+/// Subscribes, and waits for the broker's confirmation.
 pub(crate) async fn subscribe_entry(
     inner: &Inner,
     subscribe: Subscribe,
     is_for_replies: bool,
 ) -> Result<Arc<Entry>, SubscribeError> {
-    let (waiter, answer) = oneshot::channel();
+    let (waiter, confirmation) = oneshot::channel();
     let entry = Arc::new(Entry {
         sid: inner.next_sid.fetch_add(1, Ordering::Relaxed),
         filter: subscribe.filter,
@@ -74,10 +74,10 @@ pub(crate) async fn subscribe_entry(
         answer: Mutex::new(Some(waiter)),
     });
     let frame = entry.frame();
-    let patience = inner.options.timeouts.answer;
+    let timeout = inner.options.timeouts.answer;
     // After a timeout, or if this future is dropped, the subscription must not remain at the broker.
     let mut undo = Undo { inner, sid: entry.sid, is_armed: true };
-    let pushed = inner.outbox.push(expiry(inner, patience), |buffer| {
+    let pushed = inner.outbox.push(expiry(inner, timeout), |buffer| {
         let mut state = lock(&inner.state);
         if state.entries.len() >= SESSION_SUBSCRIPTIONS_MAX {
             return Err(format!("more than {SESSION_SUBSCRIPTIONS_MAX} subscriptions"));
@@ -91,7 +91,7 @@ pub(crate) async fn subscribe_entry(
         PushError::Timeout | PushError::Offline => SubscribeError::Timeout,
         PushError::Encode(text) => SubscribeError::Malformed(text),
     })?;
-    match within(inner, patience, answer).await {
+    match within(inner, timeout, confirmation).await {
         Ok(Ok(Ok(()))) => {
             undo.is_armed = false;
             Ok(entry)
@@ -125,7 +125,7 @@ pub(crate) fn forget(inner: &Inner, sid: u32) {
     }
 }
 
-/// Asks the broker to end a subscription, at once or after `max` messages. Without a connection this is not needed: the
+/// Cancels a subscription at the broker, immediately or after `max` messages. A failure to send is ignored, because the
 /// next connection renews only the remaining subscriptions.
 pub(crate) fn send_unsubscribe(inner: &Inner, sid: u32, max: Option<u64>) {
     let frame = Control::from(control::Unsubscribe { sid, max });
@@ -186,8 +186,8 @@ impl Subscription {
         }
         self.entry.remaining.store(max, Ordering::Relaxed);
         // The broker counts from the start of the subscription on this connection.
-        let in_all = max.saturating_add(self.entry.received.load(Ordering::Relaxed));
-        send_unsubscribe(self.client.inner(), self.entry.sid, Some(in_all));
+        let total = max.saturating_add(self.entry.received.load(Ordering::Relaxed));
+        send_unsubscribe(self.client.inner(), self.entry.sid, Some(total));
     }
 
     /// Unsubscribes now. Buffered messages can still be read.
@@ -202,7 +202,7 @@ impl Subscription {
     /// # Errors
     /// [`FlushError`]; the subscription has ended in any case.
     pub async fn drain(&self) -> Result<(), FlushError> {
-        // The entry stays until the pong, so that deliveries that are under way still find it.
+        // Keep the entry until the pong, so that deliveries in flight still find it.
         send_unsubscribe(self.client.inner(), self.entry.sid, None);
         let result = self.client.flush().await;
         lock(&self.client.inner().state).entries.remove(&self.entry.sid);

@@ -89,7 +89,7 @@ pub(crate) fn chain(identity: &Identity) -> Result<Vec<Vec<u8>>, ConnectError> {
 }
 
 pub(crate) fn leaf_first(identity: &Identity) -> Result<Vec<CertificateDer<'static>>, ConnectError> {
-    // TLS wants the leaf first, but a file may have its certificates in another order.
+    // TLS requires the leaf first, but a file may list its certificates in another order.
     let mut chain = certificates("certificate", &identity.certificate)?;
     put_leaf_first(&mut chain);
     Ok(chain)
@@ -161,6 +161,7 @@ pub(crate) struct BrokerVerifier {
     pub(crate) outcome: Mutex<Outcome>,
 }
 
+/// Result of the verifier's last check, which the caller reads after the handshake.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     refusal: Option<ServerError>,
@@ -185,10 +186,12 @@ impl BrokerVerifier {
         let verified = glocal_pki::verify(&self.roots, chain, Usage::Server, glocal_core::time::UnixTime(now));
         let verified = verified.map_err(ServerError::Certificate)?;
         let node = verified.leaf.node.ok_or(ServerError::NotABroker)?;
-        if let Some(expected) = self.expected.as_ref().filter(|expected| **expected != node) {
+        if let Some(expected) = &self.expected
+            && *expected != node
+        {
             return Err(ServerError::OtherBroker { expected: expected.to_string(), found: node.to_string() });
         }
-        // The host comes last, so that `Host` means that everything else about the certificate is right.
+        // Check the host last, so that the error `Host` implies that the rest of the certificate is valid.
         if !chain.first().is_some_and(|leaf| glocal_pki::names_host(leaf, host)) {
             return Err(ServerError::Host(host.to_str().into_owned()));
         }
@@ -213,10 +216,10 @@ impl ServerCertVerifier for BrokerVerifier {
                 Ok(ServerCertVerified::assertion())
             }
             Err(refusal) => {
-                // A device may present the certificate of its own CA, which fails at its use before its issuer is
-                // looked at.
+                // A middlebox may present its own CA certificate, which fails the usage check before its issuer is
+                // checked.
                 let may_be_foreign = [ServerError::Untrusted, ServerError::Usage].contains(&refusal);
-                let foreign = may_be_foreign.then(|| Foreign::of(end_entity)).flatten();
+                let foreign = if may_be_foreign { Foreign::of(end_entity) } else { None };
                 // rustls gets only the reason for its alert. The full reason is kept for the caller of the dial.
                 let alert = match &refusal {
                     ServerError::Certificate(Deny::CertUntrusted) => CertificateError::UnknownIssuer,
@@ -225,8 +228,12 @@ impl ServerCertVerifier for BrokerVerifier {
                     ServerError::Certificate(Deny::CertUsage) => CertificateError::InvalidPurpose,
                     _ => CertificateError::ApplicationVerificationFailure,
                 };
-                let alert = foreign.clone().map_or(alert, CertificateError::from);
-                let for_other_hosts = matches!(refusal, ServerError::Host(_)).then(|| end_entity.to_vec());
+                let alert = match &foreign {
+                    Some(foreign) => CertificateError::from(foreign.clone()),
+                    None => alert,
+                };
+                let for_other_hosts =
+                    if matches!(refusal, ServerError::Host(_)) { Some(end_entity.to_vec()) } else { None };
                 *lock(&self.outcome) = Outcome { refusal: Some(refusal), node: None, for_other_hosts, foreign };
                 Err(rustls::Error::InvalidCertificate(alert))
             }

@@ -1,6 +1,6 @@
 //! Connections to a broker: TLS over TCP, or one bidirectional QUIC stream with the same bytes.
 //!
-//! With TLS 1.3, the client's handshake ends before the server has checked the client's certificate. [`refusal`]
+//! With TLS 1.3, the client's handshake completes before the server has checked the client's certificate. [`refusal`]
 //! therefore derives the real reason from a failed read or write on a new connection.
 
 use std::io;
@@ -22,12 +22,15 @@ use crate::error::{ConnectError, REVOKED};
 use crate::lookup::by_system;
 use crate::tls::{ALPN, TlsConfig};
 
-/// Silence after which a client sends a QUIC packet, in milliseconds. A restarted broker can only reset a connection
-/// from which it receives something.
+/// Idle time after which a client sends a QUIC keep-alive, in milliseconds. A restarted broker can reset a connection
+/// only in response to a packet.
 const CLIENT_KEEP_ALIVE_MS: u64 = 1_000;
 
+/// Flow control window of a QUIC connection in each direction, in bytes.
 const QUIC_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// Time without any packet after which a QUIC connection is closed, in milliseconds.
 const QUIC_IDLE_MS: u32 = 30_000;
+/// Maximum wait for the closing packet of a QUIC connection to be sent.
 const QUIC_CLOSE_WAIT: Duration = Duration::from_millis(50);
 /// Size of the read buffer below TLS. Without it, rustls reads 4 KiB at once.
 const READ_AHEAD_BYTES: usize = 32 * 1024;
@@ -51,28 +54,28 @@ pub(crate) struct QuicLink {
 }
 
 impl QuicLink {
-    /// Returns true if the broker has ended the connection with a stateless reset.
+    /// Returns true if the broker has closed the connection with a stateless reset.
     pub(crate) fn is_reset(&self) -> bool {
         self.connection.close_reason() == Some(ConnectionError::Reset)
     }
 
-    /// Closes the connection and waits briefly until the closing packet is sent. If the packet is lost, the idle
-    /// timeout ends the connection.
+    /// Closes the connection, and waits briefly until the closing packet is sent. If the packet is lost, the broker's
+    /// idle timeout closes the connection.
     pub(crate) async fn close(self) {
         self.connection.close(VarInt::from_u32(0), b"");
         let _ = tokio::time::timeout(QUIC_CLOSE_WAIT, self.endpoint.wait_idle()).await;
     }
 }
 
-/// One way to a broker.
+/// One route to a broker.
 pub(crate) enum Route {
-    /// One of the IP addresses of its host.
+    /// One of the IP addresses of the broker's host.
     Direct(SocketAddr),
-    /// A connection that a proxy has opened to it.
+    /// A connection that a proxy has opened to the broker.
     Proxied(TcpStream),
 }
 
-/// Returns the ways to a broker. `timeout` is the time from the start of the attempt to its deadline.
+/// Returns the routes to a broker. `timeout` is the total time of the attempt, and is used only in error messages.
 pub(crate) async fn routes(
     address: &Address,
     deadline: Instant,
@@ -175,7 +178,7 @@ fn quic_transport() -> TransportConfig {
 
 /// Returns the reason for a failed read or write before the broker's welcome.
 pub(crate) fn refusal(address: &Address, tls: &TlsConfig, error: &io::Error, quic: Option<&QuicLink>) -> ConnectError {
-    // The error of a QUIC stream says only that the connection is lost. The connection knows why.
+    // The error of a QUIC stream reports only that the connection is lost, so take the reason from the connection.
     if let Some(reason) = quic.and_then(|q| q.connection.close_reason()) {
         return quic_refusal(address, tls, &reason);
     }

@@ -1,8 +1,8 @@
 //! Reports publishes that have missed a broker because it was unreachable, as in a network partition.
 //!
-//! Reachable subscribers always receive the message. The publish has *failed* if it missed its stream, or if nobody
-//! received it. A failure is reported like a refusal, with the code `unreachable`. Any other miss is reported as
-//! [`crate::Event::Unreached`].
+//! Reachable subscribers always receive the message. The publish has *failed* if it missed its stream, or if no
+//! subscriber received it. A failure is reported like a refusal, with the code `unreachable`. Any other miss is
+//! reported as [`crate::Event::Unreached`].
 
 use std::fmt;
 
@@ -15,9 +15,9 @@ use crate::error::Denied;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Unreached {
-    /// Number of these brokers.
+    /// Number of unreached brokers.
     pub brokers: u32,
-    /// True if one of them has the stream that stores the message.
+    /// True if an unreached broker has the stream that stores the message.
     pub stream: bool,
     /// True if the client's broker does not know whether [`Self::broker`] has a receiver for the message.
     pub presumed: bool,
@@ -49,8 +49,9 @@ pub struct UnreachedTotals {
 impl Unreached {
     pub(crate) fn new(notice: control::Unreached) -> Self {
         let control::Unreached { brokers, stream, presumed, sent, delivered, broker, edge, .. } = notice;
-        let named = |name: String| (!name.is_empty()).then_some(name);
-        Self { brokers, stream, presumed, sent, delivered, broker: named(broker), edge: named(edge) }
+        let broker = if broker.is_empty() { None } else { Some(broker) };
+        let edge = if edge.is_empty() { None } else { Some(edge) };
+        Self { brokers, stream, presumed, sent, delivered, broker, edge }
     }
 
     /// Returns true if the message missed its stream, or if nobody received it.
@@ -59,11 +60,12 @@ impl Unreached {
         self.stream || !self.delivered
     }
 
-    /// Joins two notices about one message. The result names the home, if one of them does.
+    /// Merges two notices about one message. If one of them names the home, so does the result.
     pub(crate) fn and(self, other: Self) -> Self {
         let is_same_broker = self.broker == other.broker;
         let brokers = self.brokers.saturating_add(other.brokers).saturating_sub(u32::from(is_same_broker));
-        Self { brokers, ..if other.stream && !self.stream { other } else { self } }
+        let preferred = if other.stream && !self.stream { other } else { self };
+        Self { brokers, ..preferred }
     }
 
     /// Returns a sentence about the named broker, such as "the broker hub/h is out of reach: the edge e is down".

@@ -1,26 +1,30 @@
 //! Congestion window for a series of large publishes.
 //!
-//! A broker refuses a publish as `congested` if it finds no capacity for 5 s, and on a slow path one large message
-//! takes longer to leave. So a transfer starts with no more than a broker always admits, and sends more only while the
-//! acknowledgements are prompt.
+//! A broker refuses a publish as `congested` if it has no capacity for 5 s. On a slow path, forwarding one large
+//! message takes longer than that. A transfer therefore starts with a window that a broker always admits, and grows it
+//! only while the acknowledgements are prompt.
 
 use std::time::Duration;
 
-/// Smallest payload that the window counts, in bytes. Smaller ones leave a full broker in time at 13 kbit/s.
+/// Smallest payload that the window counts, in bytes. A full broker forwards smaller messages in time even at 13
+/// kbit/s.
 pub(crate) const PACED_BYTES_MIN: usize = 2 * 1024;
-/// First and smallest window, in bytes. With their envelopes, these messages fit the 256 KiB that a broker admits.
+/// Initial and minimum window, in bytes. With their envelopes, these messages fit the 256 KiB that a broker admits.
 const WINDOW_BYTES_MIN: usize = 192 * 1024;
-/// Smallest window for stored messages in `bulk`, of which a broker admits more: three chunks of an object.
+/// Minimum window for stored messages in `bulk`, for which a broker admits more. It holds three chunks of an object.
 const BULK_WINDOW_BYTES_MIN: usize = 384 * 1024;
-/// Time for an acknowledgement above which the window shrinks.
+/// Round-trip time of an acknowledgement above which the window shrinks.
 const PROMPT: Duration = Duration::from_secs(2);
 
+/// Congestion window of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
-    /// Size above the smallest window.
+    /// Bytes by which the window has grown above its minimum.
     grown_bytes: usize,
+    /// Payload bytes that are sent but not yet acknowledged.
     used_bytes: usize,
-    /// True if nothing has moved for a while. The window then admits everything, so that the broker reports the cause.
+    /// True if there has been no progress for a while. The window then admits every publish, so that the broker can
+    /// report the cause.
     pub(crate) is_stalled: bool,
 }
 
@@ -35,7 +39,8 @@ impl Window {
     }
 
     pub(crate) fn acknowledge(&mut self, bytes: usize, round_trip: Duration) {
-        // A window that is hardly used says nothing about the path.
+        // Grow only if at least a quarter of the grown window is in use. A mostly idle window reveals nothing about the
+        // path.
         let is_used = 4 * self.used_bytes >= self.grown_bytes;
         self.used_bytes = self.used_bytes.saturating_sub(bytes);
         self.is_stalled = false;

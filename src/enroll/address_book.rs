@@ -1,5 +1,5 @@
-//! Looks up a client's public keys by its name at the controller, and caches them, so that messages can be encrypted
-//! (*sealed*) for that client.
+//! Looks up a client's public keys by its identity at the controller, and caches them, so that messages can be
+//! encrypted (*sealed*) for that client.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,16 +13,15 @@ use rustls_pki_types::pem::PemObject as _;
 
 use crate::{Chain, Controller, EnrollError, api};
 
-/// Time for which a sender uses the controller's answer about a recipient, in seconds. A revoked key gets messages for
-/// this long.
+/// Time for which a recipient's keys are cached, in seconds. Messages can be sealed for a revoked key for this long.
 const ADDRESS_BOOK_SECONDS: i64 = 300;
-/// Maximum number of these answers that a sender keeps. For further names it asks each time.
+/// Maximum number of cached recipients. Further recipients are looked up on every call.
 const ADDRESS_BOOK_NAMES_MAX: usize = 16_384;
 
-/// Asks the controller for the keys of agents of the own tenant, and keeps each answer for five minutes.
+/// Queries the controller for the keys of other clients of the same tenant, and caches each result for five minutes.
 ///
-/// It trusts the controller, which holds the CAs of all regions in any case. Look a name up for every message, so that
-/// a revoked key gets no further ones.
+/// The address book trusts the controller, which holds the CAs of all regions anyway. Call [`Self::find`] for every
+/// message, so that messages are no longer sealed for a key soon after it is revoked.
 #[derive(Debug)]
 pub struct AddressBook {
     options: ConnectOptions,
@@ -31,7 +30,7 @@ pub struct AddressBook {
 
 #[derive(Debug)]
 struct Known {
-    /// A time of the wall clock, which also runs while the machine sleeps.
+    /// Time of the query. This is wall-clock time, which also advances while the machine is suspended.
     asked: UnixTime,
     recipients: Vec<Recipient>,
 }
@@ -43,7 +42,7 @@ impl Known {
 }
 
 impl AddressBook {
-    /// Makes an empty book for the controller that the own certificate names.
+    /// Creates an empty address book. It uses the controller that the client certificate in `options` names.
     #[must_use]
     pub const fn new(options: ConnectOptions) -> Self {
         Self { options, known: Mutex::new(BTreeMap::new()) }
@@ -52,12 +51,14 @@ impl AddressBook {
     /// Returns a recipient for each valid key of the agent `<region>/<agent>`. There is at least one.
     ///
     /// # Errors
-    /// [`EnrollError`]. An outdated answer is never used instead.
+    /// [`EnrollError`]. An expired cache entry is never used as a fallback.
     pub async fn find(&self, name: &str) -> Result<Vec<Recipient>, EnrollError> {
         let agent = NodeId::parse(name)
             .map_err(|_| EnrollError::Recipient(format!("'{}' is not <region>/<name>", name.escape_debug())))?;
         let now = crate::now();
-        if let Some(known) = self.known().get(&agent).filter(|known| known.is_fresh(now)) {
+        if let Some(known) = self.known().get(&agent)
+            && known.is_fresh(now)
+        {
             return Ok(known.recipients.clone());
         }
         let recipients = self.ask(&agent).await?;
@@ -72,13 +73,13 @@ impl AddressBook {
     }
 
     async fn ask(&self, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
-        // The files are read for each call, because the own certificate may have been renewed.
+        // Read the files for each call, because the client certificate may have been renewed.
         let own = Chain::of(&self.options)?;
         let address = own.controller().ok_or_else(|| {
             EnrollError::Recipient(format!("the own certificate names no controller that could know {agent}"))
         })?;
-        let answer = Controller::at(address, &self.options)?.get(&format!("{}/{agent}", api::AGENTS)).await?;
-        recipients(&answer, &own.name().tenant, agent)
+        let response = Controller::at(address, &self.options)?.get(&format!("{}/{agent}", api::AGENTS)).await?;
+        recipients(&response, &own.name().tenant, agent)
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, Known>> {
@@ -87,21 +88,22 @@ impl AddressBook {
 }
 
 fn recipients(answer: &api::Certificates, tenant: &TenantId, agent: &NodeId) -> Result<Vec<Recipient>, EnrollError> {
-    let bad_answer = |text: &str| EnrollError::BadAnswer(text.to_owned());
+    let bad_response = |text: &str| EnrollError::BadAnswer(text.to_owned());
     if !(1..=AGENT_KEYS_MAX).contains(&answer.certificates.len()) {
-        return Err(bad_answer("it has no certificate, or too many"));
+        return Err(bad_response("it has no certificate, or too many"));
     }
-    let wanted = format!("{tenant}/{agent}");
-    let recipient = |pem: &String| {
-        let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad_answer("it is not PEM"))?;
+
+    let expected_identity = format!("{tenant}/{agent}");
+    let mut recipients = Vec::new();
+    for pem in &answer.certificates {
+        let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| bad_response("it is not PEM"))?;
         let recipient = Recipient::from_der(&leaf).map_err(|error| EnrollError::Recipient(error.to_string()))?;
-        if recipient.agent().to_string() == wanted {
-            Ok(recipient)
-        } else {
-            Err(bad_answer("it is for another client"))
+        if recipient.agent().to_string() != expected_identity {
+            return Err(bad_response("it is for another client"));
         }
-    };
-    answer.certificates.iter().map(recipient).collect()
+        recipients.push(recipient);
+    }
+    Ok(recipients)
 }
 
 #[cfg(test)]

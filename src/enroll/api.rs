@@ -1,7 +1,7 @@
 //! Paths and JSON documents of the controller's HTTP API, except those of EST (RFC 7030). `docs/reference/enrolment.md`
 //! describes them.
 //!
-//! Readers ignore unknown fields, except in `NewToken`, so a later release can add some.
+//! Readers ignore unknown fields, except in `NewToken`, so a later release can add fields.
 
 mod ports;
 
@@ -25,7 +25,7 @@ pub const TOKENS: &str = "/glocal/v1/tokens";
 /// Route of the enrolled clients of an administrator's tenant.
 pub const CLIENTS: &str = "/glocal/v1/clients";
 /// Route of the clients that one administrator has enrolled. Its query is `region=<region>&name=<name>`. Without a
-/// query, the answer only says which clients the controller cannot know.
+/// query, the response only describes the gaps in the controller's records.
 pub const ENROLLED: &str = "/glocal/v1/enrolled";
 /// Route of signed requests about a tenant's section.
 pub const TENANT: &str = "/glocal/v1/tenant";
@@ -37,27 +37,28 @@ pub const CONFINEMENT: &str = "/glocal/v1/confinement";
 /// Route of the usage of an administrator's tenant. Its query is
 /// `from=<day>&to=<day>&by=<tenant, broker, day or edge>`.
 pub const USAGE: &str = "/glocal/v1/usage";
-/// Route of a broker's records of usage. Its query is `from=<day>`.
+/// Route of a broker's usage records. Its query is `from=<day>`.
 pub const BROKER_USAGE: &str = "/glocal/v1/node/usage";
-/// `POST` of a broker with a bundle file that has more than the controller's. The answer is true if it was news.
+/// Route to which a broker posts a bundle file that has newer content than the controller's. The response is true if
+/// the controller did not have that content yet.
 pub const RETURNS: &str = "/glocal/v1/returns";
-/// Route of a broker's answer to a [`QUESTION_HEADER`]. Its query is `id=<id of the question>`.
+/// Route of a broker's response to a [`QUESTION_HEADER`]. Its query is `id=<id of the query>`.
 pub const ANSWER: &str = "/glocal/v1/node/answer";
 
-/// Header in a response of [`NODE`] with an operator's question for the broker: `<id> <JSON in base64>`.
+/// Header in a response of [`NODE`] that carries an operator's query for the broker: `<id> <JSON in base64>`.
 pub const QUESTION_HEADER: &str = "glocal-question";
-/// Header in a response of `cacerts` with the controller's present address, if the caller's certificate names another
-/// one.
+/// Header in a response of `cacerts` with the controller's current address, if the caller's certificate names a
+/// different one.
 pub const MOVED_HEADER: &str = "glocal-moved-to";
 
-/// Answer of [`REACH`].
+/// Response of [`REACH`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
     /// Regions of the tenant.
     pub regions: Vec<String>,
     /// Brokers of the tenant that have not confirmed the version.
     pub pending: Vec<String>,
-    /// Revoked brokers of the tenant. They get no version, but may still run.
+    /// Revoked brokers of the tenant. They receive no new bundles, but may still be running.
     #[serde(default)]
     pub revoked: Vec<String>,
     /// Administrators of the tenant that are not revoked, as `<region>/<name>`. Releases before 0.9.0 do not list them.
@@ -66,26 +67,26 @@ pub struct Reach {
     /// Regions that have a site of the tenant, but not its home. Releases before 0.9.0 do not list them.
     #[serde(default)]
     pub site_regions: Vec<String>,
-    /// Region of each of its sites. Releases before 0.9.0 do not list them.
+    /// Region of each of the tenant's sites. Releases before 0.9.0 do not list them.
     #[serde(default)]
     pub sites: BTreeMap<String, String>,
 }
 
-/// Answer of [`ENROLLED`]. Names have the form `<tenant>/<region>/<name>`.
+/// Response of [`ENROLLED`]. Client identities have the form `<tenant>/<region>/<name>`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
     /// Clients with a key that the administrator's tokens have enrolled, and that is not revoked.
     pub names: Vec<String>,
-    /// Other clients with a key that works or can renew, and whose enroller the controller does not know.
+    /// Other clients with a valid or renewable key, whose enroller is missing from the controller's records.
     pub unknown: Vec<String>,
-    /// After a restore, the time until which clients may work or renew that the controller has no record of, in the
-    /// form of RFC 3339.
+    /// Set after the controller was restored from a backup: the time, in RFC 3339, until which unrecorded clients may
+    /// still connect or renew.
     pub unrecorded_until: Option<String>,
-    /// True if the tenant has a CA of its own. The controller knows none of its clients.
+    /// True if the tenant has its own CA. The controller has no record of that CA's clients.
     pub has_own_ca: bool,
 }
 
-/// Answer of [`TOKEN`].
+/// Response of [`TOKEN`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Purpose {
     /// True if the token is for a broker.
@@ -94,47 +95,48 @@ pub struct Purpose {
     pub name: String,
 }
 
-/// Answer of [`NODE`].
+/// Response of [`NODE`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFiles {
-    /// Value that changes whenever another field does, except `has_run`, `patch` and `is_confirmed`. With it, the next
-    /// request waits for a change.
+    /// Entity tag that changes whenever another field does, except `has_run`, `patch` and `is_confirmed`. A request
+    /// that passes the tag waits for a change (long polling).
     pub tag: String,
     /// Bundle file with the broker's sections, in base64.
     pub bundle: String,
-    /// The same file as a patch against the one that the request's `holds` names, in base64. `bundle` is then empty.
+    /// The bundle file as a patch against the file that the request's `holds` names, in base64. `bundle` is then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub patch: Option<String>,
-    /// True if the request has shown that the broker has all this already, so that it need not call again to confirm
-    /// it.
+    /// True if the request has shown that the broker already has these files, so that it need not call again to confirm
+    /// them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_confirmed: bool,
     /// Addresses of the edges that the broker dials, by the edge's name.
     pub addresses: BTreeMap<String, String>,
-    /// TCP addresses at which the peers of these edges accept tunnels. They have a field of their own, because 0.5.0
-    /// would dial them over UDP.
+    /// TCP addresses at which the peers of these edges accept tunnels. They are separate from `addresses`, because
+    /// release 0.5.0 would dial them over UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tunnels: BTreeMap<String, String>,
-    /// Hosts that its certificate should have.
+    /// Hosts that the broker's certificate should contain.
     pub hosts: Vec<String>,
-    /// Present address of the controller, if the broker's certificate names another one. The broker should renew there.
+    /// Current address of the controller, if the broker's certificate names a different one. The broker should renew
+    /// there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_to: Option<String>,
-    /// Addresses of the controller that devices may ask for at the broker's `enroll_proxy_port`, if the plan gives it
-    /// one.
+    /// Controller addresses to which devices may connect through the broker's `enroll_proxy_port`, if the plan sets
+    /// that port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_targets: Vec<String>,
-    /// Longest cut that its certificate should outlast, in days, if the plan sets one.
+    /// Longest outage that the broker's certificate should outlast, in days, if the plan sets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_days: Option<u32>,
-    /// True if a broker of this name may have run before. Only answers to a request without `version` have it.
+    /// True if a broker of this name may have run before. It is set only in responses to a request without `version`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
-    /// Incarnation of a controller that has the route [`HEALTH`]. Another value means that it has lost the broker's
-    /// report.
+    /// Incarnation of the controller, if it supports the route [`HEALTH`]. A changed value means that the controller
+    /// has restarted and lost the broker's report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_to: Option<u64>,
-    /// Settings for its first configuration.
+    /// Settings for the broker's initial configuration.
     pub settings: NodeSettings,
 }
 
@@ -147,14 +149,15 @@ pub struct NodeSettings {
     pub operator: String,
     /// Address of the listeners.
     pub listen: std::net::IpAddr,
-    /// Ports, each in a field with the key of its listener. Those that only a controller opens are left out.
+    /// Ports, each in a field that is named after its listener's setting. Ports that only a controller opens are
+    /// omitted.
     #[serde(flatten, with = "ports")]
     pub ports: Ports,
     /// Address of metrics and health, or `off`.
     pub ops_listen: String,
 }
 
-/// Answer of [`BROKERS`]. All addresses are `<host>:<port>`.
+/// Response of [`BROKERS`]. All addresses are `<host>:<port>`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Brokers {
     /// Addresses for native clients.
@@ -166,7 +169,7 @@ pub struct Brokers {
     pub mqtt: Vec<String>,
 }
 
-/// Answer of [`AGENTS`].
+/// Response of [`AGENTS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificates {
     /// One valid leaf in PEM form for each key of the agent.
@@ -191,19 +194,19 @@ pub struct NewToken {
     pub chosen_names: bool,
 }
 
-/// Terms that few tokens have.
+/// Optional terms of a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
-    /// Validity of its certificates and of their renewals, in days, in place of the plan's `leaf_days`.
+    /// Validity of the token's certificates and of their renewals, in days. It overrides the plan's `leaf_days`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
-    /// True if each use may choose the letters that replace the `*`, with its whole name at the end of the path.
+    /// True if each enrolment may choose the text that replaces the `*`, by appending the full name to the request's
+    /// path.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub chosen_names: bool,
 }
 
-/// An entry in the answer of [`CLIENTS`]. It describes the certificate that the client has got last. Times have the
-/// form of RFC 3339.
+/// An entry in the response of [`CLIENTS`]. It describes the client's most recent certificate. Times are in RFC 3339.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientInfo {
     /// `<tenant>/<region>/<name>`.
@@ -211,29 +214,30 @@ pub struct ClientInfo {
     /// `valid`, `ending`, `expired`, `future` or `revoked`; `unknown` while a restored controller lacks the tenant's
     /// newest rules.
     pub state: String,
-    /// End of the certificate, or of its region's CA if that is sooner.
+    /// Expiry of the certificate, or of its region's CA if that is sooner.
     pub expires: String,
     /// Time of the last renewal; `None` if there was none since the client has joined.
     pub renewed: Option<String>,
-    /// In a tenant with rules for fleets: `read`, `write` or `read and write`, if no rule confines the client in that.
+    /// The access in which no rule for fleets confines the client: `read`, `write` or `read and write`. It is set only
+    /// in a tenant with such rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unconfined: Option<String>,
-    /// A client of another region to which `{agent}` gives the same names.
+    /// A client of another region for which the placeholder `{agent}` expands to the same subjects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub twin: Option<String>,
-    /// Other keys of this name that are not revoked. They work, or can still renew.
+    /// Other keys of this client identity that are not revoked, and are valid or can still be renewed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_keys: Vec<EarlierKey>,
 }
 
-/// A key with which a name has joined before it joined again.
+/// A key from an earlier enrolment of the same client identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EarlierKey {
-    /// Beginning of its id, in hex digits.
+    /// Prefix of the key's id, in hex digits.
     pub key: String,
-    /// State of its certificate, as in [`ClientInfo`].
+    /// State of the key's certificate, as in [`ClientInfo`].
     pub state: String,
-    /// End of its certificate.
+    /// Expiry of the key's certificate.
     pub expires: String,
 }
 
@@ -242,33 +246,33 @@ pub struct EarlierKey {
 pub struct TokenInfo {
     /// Public id.
     pub id: String,
-    /// Kind and name of the certificates that it gives.
+    /// Kind and name of the certificates that the token issues.
     #[serde(flatten)]
     pub purpose: Purpose,
     /// `open`, `used`, `expired` or `revoked`.
     pub state: String,
-    /// End of validity, in the form of RFC 3339.
+    /// Expiry of the token, in RFC 3339.
     pub expires: String,
-    /// Number of keys that it can enrol in all.
+    /// Total number of keys that the token can enrol.
     pub uses: u32,
-    /// Names that it has enrolled.
+    /// Identities that the token has enrolled.
     pub enrolled: Vec<String>,
-    /// Administrator that has made it, `<region>/<name>`; `None` for the operator.
+    /// Administrator that created the token, `<region>/<name>`; `None` for the operator.
     pub by: Option<String>,
-    /// Its further terms.
+    /// Optional terms of the token.
     #[serde(flatten)]
     pub extras: Extras,
 }
 
-/// Answer to a [`NewToken`].
+/// Response to a [`NewToken`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreatedToken {
     /// The token with its secret.
     pub token: String,
-    /// Its description.
+    /// Description of the token.
     #[serde(flatten)]
     pub info: TokenInfo,
-    /// Doubts about its name, for people. The field is left out if there are none.
+    /// Human-readable warnings about the token's client identity. The field is omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

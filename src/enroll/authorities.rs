@@ -1,8 +1,9 @@
 //! Fetches the controller's current root and CA certificates, and updates the trusted roots of a broker or client (a
 //! *holder*). The two differ after a *rekey*, a replacement of the fabric's CAs.
 //!
-//! A holder adds a root that one of its own has signed. It drops a root that has signed a successor as soon as the
-//! controller no longer lists it. The other roots in its file stay, such as a partner's.
+//! A holder adds a new root if one of its trusted roots has cross-signed it. The cross-certificate is called a *link*.
+//! A holder drops a root that has signed a successor as soon as the controller no longer lists that root. Other roots
+//! in its file, such as a partner's, are kept.
 
 use std::path::Path;
 
@@ -19,16 +20,16 @@ use rustls_pki_types::CertificateDer;
 use crate::chain::to_pem;
 use crate::{Chain, Controller, EnrollError, est, file};
 
-/// A controller's answer to `cacerts`.
+/// A controller's response to `cacerts`.
 #[derive(Clone, Debug)]
 pub struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
-    /// Present address of the controller, if the holder's certificate names another one.
+    /// Current address of the controller, if the holder's certificate names a different one.
     pub(crate) moved_to: Option<HostPort>,
 }
 
 impl Authorities {
-    /// Asks the controller of a holder, which may have a newer root than the holder.
+    /// Fetches the CA certificates from the holder's controller, which may already use a newer root than the holder.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -38,10 +39,11 @@ impl Authorities {
         let path = est::path(region, est::CA_CERTIFICATES);
         let distrust = match Self::get(controller, &path).await {
             Err(error @ EnrollError::Untrusted { .. }) => error,
-            answer => return answer,
+            result => return result,
         };
 
-        // Links prove themselves, so anybody may send them. Only the verified answer says which root has ended.
+        // The controller may use a new root. Links are signed by a trusted root, so they can be fetched over an
+        // unverified connection. Only the final, verified response is used to retire a root.
         let Ok(unverified) = Self::get(&controller.unverified()?, &path).await else { return Err(distrust) };
         let own = options.root_certificates()?;
         let new = unverified.new_roots(&own);
@@ -54,10 +56,10 @@ impl Authorities {
     }
 
     pub(crate) async fn get(controller: &Controller, path: &str) -> Result<Self, EnrollError> {
-        let answer = controller.call(Method::GET, path, None).await?;
-        let all = est::decode_certificates(&answer.body);
-        let certificates = all.ok_or_else(|| EnrollError::BadAnswer("it has no certificates".to_owned()))?;
-        Ok(Self { certificates, moved_to: answer.head.moved_to })
+        let response = controller.call(Method::GET, path, None).await?;
+        let decoded = est::decode_certificates(&response.body);
+        let certificates = decoded.ok_or_else(|| EnrollError::BadAnswer("it has no certificates".to_owned()))?;
+        Ok(Self { certificates, moved_to: response.head.moved_to })
     }
 
     /// Returns the roots in use. There are two while the root is replaced.
@@ -65,26 +67,26 @@ impl Authorities {
         self.certificates.iter().filter(|certificate| is_self_signed(certificate)).take(ROOTS_MAX).cloned().collect()
     }
 
-    /// Returns the links and roots that continue `own`.
+    /// Returns the links and the successor roots that can be verified from the roots `own`.
     #[must_use]
     pub fn succession(&self, own: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
         Roots::new(own).map(|roots| succession(&roots, &self.certificates)).unwrap_or_default()
     }
 
-    /// Returns true if the region's present CA has issued a chain.
+    /// Returns true if the region's current CA has issued `chain`.
     #[must_use]
     pub fn has_issued(&self, chain: &Chain) -> bool {
         let cas: Vec<_> = self.of_region().cloned().collect();
         Roots::new(&cas).is_ok_and(|cas| cas.has_issued(chain.leaf()))
     }
 
-    /// Returns true if a chain has the certificates of the region's CA in their present order.
+    /// Returns true if the CA certificates in `chain` are the region's current ones, in the same order.
     #[must_use]
     pub fn are_those_of(&self, chain: &Chain) -> bool {
         self.of_region().eq(chain.certificates().iter().skip(1))
     }
 
-    /// Brings a holder's file of roots up to date. Returns true if it has gained one.
+    /// Updates the holder's file of trusted roots. Returns true if a root was added.
     pub(crate) fn store_roots(&self, options: &ConnectOptions) -> Result<bool, EnrollError> {
         let PemSource::File(path) = &options.root else { return Ok(false) };
         let own = options.root_certificates()?;
@@ -119,7 +121,8 @@ impl Authorities {
     }
 }
 
-/// Keeps roots for the senders of stored sealed messages. A failure must not keep a retired root in use.
+/// Appends retired roots to the file that verifies the senders of stored sealed messages. A failure is only logged,
+/// because it must not keep a retired root in use.
 fn keep_retired(root_file: &Path, retired: &[CertificateDer<'_>]) {
     let path = glocal_client::retired_roots_file(root_file);
     let mut text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -130,14 +133,17 @@ fn keep_retired(root_file: &Path, retired: &[CertificateDer<'_>]) {
     }
 }
 
+/// Number of bytes of a root's key id that form its short name.
+const ROOT_NAME_BYTES: usize = 8;
+
 /// Returns the short name of a root in [`roots_parameter`].
 #[must_use]
 pub fn root_name(key: KeyId) -> String {
-    hex(key.0.get(..8).unwrap_or_default())
+    hex(key.0.get(..ROOT_NAME_BYTES).unwrap_or_default())
 }
 
-/// Returns the parameter of a query that names the roots of a holder. The controller thus learns who can do without an
-/// old root.
+/// Returns the query parameter that lists a holder's roots. From it, the controller learns which holders no longer need
+/// an old root.
 #[must_use]
 pub fn roots_parameter(roots: &[CertificateDer<'_>]) -> String {
     let names: Vec<_> = roots.iter().rev().take(ROOTS_MAX).filter_map(key_of).map(root_name).collect();

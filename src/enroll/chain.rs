@@ -9,7 +9,8 @@ use rustls_pki_types::CertificateDer;
 
 use crate::{EnrollError, est};
 
-/// The time of renewal varies by this part of the lifetime, so that devices that joined together do not renew together.
+/// The renewal time is delayed by a random jitter of up to `lifetime / JITTER_PART`, so that devices that joined
+/// together do not renew together.
 const JITTER_PART: i64 = 30;
 
 /// A leaf with the CAs above it.
@@ -61,13 +62,13 @@ impl Chain {
         glocal_pki::key_of(&self.leaf)
     }
 
-    /// Returns the id of the key of the leaf's CA, if the chain has that.
+    /// Returns the key id of the leaf's CA, if the chain contains that CA.
     pub fn issuer(&self) -> Option<KeyId> {
         glocal_pki::key_of(self.authorities.first()?)
     }
 
-    /// Returns true if the chain has two certificates of one CA. Release 0.7.0 has given clients such chains, which
-    /// Java refuses.
+    /// Returns true if a client's chain has two certificates of one CA. Release 0.7.0 issued such chains, which Java
+    /// refuses.
     pub(crate) fn repeats_its_ca(&self) -> bool {
         let second = self.authorities.get(1).and_then(glocal_pki::key_of);
         self.name.node.is_none() && second.is_some() && second == self.issuer()
@@ -78,14 +79,14 @@ impl Chain {
         glocal_pki::controller::of(&self.leaf)
     }
 
-    /// Returns the end of the certificate that ends first.
+    /// Returns the earliest expiry of any certificate in the chain.
     pub fn ends(&self) -> UnixTime {
         let authorities = self.authorities.iter().filter_map(|der| certificate_facts(der).ok());
         authorities.map(|facts| facts.not_after).fold(self.name.not_after, UnixTime::min)
     }
 
-    /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA has
-    /// ended.
+    /// Returns the time from which the leaf should be renewed: after two thirds of its lifetime, or when its CA
+    /// expires, whichever is earlier.
     pub fn due(&self) -> UnixTime {
         renewal_time(&self.name).min(self.ends())
     }
@@ -95,7 +96,7 @@ impl Chain {
         now >= self.due() || self.is_ahead(now)
     }
 
-    /// Returns true if the leaf begins so late that brokers will refuse it, too.
+    /// Returns true if the leaf's validity starts so far in the future that brokers will refuse it.
     pub(crate) const fn is_ahead(&self, now: UnixTime) -> bool {
         self.name.not_before.0.saturating_sub(now.0) > CERTIFICATE_AHEAD_SECONDS_MAX
     }
@@ -113,7 +114,7 @@ impl Chain {
 
 fn renewal_time(leaf: &LeafName) -> UnixTime {
     let lifetime = leaf.not_after.0.saturating_sub(leaf.not_before.0);
-    // The serial number is random, and gives each process the same time.
+    // Derive the jitter from the random serial number, so that every process computes the same time.
     let share = i64::from(leaf.serial.last().copied().unwrap_or(0));
     let jitter = lifetime / JITTER_PART * share / 256;
     UnixTime(leaf.not_after.0 - lifetime / 3 + jitter)

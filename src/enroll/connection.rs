@@ -1,6 +1,6 @@
-//! An HTTP connection to the controller, and the place in which a broker keeps one between its calls.
+//! An HTTP connection to the controller, and the slot in which a broker keeps such a connection for reuse.
 //!
-//! A handshake costs about 6 kB, and the regular calls of a broker less than a tenth of that.
+//! Reuse saves traffic: a handshake costs about 6 kB, and a broker's regular call less than a tenth of that.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -18,22 +18,22 @@ use tokio_rustls::client::TlsStream;
 use crate::api;
 use crate::limits::ENROLL_ANSWER_BYTES_MAX;
 
-/// Longest pause after which a broker sends its next call on the connection of the last one, in seconds.
+/// Maximum idle time of a connection that is reused, in seconds.
 const KEPT_CALL_IDLE_SECONDS_MAX: u64 = 45;
-/// Age from which a broker does not use that connection again, in seconds. A new one checks the controller's name and
-/// certificate anew.
+/// Maximum age of a connection that is reused, in seconds. A new connection verifies the controller's name and
+/// certificate again.
 const KEPT_CALL_AGE_SECONDS_MAX: u64 = 1_200;
 
 pub(crate) type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 
-/// An answer of the controller.
+/// A response from the controller.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
     pub(crate) head: Head,
 }
 
-/// The headers of a response that callers act on. A malformed one counts as absent.
+/// The response headers that callers act on. A malformed header counts as absent.
 #[derive(Clone, Debug, Default)]
 pub struct Head {
     /// Time of the controller.
@@ -61,7 +61,7 @@ type Driver = http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>;
 #[derive(Debug)]
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// Reads and writes while it is polled. It is `None` after its end.
+    /// Future that performs the connection's I/O while it is polled. It is `None` once the connection has closed.
     driver: Option<Box<Driver>>,
     opened: Instant,
     used: Instant,
@@ -84,7 +84,7 @@ impl Connection {
             Ok(Answer { status, body, head })
         };
         let drive = async {
-            // Its errors also reach the receiver, at the latest when it is dropped.
+            // Ignore the driver's errors. They also fail `receive`, at the latest when the driver is dropped.
             if let Some(running) = driver.as_mut() {
                 let _ = running.await;
             }
@@ -99,7 +99,7 @@ impl Connection {
         received
     }
 
-    /// Ends the connection in order, so that the controller counts no failure.
+    /// Closes the connection gracefully, so that the controller does not count a failure.
     pub(crate) async fn close(self) {
         drop(self.sender);
         if let Some(driver) = self.driver {
@@ -114,8 +114,8 @@ impl Connection {
     }
 }
 
-/// The connection of the last successful call, for [`Controller::keeping`](crate::Controller::keeping). Its owner must
-/// [`clear`](Self::clear) it when its certificate or its trust in others changes.
+/// The connection of the last successful call, for [`Controller::keeping`](crate::Controller::keeping). The owner must
+/// [`clear`](Self::clear) it when the owner's certificate or trusted roots change.
 #[derive(Clone, Debug, Default)]
 pub struct KeptConnection(Arc<Mutex<Option<Connection>>>);
 

@@ -27,18 +27,19 @@ use tokio_rustls::client::TlsStream;
 use crate::connection::{Answer, Connection, ExchangeError, Head, KeptConnection};
 use crate::{Chain, EnrollError, Secret, Token, api, pin};
 
-/// Time limit of an answer. The controller holds back some of them.
+/// Timeout for a response. It exceeds the time for which the controller holds a long poll.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(FETCH_WAIT_SECONDS + 40);
-/// Silence after which TCP probes the controller's machine, and the interval of further probes.
+/// Idle time after which TCP sends a keepalive probe to the controller's machine.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(20);
+/// Interval between further keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time after which a call fails if that machine acknowledges neither data nor a probe.
+/// Time after which a call fails if the controller's machine acknowledges neither data nor a probe.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(35);
 /// Protocol by which a port with several services, or an ingress, recognises these calls.
 const ALPN: &[u8] = b"http/1.1";
 
-/// Returns options whose sessions and calls to the controller use this proxy. Only an address can hold a proxy, so
-/// options without one get the controller's, which also takes sessions.
+/// Returns options whose sessions and calls to the controller use this proxy. The proxy is stored with each address, so
+/// options without an address get the controller's address, which also accepts sessions.
 #[must_use]
 pub fn with_proxy(mut options: ConnectOptions, proxy: Option<&Proxy>) -> ConnectOptions {
     let Some(proxy) = proxy else { return options };
@@ -49,7 +50,7 @@ pub fn with_proxy(mut options: ConnectOptions, proxy: Option<&Proxy>) -> Connect
     options.proxy(proxy)
 }
 
-/// The way to a controller, with the proof of who is calling.
+/// Client for one controller: its address, and the caller's certificate or token.
 #[derive(Clone, Debug)]
 pub struct Controller {
     address: HostPort,
@@ -60,8 +61,8 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Returns the controller that a certificate names. It must have a broker's certificate of the fabric for its host.
-    /// Calls use the proxy of the options' addresses.
+    /// Returns a client for the controller that the certificate in `options` names. The server must present a broker
+    /// certificate of the fabric for its host. Calls use the proxy of the options' addresses.
     ///
     /// # Errors
     /// [`EnrollError::NotRenewable`] if the certificate names none, or an error of the files.
@@ -72,16 +73,17 @@ impl Controller {
         Self::at(address, options)
     }
 
-    /// Works as [`Self::of`] with a given address.
+    /// Like [`Self::of`], but uses the given address.
     ///
     /// # Errors
     /// An error of the files.
     pub fn at(address: HostPort, options: &ConnectOptions) -> Result<Self, EnrollError> {
-        // The expected node is the agent's own broker, which need not be the controller.
+        // Ignore `options.expected_node`. It names the client's own broker, which need not be the controller.
         Self::expecting(None, address, options)
     }
 
-    /// Works as [`Self::at`]. With a `broker`, no other one is accepted, even if its certificate names the same host.
+    /// Like [`Self::at`]. If `broker` is given, only that broker is accepted, even if another broker's certificate
+    /// names the same host.
     ///
     /// # Errors
     /// An error of the files.
@@ -95,7 +97,7 @@ impl Controller {
         Ok(Self::new(address, tls, options.addresses.iter().find_map(Address::proxy)))
     }
 
-    /// Returns the address that its calls dial.
+    /// Returns the address that calls dial.
     #[must_use]
     pub const fn address(&self) -> &HostPort {
         &self.address
@@ -107,15 +109,16 @@ impl Controller {
         Ok(Self { secret: Some(token.secret), ..Self::new(token.controller.clone(), tls, proxy) })
     }
 
-    /// Returns the controller that a token names, for calls with a certificate. The token's host may be that of a
-    /// tunnel.
+    /// Returns a client for the controller that a token names, authenticated with the certificate in `options`. The
+    /// server is verified by the token's pin and not by its host, because the token's host may be that of a tunnel.
     pub(crate) fn of_token_as(token: &Token, options: &ConnectOptions) -> Result<Self, EnrollError> {
         let mut tls = options.tls()?;
         pin::restrict(&mut tls, token.pin);
         Ok(Self::new(token.controller.clone(), tls, options.addresses.iter().find_map(Address::proxy)))
     }
 
-    /// Returns the same address with no check of the server, and without the caller's certificate or token.
+    /// Returns a client for the same address that does not verify the server, and sends neither a certificate nor a
+    /// token.
     pub(crate) fn unverified(&self) -> Result<Self, EnrollError> {
         let tls = pin::unverified().map_err(glocal_client::ConnectError::Tls)?;
         Ok(Self::new(self.address.clone(), tls, self.proxy.as_ref()))
@@ -126,14 +129,14 @@ impl Controller {
         Self { address, tls: Arc::new(tls), secret: None, proxy: proxy.cloned(), kept: None }
     }
 
-    /// Makes calls use the kept connection, and leave theirs there. They must bear a repetition, which follows if that
-    /// one has ended.
+    /// Makes calls reuse the connection in `kept`, and store their connection there afterwards. The calls must be
+    /// idempotent, because a call is retried on a new connection if the kept one has closed.
     #[must_use]
     pub fn keeping(self, kept: &KeptConnection) -> Self {
         Self { kept: Some(kept.clone()), ..self }
     }
 
-    /// Returns the proxy of its calls, even if the controller's host is exempt from the proxy.
+    /// Returns the configured proxy, even if the controller's host is exempt from it.
     #[must_use]
     pub const fn proxy(&self) -> Option<&Proxy> {
         self.proxy.as_ref()
@@ -149,7 +152,7 @@ impl Controller {
         self.get(&format!("{}{query}", api::BROKERS)).await
     }
 
-    /// Reads a JSON document. Returns `None` if the answer is empty, because nothing has changed.
+    /// Reads a JSON document. Returns `None` if the response is empty because nothing has changed.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -157,7 +160,7 @@ impl Controller {
         self.poll_with(path, |_| ()).await
     }
 
-    /// Works as [`Self::poll`], and passes the head of the response to `on_head`.
+    /// Like [`Self::poll`], but also passes the response headers to `on_head`.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -167,9 +170,9 @@ impl Controller {
         path: &str,
         on_head: impl FnOnce(Head),
     ) -> Result<Option<T>, EnrollError> {
-        let answer = self.call(Method::GET, path, None).await?;
-        on_head(answer.head);
-        if answer.body.is_empty() { Ok(None) } else { decode(&answer.body).map(Some) }
+        let response = self.call(Method::GET, path, None).await?;
+        on_head(response.head);
+        if response.body.is_empty() { Ok(None) } else { decode(&response.body).map(Some) }
     }
 
     /// Reads a JSON document.
@@ -180,7 +183,7 @@ impl Controller {
         decode(&self.call(Method::GET, path, None).await?.body)
     }
 
-    /// Sends a JSON document, and returns that of the answer.
+    /// Posts a JSON document, and returns the JSON document in the response.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -189,7 +192,7 @@ impl Controller {
         decode(&self.call(Method::POST, path, Some(("application/json", body))).await?.body)
     }
 
-    /// Sends bytes, and returns those of the answer.
+    /// Posts bytes, and returns the body of the response.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -224,16 +227,17 @@ impl Controller {
         }
         let request = request.body(Full::from(body)).map_err(|error| EnrollError::Refused(error.to_string()))?;
 
-        let (answer, connection) = self.exchange(request).await?;
-        let status = answer.status;
+        let (response, connection) = self.exchange(request).await?;
+        let status = response.status;
         match &self.kept {
             Some(kept) if status.is_success() => kept.put(connection),
             _ => drop(in_time(connection.close()).await),
         }
         if status.is_success() {
-            return Ok(answer);
+            return Ok(response);
         }
-        let text = printable(answer.body.trim_ascii());
+
+        let text = printable(response.body.trim_ascii());
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return Err(EnrollError::NotReady(text));
         }
@@ -244,17 +248,21 @@ impl Controller {
     }
 
     async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(Answer, Connection), EnrollError> {
-        let no_answer = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
-        let late = || no_answer("timed out".to_owned());
-        let failed = |error: ExchangeError| no_answer(error.to_string());
-        if let Some(mut connection) = self.kept.as_ref().and_then(KeptConnection::take)
-            && let Ok(answer) = in_time(connection.exchange(request.clone())).await.ok_or_else(late)?
-        {
-            return Ok((answer, connection));
+        let no_response = |cause: String| EnrollError::NoAnswer { address: self.address.clone(), cause };
+        let timed_out = || no_response("timed out".to_owned());
+        let failed = |error: ExchangeError| no_response(error.to_string());
+
+        if let Some(mut connection) = self.kept.as_ref().and_then(KeptConnection::take) {
+            let result = in_time(connection.exchange(request.clone())).await.ok_or_else(timed_out)?;
+            // An error probably means that the kept connection has closed, so retry on a new one.
+            if let Ok(response) = result {
+                return Ok((response, connection));
+            }
         }
+
         let mut connection = Connection::open(self.connect().await?).await.map_err(failed)?;
-        let answer = in_time(connection.exchange(request)).await.ok_or_else(late)?.map_err(failed)?;
-        Ok((answer, connection))
+        let response = in_time(connection.exchange(request)).await.ok_or_else(timed_out)?.map_err(failed)?;
+        Ok((response, connection))
     }
 
     async fn connect(&self) -> Result<TlsStream<TcpStream>, EnrollError> {
@@ -270,18 +278,20 @@ impl Controller {
         // one.
         let handshake = TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp);
         let connected = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS");
-        connected.unwrap_or_else(|_| Err(late())).map_err(|cause| {
-            match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-                Some(error) => EnrollError::Untrusted { address: address.clone(), reason: distrust(error) },
-                None => unreachable(cause),
-            }
-        })
+        let cause = match connected {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(cause)) => cause,
+            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "timed out in the handshake of TLS"),
+        };
+        match cause.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(error) => Err(EnrollError::Untrusted { address: address.clone(), reason: distrust(error) }),
+            None => Err(unreachable(cause)),
+        }
     }
 }
 
-/// Makes the kernel end a connection whose address is gone. A long poll is silent, so it would otherwise wait for
-/// [`ANSWER_TIMEOUT`].
+/// Makes the kernel close the connection if the peer has disappeared. A long poll sends no data, so it would otherwise
+/// wait for [`ANSWER_TIMEOUT`].
 fn detect_dead_peer(tcp: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(tcp);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL))?;

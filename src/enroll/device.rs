@@ -1,5 +1,5 @@
-//! Keys of devices that cannot run Glocal: new ones of a chosen kind, and those that stay in the device, which sends a
-//! *certificate request* (CSR) instead. This is for `glocal enrol`.
+//! Keys for devices that cannot run Glocal, as used by `glocal enrol`. The command either generates a key of a chosen
+//! type, or reads a *certificate request* (CSR) for a key that never leaves the device.
 
 use glocal_client::ConnectOptions;
 use glocal_core::access::identity::KeyId;
@@ -55,7 +55,7 @@ impl KeyKind {
     }
 }
 
-/// A certificate request with a right signature.
+/// A certificate request whose signature has been verified.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// Lines of base64.
@@ -72,7 +72,7 @@ impl Request {
         let body = if let Some(der) = est::request_in(file) {
             est::encode_base64(der)
         } else {
-            // A program in C may have written the NUL that ends its string.
+            // A C program may have written the terminating NUL of its string, followed by the rest of its buffer.
             let string = file.split(|byte| *byte == 0).next().unwrap_or_default();
             let text = decode(file).or_else(|_| decode(string)).map_err(|_| RequestError::Malformed)?.text;
             // OpenSSL can print a description before the block, and a key beside it.
@@ -96,21 +96,21 @@ impl Request {
         Ok(Self { body, key: glocal_pki::key_id(&key.subject_public_key_info()) })
     }
 
-    /// Returns the id of its key.
+    /// Returns the id of the requested key.
     #[must_use]
     pub const fn key(&self) -> KeyId {
         self.key
     }
 
-    /// Returns it as the text of a PEM file.
+    /// Returns the request as the text of a PEM file.
     #[must_use]
     pub fn to_pem(&self) -> String {
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}-----END CERTIFICATE REQUEST-----\n", self.body)
     }
 }
 
-/// Returns true if a rekey has outdated a certificate, or the roots in `options`. It needs no key. A controller that is
-/// out of reach outdates nothing.
+/// Returns true if a rekey has outdated a certificate, or the roots in `options`. The check needs no private key.
+/// Returns false if the controller is unreachable.
 pub async fn is_outdated(chain: &Chain, options: &ConnectOptions) -> bool {
     let (Some(address), Some(region)) = (chain.controller(), &chain.name().region) else { return false };
     let Ok(controller) = Controller::at(address, options) else { return false };

@@ -24,15 +24,15 @@ pub enum EnrollError {
     Untrusted {
         /// Address of the server.
         address: HostPort,
-        /// Reason, in words.
+        /// Human-readable reason.
         reason: String,
     },
-    /// The request may have arrived, but its answer has not.
+    /// The request may have arrived, but no response was received.
     #[error("no answer from the controller at {address}: {cause}")]
     NoAnswer {
         /// Address of the controller.
         address: HostPort,
-        /// Cause, in words.
+        /// Human-readable cause.
         cause: String,
     },
     /// The controller cannot serve the request now.
@@ -44,7 +44,7 @@ pub enum EnrollError {
     /// Another process has called with this broker's name.
     #[error("{0}")]
     Duplicate(String),
-    /// The answer is not what the protocol requires.
+    /// The response violates the protocol.
     #[error("the controller's answer is invalid: {0}")]
     BadAnswer(String),
     /// The clocks differ so much that new certificates would not be valid on both machines.
@@ -71,7 +71,7 @@ pub enum EnrollError {
     /// The recipient of a sealed message cannot be looked up, or has a key of the wrong kind.
     #[error("{0}")]
     Recipient(String),
-    /// The own certificate, key or root cannot be used.
+    /// The caller's certificate, key or root cannot be used.
     #[error(transparent)]
     Credentials(Box<glocal_client::ConnectError>),
     /// A key cannot be made or used.

@@ -23,11 +23,15 @@ pub const REQUEST_TYPE: &str = "application/pkcs10";
 /// Content type of certificates.
 pub const CERTIFICATES_TYPE: &str = "application/pkcs7-mime; smime-type=certs-only";
 
+/// DER tag of a SET.
 const SET: u8 = 0x31;
+/// DER tag `[0]`: context-specific and constructed.
 const FIRST_OPTION: u8 = 0xa0;
+/// Object identifier `id-data`, 1.2.840.113549.1.7.1 (RFC 5652, section 4).
 const DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
+/// Object identifier `id-signedData`, 1.2.840.113549.1.7.2 (RFC 5652, section 5.1).
 const SIGNED_DATA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
-/// Brokers refuse other sizes in handshakes.
+/// Accepted sizes of an RSA key, in bits. Brokers refuse other sizes in handshakes.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 /// Returns the path of an operation.
@@ -39,7 +43,7 @@ pub fn path(region: &Label, operation: &str) -> String {
 /// Reason to refuse a certificate request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The body is no request.
+    /// The body is not a certificate request.
     #[error("the body is not a certificate request (PKCS #10) in base64")]
     Malformed,
     /// The sender has not proved that it has the key.
@@ -112,7 +116,7 @@ pub fn decode_certificates(body: &[u8]) -> Option<Vec<CertificateDer<'static>>> 
     Some(parts(certificates)?.into_iter().map(|der| CertificateDer::from(der.to_vec())).collect())
 }
 
-/// Returns the encoded values within a value of DER.
+/// Returns the encoded elements of a constructed DER value.
 fn parts(value: &[u8]) -> Option<Vec<&[u8]>> {
     let (_, outer) = Any::from_der(value).ok()?;
     let mut rest = outer.data;
@@ -125,13 +129,14 @@ fn parts(value: &[u8]) -> Option<Vec<&[u8]>> {
     Some(parts)
 }
 
-/// Encodes bytes in lines of 64 characters, because `openssl base64` reads no longer ones.
+/// Encodes bytes as base64 in lines of 64 characters, because `openssl base64` cannot read longer lines.
 pub(crate) fn encode_base64(bytes: &[u8]) -> String {
-    bytes.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect()
+    const BYTES_PER_LINE: usize = 48;
+    bytes.chunks(BYTES_PER_LINE).map(|line| BASE64_STANDARD.encode(line) + "\n").collect()
 }
 
-/// Decodes base64 with white space (RFC 8951). Also skips the first and the last line of PEM, which people send by
-/// mistake, and the NUL that ends a string of C.
+/// Decodes base64 that may contain white space (RFC 8951). Also skips PEM's `BEGIN` and `END` lines, which users send
+/// by mistake, and the terminating NUL of a C string.
 pub(crate) fn decode_base64(body: &[u8]) -> Option<Vec<u8>> {
     let lines = body.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"-----"));
     let text: Vec<u8> = lines.flatten().copied().filter(|byte| *byte != 0 && !byte.is_ascii_whitespace()).collect();

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use glocal_files::{Draft, SECRET};
 
-/// Replaces an existing file atomically. Its mode stays, and so does a symbolic link to it. Its owner stays if the
-/// system allows that.
+/// Replaces an existing file atomically. Its mode and any symbolic link to it are preserved. Its owner is preserved if
+/// the system allows that.
 ///
 /// # Errors
 /// The error of the file system. The file is then unchanged, unless only the sync of its directory has failed.
@@ -17,34 +17,38 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = path.canonicalize()?;
     let old = path.metadata()?;
     let mut draft = Draft::begin(&path, SECRET)?;
-    // Only root can give a file away. For other users, the mode decides who can read it.
+    // Ignore a failure, because only root can change a file's owner. The mode still controls who can read the file.
     let _ = std::os::unix::fs::fchown(draft.file(), Some(old.uid()), Some(old.gid()));
     draft.set_mode(old.mode())?;
     draft.write_all(bytes)?;
     draft.replace()
 }
 
-/// Checks that a renewal can write to a certificate's file. Its contents stay.
+/// Checks that a renewal can write to a certificate's file. The contents are not changed.
 ///
 /// # Errors
 /// The error of the file system.
 pub fn check_writable(path: &Path) -> io::Result<()> {
-    // Only an attempt shows whether a file that cannot be opened can be replaced.
-    OpenOptions::new().write(true).open(path).map(drop).or_else(|_| replace_file(path, &std::fs::read(path)?))
+    if OpenOptions::new().write(true).open(path).is_ok() {
+        return Ok(());
+    }
+    // A read-only file may still be replaceable by a rename. Test that by replacing it with its own contents.
+    replace_file(path, &std::fs::read(path)?)
 }
 
 /// Stores a certificate in PEM form. A file that cannot be replaced is overwritten.
 pub(crate) fn store(path: &Path, pem: &str) -> io::Result<()> {
-    let is_fixed = |error: &io::Error| {
+    let is_irreplaceable = |error: &io::Error| {
         matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
     };
     match replace_file(path, pem.as_bytes()) {
-        Err(error) if is_fixed(&error) => overwrite(path, pem),
+        Err(error) if is_irreplaceable(&error) => overwrite(path, pem),
         result => result,
     }
 }
 
-/// Writes once and never truncates first, so the file is whole before and after each step.
+/// Overwrites a file in place. The new text is padded to the old length and truncated only afterwards, so the file is
+/// valid PEM after each step.
 fn overwrite(path: &Path, pem: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.lock()?;

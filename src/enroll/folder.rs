@@ -8,14 +8,14 @@ use glocal_files::PUBLIC;
 
 use crate::Chain;
 
-/// File with its private key.
+/// File with the client's private key.
 pub const KEY: &str = "agent.key";
-/// File with its certificate, and the CA of that.
+/// File with the client certificate and its CA.
 pub const CERTIFICATE: &str = "agent.pem";
 /// File with the roots of the fabric.
 pub const ROOT: &str = "root.pem";
-/// File with the id of a key that was no administrator's when the controller was last asked. With it, `glocal proxy`
-/// need not ask.
+/// File with the id of a key that did not belong to an administrator when the controller was last queried. It saves
+/// `glocal proxy` from querying again.
 pub const MARK: &str = ".device";
 /// File with the URL of the HTTP proxy through which the device reaches its controller, if it needs one.
 pub const PROXY: &str = "proxy.txt";
@@ -33,13 +33,13 @@ pub fn mark_of(chain: &Chain) -> String {
     chain.key().map(|key| hex(&key.0)).unwrap_or_default() + "\n"
 }
 
-/// Returns true if the certificate in a folder is known to be no administrator's.
+/// Returns true if the folder's mark records that this certificate does not belong to an administrator.
 #[must_use]
 pub fn is_marked_as_device(folder: &Path, chain: &Chain) -> bool {
     std::fs::read_to_string(folder.join(MARK)).is_ok_and(|mark| mark == mark_of(chain))
 }
 
-/// Notes that a certificate is no administrator's. `None` removes the note.
+/// Records that a certificate does not belong to an administrator. `None` removes the mark.
 ///
 /// # Errors
 /// The error of the file system.

@@ -21,7 +21,7 @@ pub fn new_key() -> Result<String, EnrollError> {
     KeyKind::Ec.generate()
 }
 
-/// A machine with a token that the controller knows. The token is not used yet.
+/// A machine that is about to enrol. The controller has recognised its token, which has not been used yet.
 #[derive(Clone, Debug)]
 pub struct Applicant {
     token: Token,
@@ -38,7 +38,7 @@ pub struct Enrolled {
     pub chain: Chain,
     /// The controller, for calls with the new certificate.
     pub controller: Controller,
-    /// The controller as a renewal finds it: at the address in the certificate, which may differ from the token's.
+    /// The controller at the address in the certificate, which renewals use. It may differ from the token's address.
     renewer: Controller,
     region: Label,
 }
@@ -50,7 +50,7 @@ impl Enrolled {
     /// The error that a renewal would have now.
     pub async fn check_renewal(&self) -> Result<(), EnrollError> {
         match self.renewer.call(Method::GET, &est::path(&self.region, est::CA_CERTIFICATES), None).await {
-            // The controller has answered, and is only busy.
+            // A busy controller has still proved that it is reachable and trusted.
             Ok(_) | Err(EnrollError::NotReady(_)) => Ok(()),
             Err(error) => Err(error),
         }
@@ -58,7 +58,7 @@ impl Enrolled {
 }
 
 impl Applicant {
-    /// Asks the controller what a token is for, and fetches the root of its fabric.
+    /// Queries the controller for the token's purpose, and fetches the root of its fabric.
     ///
     /// # Errors
     /// [`EnrollError`], also if the clocks differ.
@@ -66,21 +66,22 @@ impl Applicant {
         Self::through(token, None).await
     }
 
-    /// Works as [`Self::new`], with a proxy for all calls.
+    /// Like [`Self::new`], but makes all calls through `proxy`.
     ///
     /// # Errors
     /// As [`Self::new`].
     pub async fn through(token: Token, proxy: Option<&Proxy>) -> Result<Self, EnrollError> {
         let controller = Controller::of_token(&token, proxy)?;
-        let answer = controller.call(Method::GET, api::TOKEN, None).await?;
+        let response = controller.call(Method::GET, api::TOKEN, None).await?;
         let here = crate::now();
-        // This is the clock skew allowed in requests of administrators. Certificates are dated back by the same time.
-        if let Some(there) = answer.head.date
+        // Allow the same clock skew as in administrators' requests. Certificates are backdated by that time.
+        if let Some(there) = response.head.date
             && here.0.abs_diff(there.0) > TENANT_REQUEST_SECONDS_MAX.unsigned_abs()
         {
             return Err(EnrollError::Clock { here, there });
         }
-        let purpose = decode(&answer.body)?;
+
+        let purpose = decode(&response.body)?;
 
         let authorities = Authorities::get(&controller, &est::path(&token.region, est::CA_CERTIFICATES)).await?;
         let roots = authorities.roots();
@@ -90,7 +91,7 @@ impl Applicant {
         Ok(Self { token, controller, purpose, authorities, roots })
     }
 
-    /// Returns the kind and name of the certificate that the token gives.
+    /// Returns the kind and name of the certificate that the token issues.
     pub const fn purpose(&self) -> &Purpose {
         &self.purpose
     }
@@ -100,14 +101,14 @@ impl Applicant {
         self.roots.iter().map(|root| to_pem(root)).collect()
     }
 
-    /// Returns true if one of these roots is the fabric's, or has been before a rekey.
+    /// Returns true if one of `roots` is the fabric's root, or was its root before a rekey.
     #[doc(hidden)]
     pub fn is_under(&self, roots: &[CertificateDer<'_>]) -> bool {
         self.roots.iter().any(|root| roots.contains(root)) || !self.authorities.succession(roots).is_empty()
     }
 
-    /// Uses the token for a key in PEM form. Store the key first: the same key gets the same certificate again, so a
-    /// crash or a lost answer wastes no token.
+    /// Uses the token to get a certificate for a key in PEM form. Store the key before this call: a repeated call with
+    /// the same key gets the same certificate, so a crash or a lost response does not waste the token.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -130,18 +131,20 @@ impl Applicant {
         self.enrol_request(name, &Request::for_key(key_pem.as_bytes())?).await
     }
 
-    /// Works as [`Self::enrol_as`] for a key that stays in its machine.
+    /// Like [`Self::enrol_as`], but takes a certificate request, so that the key never leaves its machine.
     ///
     /// # Errors
     /// [`EnrollError`].
     #[doc(hidden)]
     pub async fn enrol_request(&self, name: &Label, request: &Request) -> Result<Chain, EnrollError> {
-        // An older controller would ignore a query, and give a random name. It refuses this path.
+        // The name is in the path, which an older controller refuses. That controller would ignore a query parameter,
+        // and issue a random name.
         let path = format!("{}/{name}?{}", est::path(&self.token.region, est::ENROL), roots_parameter(&self.roots));
         send(&self.controller, &path, request, "").await
     }
 
-    /// Renews the certificate of such a key. The token takes the place of the key's proof, and is not used up.
+    /// Renews a certificate from [`Self::enrol_request`]. The token authenticates the call instead of the old key, and
+    /// is not used up.
     ///
     /// # Errors
     /// [`EnrollError`].
@@ -152,16 +155,17 @@ impl Applicant {
     }
 }
 
-/// Sends a certificate request for a key, and returns the chain of the answer.
+/// Sends a certificate request for a key, and returns the issued chain.
 pub(crate) async fn certify(controller: &Controller, path: &str, key_pem: &[u8]) -> Result<Chain, EnrollError> {
     send(controller, path, &Request::for_key(key_pem)?, "").await
 }
 
-/// `appendix` follows the request in the body.
+/// Posts a certificate request, followed by `appendix`, and checks that the issued chain is for the requested key.
 async fn send(controller: &Controller, path: &str, request: &Request, appendix: &str) -> Result<Chain, EnrollError> {
     let body = format!("{}{appendix}", request.body).into_bytes();
-    let answer = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, body))).await?;
-    let chain = est::decode_certificates(&answer.body).and_then(Chain::new);
-    let chain = chain.filter(|chain| chain.key() == Some(request.key));
-    chain.ok_or_else(|| EnrollError::BadAnswer("it has no certificate for this key".to_owned()))
+    let response = controller.call(Method::POST, path, Some((est::REQUEST_TYPE, body))).await?;
+    match est::decode_certificates(&response.body).and_then(Chain::new) {
+        Some(chain) if chain.key() == Some(request.key) => Ok(chain),
+        _ => Err(EnrollError::BadAnswer("it has no certificate for this key".to_owned())),
+    }
 }

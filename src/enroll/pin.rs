@@ -1,6 +1,7 @@
-//! TLS for a machine that knows only a token: it accepts the one key that the token names.
+//! TLS with key pinning, for a machine that has only a token. The only accepted server key is the one that the token
+//! names.
 //!
-//! A pin of the root would not do, because every stolen broker could then collect tokens.
+//! Pinning the fabric's root would not be enough, because any stolen broker could then collect tokens.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ pub(crate) fn config(pin: KeyId) -> Result<ClientConfig, Error> {
     without_certificate(Some(pin))
 }
 
-/// Returns a configuration that accepts **any** server. It is only for answers that prove themselves.
+/// Returns a configuration that accepts **any** server. Use it only for responses that carry their own signatures.
 pub(crate) fn unverified() -> Result<ClientConfig, Error> {
     without_certificate(None)
 }

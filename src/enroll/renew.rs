@@ -1,5 +1,5 @@
-//! Renews a certificate at the controller. Key and names stay, so only one file changes. After a *rekey*, a replacement
-//! of the fabric's CAs, the file of the roots may change, too.
+//! Renews a certificate at the controller. The key and the names stay the same, so only the certificate file changes.
+//! After a *rekey*, a replacement of the fabric's CAs, the file of trusted roots may change too.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,9 +15,10 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::join::certify;
 use crate::{Authorities, Chain, Controller, EnrollError, Waiting, est, file, roots_parameter};
 
-/// Longest pause of an agent between two attempts to renew, in seconds. It has a month for them.
+/// Maximum pause between two renewal attempts, in seconds. A client has about a month to renew.
 const RENEWAL_PAUSE_SECONDS_MAX: i64 = 3_600;
-/// The same while its certificate has expired, because the agent is then out of service.
+/// Maximum pause between two attempts after the certificate has expired, in seconds. It is short because the client is
+/// out of service.
 const EXPIRED_PAUSE_SECONDS_MAX: i64 = 15;
 
 /// Interval at which a waiting task reads the clock. Timers do not run while a machine sleeps.
@@ -31,18 +32,18 @@ const URGENT_PAUSES_S: Backoff<i64> = Backoff { first: 1, longest: EXPIRED_PAUSE
 pub enum Renewal {
     /// The certificate names no controller, or is not in a file.
     NotRenewable,
-    /// The certificate is still young.
+    /// The certificate is not due for renewal yet.
     NotDue(Chain),
-    /// The file has this new certificate.
+    /// The certificate was renewed, and its file now contains this chain.
     Renewed(Chain),
-    /// This new certificate has not begun by this machine's clock. The old one stays in the file until a call after
-    /// that time.
+    /// This new certificate is not valid yet by this machine's clock. The old one stays in the file until a call after
+    /// the new one has become valid.
     Waiting(Chain),
 }
 
-/// Renews a client's certificate for as long as the future runs. Failed attempts are logged as warnings, and repeated.
-/// It asks the controller once an hour if there was a rekey or a move. Returns at once if the certificate names no
-/// controller, or is not in a file.
+/// Keeps a client's certificate renewed for as long as the future runs. Failed attempts are logged as warnings, and
+/// retried. Once an hour, the future also checks for a rekey or a new controller address. Returns at once if the
+/// certificate names no controller, or is not in a file.
 pub async fn keep_renewed(options: ConnectOptions) {
     let mut pause_s = 1;
     loop {
@@ -50,7 +51,7 @@ pub async fn keep_renewed(options: ConnectOptions) {
             Ok(Renewal::NotRenewable) => return,
             Ok(Renewal::NotDue(chain)) => {
                 pause_s = 1;
-                // Somebody may replace the file meanwhile.
+                // Check again within an hour, because another process may replace the file meanwhile.
                 chain.due().min(in_seconds(RENEWAL_PAUSE_SECONDS_MAX))
             }
             Ok(Renewal::Waiting(next)) => next.name().not_before,
@@ -67,8 +68,8 @@ pub async fn keep_renewed(options: ConnectOptions) {
     }
 }
 
-/// Renews a client's certificate at once when its broker refuses it after a rekey. `events` are those of the client.
-/// Ends with it.
+/// Renews a client's certificate immediately when its broker refuses it after a rekey. `events` is the client's event
+/// receiver. The future completes when that channel closes.
 pub async fn renew_when_refused(options: ConnectOptions, mut events: Receiver<Event>) {
     let mut pause_s = 1;
     let mut is_refused = false;
@@ -97,7 +98,7 @@ fn in_seconds(seconds: i64) -> UnixTime {
     UnixTime(crate::now().0.saturating_add(seconds))
 }
 
-/// Waits for a time of the system's clock. Also returns if the clock is set back.
+/// Waits until the system clock reaches `end`. Also returns if the clock is set back.
 async fn sleep_until(end: UnixTime) {
     let start = crate::now();
     loop {
@@ -108,7 +109,7 @@ async fn sleep_until(end: UnixTime) {
     }
 }
 
-/// Renews a client's certificate if two thirds of its lifetime have passed. This works until 90 days after its end.
+/// Renews a client's certificate if two thirds of its lifetime have passed. This works until 90 days after its expiry.
 ///
 /// # Errors
 /// [`EnrollError`]. The file is then unchanged.
@@ -117,9 +118,10 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
         Err(EnrollError::NotRenewable(_)) => return Ok(Renewal::NotRenewable),
         other => other?,
     };
-    let Some(path) = certificate_file(options).filter(|_| chain.controller().is_some()) else {
+    let Some(path) = certificate_file(options) else { return Ok(Renewal::NotRenewable) };
+    if chain.controller().is_none() {
         return Ok(Renewal::NotRenewable);
-    };
+    }
     let now = crate::now();
     if !chain.is_due(now) {
         return Ok(Renewal::NotDue(chain));
@@ -127,7 +129,8 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     let waiting = Waiting::beside(path);
     match waiting.successor_of(&chain, now) {
         Some(next) if next.name().not_before <= now => return install(path, next).map(Renewal::Renewed),
-        // A later start may be the fault of the controller's clock, which somebody may have corrected since.
+        // Wait only for a successor that starts soon. A much later start may come from a wrong clock at the controller,
+        // which may have been corrected since, so request a new certificate then.
         Some(next) if !next.is_ahead(now) && can_wait_for(&chain, &next) => return Ok(Renewal::Waiting(next)),
         _ => {}
     }
@@ -142,8 +145,12 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     let now = crate::now();
     let checked = check_start(&chain, &new, now);
     if now < new.name().not_before && (checked.is_err() || can_wait_for(&chain, &new)) {
-        // A directory that cannot be written leaves only the choice between the two certificates.
-        if let (Ok(next), Ok(())) = (waiting.keep(&chain, &new, now), &checked) {
+        // If the successor cannot be stored, for example in a read-only directory, waiting is impossible. The code
+        // below then either fails or installs it now.
+        let kept = waiting.keep(&chain, &new, now);
+        if checked.is_ok()
+            && let Ok(next) = kept
+        {
             return Ok(Renewal::Waiting(next));
         }
     }
@@ -152,16 +159,16 @@ pub async fn renew_if_due(options: &ConnectOptions) -> Result<Renewal, EnrollErr
     Ok(Renewal::Renewed(after_new_issuer(options, &chain, new).await))
 }
 
-/// Returns true if brokers will take `old` until `new` begins, even if this machine's clock is the wrong one. A broker
-/// with the same clock would refuse `new` until then.
+/// Returns true if brokers will accept `old` until `new` becomes valid, even if this machine's clock is the wrong one.
+/// A broker with the same clock would refuse `new` until then.
 fn can_wait_for(old: &Chain, new: &Chain) -> bool {
     let (begins, margin) = (new.name().not_before, CERTIFICATE_AHEAD_SECONDS_MAX);
     old.issuer() == new.issuer() && old.name().not_before < begins && begins.0.saturating_add(margin) < old.ends().0
 }
 
-/// Works as [`renew_if_due`], and asks the controller if there was a rekey, or if it has a new address. It then renews
-/// early, and after a rekey updates the file of the roots. A controller that cannot be reached is no error while the
-/// certificate is not due.
+/// Like [`renew_if_due`], but also checks whether the controller has been rekeyed or has a new address. In either case
+/// the certificate is renewed early, and after a rekey the file of trusted roots is updated. An unreachable controller
+/// is not an error while the certificate is not due.
 ///
 /// # Errors
 /// [`EnrollError`].
@@ -169,8 +176,8 @@ pub async fn renew_if_needed(options: &ConnectOptions) -> Result<Renewal, Enroll
     renew_or_check(options, |_| ()).await
 }
 
-/// Works as [`renew_if_needed`]. If the certificate is not due, and the controller cannot be reached, `on_obstacle`
-/// gets the reason.
+/// Like [`renew_if_needed`]. If the certificate is not due and the controller is unreachable, calls `on_obstacle` with
+/// the reason.
 ///
 /// # Errors
 /// [`EnrollError`].
@@ -179,26 +186,27 @@ pub async fn renew_or_check(
     on_obstacle: impl FnOnce(EnrollError),
 ) -> Result<Renewal, EnrollError> {
     let mut renewal = renew_if_due(options).await?;
-    let is_young = match renewal {
+    let is_not_due = match renewal {
         Renewal::NotDue(_) => true,
         Renewal::Renewed(_) => false,
         Renewal::NotRenewable | Renewal::Waiting(_) => return Ok(renewal),
     };
     let authorities = match Authorities::fetch(&Controller::of(options)?, options).await {
         Ok(authorities) => authorities,
-        Err(busy @ EnrollError::NotReady(_)) if is_young => return Err(busy),
+        Err(busy @ EnrollError::NotReady(_)) if is_not_due => return Err(busy),
         Err(obstacle) => {
-            if is_young {
+            if is_not_due {
                 on_obstacle(obstacle);
             }
             return Ok(renewal);
         }
     };
-    if is_young && let Some(chain) = follow(options, &authorities).await? {
+    if is_not_due && let Some(chain) = follow(options, &authorities).await? {
         renewal = Renewal::Renewed(chain);
     }
     if let Some(address) = authorities.moved_to {
-        // Only a renewal at the new address gives a certificate that names it. So a mistyped address changes nothing.
+        // The certificate names the new address only after a successful renewal there, so a mistyped address cannot
+        // lock the client out.
         match renew_at(address, options).await {
             Ok(chain) => renewal = Renewal::Renewed(chain),
             Err(error) => tracing::warn!("the certificate keeps the controller's earlier address: {error}"),
@@ -208,7 +216,7 @@ pub async fn renew_or_check(
 }
 
 /// Renews a client's certificate now, at another address of its controller. The new certificate names the controller's
-/// present address.
+/// current address.
 ///
 /// # Errors
 /// [`EnrollError`]. The file of the certificate is then unchanged.
@@ -232,7 +240,7 @@ pub async fn renew(options: &ConnectOptions) -> Result<Chain, EnrollError> {
     }
 }
 
-/// Follows the rekey that a new issuer shows. Returns the certificate that the file has afterwards.
+/// Updates the roots if a changed issuer reveals a rekey. Returns the certificate that is in the file afterwards.
 async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> Chain {
     if new.issuer() == old.issuer() {
         return new;
@@ -241,16 +249,17 @@ async fn after_new_issuer(options: &ConnectOptions, old: &Chain, new: Chain) -> 
     follow_rekey(options).await.ok().flatten().unwrap_or(new)
 }
 
-/// Returns the new certificate if a rekey has made one necessary.
+/// Updates the roots after a rekey, and renews the certificate if necessary. Returns the new certificate, if any.
 async fn follow_rekey(options: &ConnectOptions) -> Result<Option<Chain>, EnrollError> {
     follow(options, &Authorities::fetch(&Controller::of(options)?, options).await?).await
 }
 
 async fn follow(options: &ConnectOptions, authorities: &Authorities) -> Result<Option<Chain>, EnrollError> {
-    // Brokers still serve a client that has only the previous root, so its certificate is renewed anyway.
+    // Defer an error in storing the roots, and renew anyway. Brokers still serve a client that has only the previous
+    // root.
     let stored = authorities.store_roots(options);
     let chain = Chain::of(options)?;
-    // A renewal tells the controller that the new root has arrived.
+    // Also renew after adding a root, because the request reports the client's roots to the controller.
     let is_needed = matches!(stored, Ok(true)) || !authorities.has_issued(&chain) || chain.repeats_its_ca();
     let renewed = if is_needed { Some(replace_certificate(&Controller::of(options)?, options).await) } else { None };
     stored?;
@@ -263,7 +272,8 @@ async fn replace_certificate(controller: &Controller, options: &ConnectOptions) 
     install(path, request_usable(controller, options).await?)
 }
 
-/// The controller must not issue certificates that are thrown away.
+/// Checks that the file can be written before a renewal, so that the controller does not issue a certificate that would
+/// be discarded.
 fn check_writable(path: &Path) -> Result<(), EnrollError> {
     file::check_writable(path).map_err(|cause| EnrollError::File { path: path.to_owned(), cause })
 }
@@ -289,7 +299,7 @@ async fn request_usable(controller: &Controller, options: &ConnectOptions) -> Re
     Ok(new)
 }
 
-/// Works as [`request_renewal`], whenever the new certificate begins.
+/// Like [`request_renewal`], but also accepts a certificate whose validity starts in the future.
 ///
 /// # Errors
 /// [`EnrollError`].
@@ -311,7 +321,8 @@ pub async fn request_certificate(controller: &Controller, options: &ConnectOptio
     certify(controller, &path, &key).await
 }
 
-/// A controller whose clock is ahead must not end a certificate that works.
+/// Refuses a new certificate that starts too far in the future while the old one is still valid. Otherwise a controller
+/// whose clock is ahead could replace a working certificate with an unusable one.
 fn check_start(old: &Chain, new: &Chain, here: UnixTime) -> Result<(), EnrollError> {
     if new.is_ahead(here) && here <= old.ends() {
         return Err(EnrollError::NotValidYet { here, begins: new.name().not_before });

@@ -1,5 +1,5 @@
-//! Repeats the calls of a command to a controller that is out of reach, or not ready. `tell` gets each new reason for a
-//! wait.
+//! Retries a command's calls to a controller that is unreachable or not ready. The callback `tell` receives each new
+//! reason for a retry.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,14 @@ use glocal_client::dial::DialError;
 
 use crate::EnrollError;
 
-/// Time for which a controller may be out of reach.
+/// Time for which calls to an unreachable controller are retried.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for one that answers, but is not ready. It waits up to a minute after its start.
+/// Time for which calls are retried while the controller is not ready. That can take up to a minute after its start.
 const NOT_READY_TIMEOUT: Duration = Duration::from_secs(90);
+/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Repeats a call while the controller is out of reach.
+/// Retries a call while the controller is unreachable or not ready.
 pub fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     tell: fn(&str),
@@ -21,7 +22,7 @@ pub fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     repeat(call, TIMEOUT, tell)
 }
 
-/// Repeats a call while the controller answers that it is not ready. One that is out of reach is an error at once.
+/// Retries a call while the controller responds that it is not ready. Fails at once if the controller is unreachable.
 pub fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
     tell: fn(&str),
@@ -35,20 +36,21 @@ async fn repeat<T, F: Future<Output = Result<T, EnrollError>>>(
     tell: fn(&str),
 ) -> Result<T, EnrollError> {
     let began = Instant::now();
-    let mut told = String::new();
+    let mut last_reason = String::new();
     loop {
         let error = match call().await {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let patience = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_TIMEOUT } else { out_of_reach };
+        let timeout = if matches!(error, EnrollError::NotReady(_)) { NOT_READY_TIMEOUT } else { out_of_reach };
         let is_permanent = !error.is_transient() || error.obstacle().is_some_and(DialError::is_lasting);
-        if is_permanent || began.elapsed() > patience {
+        if is_permanent || began.elapsed() > timeout {
             return Err(error);
         }
-        if told != error.to_string() {
-            told = error.to_string();
-            tell(&format!("{told}; trying for {} s", patience.as_secs()));
+
+        if last_reason != error.to_string() {
+            last_reason = error.to_string();
+            tell(&format!("{last_reason}; trying for {} s", timeout.as_secs()));
         }
         tokio::time::sleep(PAUSE).await;
     }

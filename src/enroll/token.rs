@@ -1,7 +1,7 @@
 //! Tokens: one line that lets a machine join a fabric.
 //!
-//! `glocal1,<host>:<port>,<region>,<pin>,<secret>`. The pin is the SHA-256 of the controller's public key in base64, as
-//! `curl --pinnedpubkey` takes it. No character of a token with a host name or an IPv4 address has a meaning for a
+//! The format is `glocal1,<host>:<port>,<region>,<pin>,<secret>`. The pin is the SHA-256 of the controller's public key
+//! in base64, as `curl --pinnedpubkey` expects it. A token with a host name or an IPv4 address needs no quoting in a
 //! shell.
 
 use std::fmt;
@@ -79,10 +79,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Reason why a text is no token. It never quotes the text, which may contain a secret.
+/// Reason why a text is not a token. The error never quotes the text, which may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Nothing in the text begins as a token does.
+    /// The text does not contain the prefix of a token.
     #[error("this is no token; a token is one line that begins with 'glocal1,'")]
     NoToken,
     /// The token has a later version.
@@ -91,7 +91,7 @@ pub enum TokenError {
     /// A part of the token is missing or invalid.
     #[error("the token's {0} is damaged or cut off; copy the whole line")]
     Damaged(&'static str),
-    /// The text has different tokens.
+    /// The text contains several different tokens.
     #[error("the text has several tokens; pass only one")]
     Several,
 }
@@ -118,7 +118,7 @@ impl FromStr for Token {
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let pasted = Pasted::new(text);
         let mut found = Err(TokenError::NoToken);
-        // Phones begin a message with a capital letter.
+        // Ignore the case of the prefix, because phones capitalise the first letter of a message.
         for (start, _) in pasted.text.to_ascii_lowercase().match_indices(PREFIX) {
             match (&found, token_at(&pasted, start + PREFIX.len())) {
                 (Ok(first), Ok(next)) if *first != next => return Err(TokenError::Several),
@@ -145,8 +145,10 @@ fn token_at(pasted: &Pasted, start: usize) -> Result<Token, TokenError> {
     let pin = KeyId(pin.ok_or(TokenError::Damaged("pin"))?);
     let rest = next();
     let end = pasted.text.len() - rest.len() + SECRET_DIGITS;
-    let secret = rest.get(..SECRET_DIGITS).and_then(Secret::parse).filter(|_| pasted.is_end_of_word(end));
-    Ok(Token { controller, region, pin, secret: secret.ok_or(TokenError::Damaged("secret"))? })
+    match rest.get(..SECRET_DIGITS).and_then(Secret::parse) {
+        Some(secret) if pasted.is_end_of_word(end) => Ok(Token { controller, region, pin, secret }),
+        _ => Err(TokenError::Damaged("secret")),
+    }
 }
 
 #[cfg(test)]

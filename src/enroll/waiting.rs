@@ -1,7 +1,7 @@
-//! Keeps a renewed certificate that has not begun by this machine's clock, until it begins.
+//! Stores a renewed certificate that is not valid yet by this machine's clock, until it becomes valid.
 //!
-//! A machine whose clock is behind gets only such certificates, so asking again would never help it. Of several, the
-//! one that begins first is kept.
+//! A machine whose clock is behind only ever receives such certificates, so repeating the request would not help. Of
+//! several certificates, the one whose validity starts first is kept.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::Chain;
 pub struct Waiting(PathBuf);
 
 impl Waiting {
-    /// Returns the file with the name of `certificate` and the ending `.next`.
+    /// Returns the file whose name is that of `certificate` with the suffix `.next`.
     #[must_use]
     pub fn beside(certificate: &Path) -> Self {
         let mut name = certificate.as_os_str().to_owned();
@@ -25,29 +25,32 @@ impl Waiting {
         Self(name.into())
     }
 
-    /// Returns its path.
+    /// Returns the path of the file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Returns the certificate that waits, unless it has ended, or `current` has another key or is the better one.
+    /// Returns the stored certificate if it is a useful successor of `current`: it has the same key, has not expired,
+    /// and either starts later than `current` or `current` is not valid yet.
     #[must_use]
     pub fn successor_of(&self, current: &Chain, now: UnixTime) -> Option<Chain> {
         let next = self.read()?;
         let is_better = next.name().not_before > current.name().not_before || now < current.name().not_before;
-        (next.key() == current.key() && next != *current && is_better && now <= next.ends()).then_some(next)
+        let is_successor = next.key() == current.key() && next != *current && is_better;
+        if is_successor && now <= next.ends() { Some(next) } else { None }
     }
 
-    /// Stores `new`, unless a successor of `current` from the same CA begins earlier. Returns the certificate that
-    /// waits now.
+    /// Stores `new`, unless the stored successor of `current` is from the same CA and starts no later. Returns the
+    /// certificate that is stored afterwards.
     ///
     /// # Errors
     /// The error of the file system.
     pub fn keep(&self, current: &Chain, new: &Chain, now: UnixTime) -> io::Result<Chain> {
-        let is_earlier =
-            |kept: &Chain| kept.issuer() == new.issuer() && kept.name().not_before <= new.name().not_before;
-        if let Some(kept) = self.successor_of(current, now).filter(is_earlier) {
+        if let Some(kept) = self.successor_of(current, now)
+            && kept.issuer() == new.issuer()
+            && kept.name().not_before <= new.name().not_before
+        {
             return Ok(kept);
         }
         glocal_files::replace(&self.0, new.to_pem().as_bytes(), glocal_files::SECRET)?;
@@ -56,7 +59,7 @@ impl Waiting {
 
     /// Deletes the file, after a certificate was put into use.
     pub fn discard(&self) {
-        // Usually there is no file. One that stays does no harm, because it is no successor any more.
+        // Ignore errors. Usually the file does not exist, and `successor_of` ignores a stale one.
         let _ = glocal_files::remove(&self.0);
     }
 

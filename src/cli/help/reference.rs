@@ -1,5 +1,5 @@
-//! Makes two pages from the help of all commands: the index `docs/reference/commands.md`, and the reference that
-//! replaces it in the book.
+//! Generates two pages from the help of all commands: the index `docs/reference/commands.md`, and the full reference
+//! that replaces the index in the manual.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -33,7 +33,7 @@ fn the_index_equals_the_help() {
     );
 }
 
-/// `run/manual.sh` names a file for the page in `COMMANDS_PAGE`.
+/// Also writes the page to the file named in `COMMANDS_PAGE`, which `run/manual.sh` sets.
 #[test]
 fn the_reference_has_each_command() {
     let page = reference();
@@ -110,7 +110,7 @@ fn is_same(a: &Arg, b: &Arg) -> bool {
     a.get_long() == b.get_long() && a.get_help() == b.get_help()
 }
 
-/// Returns the long texts in the compact layout. The result depends on neither the terminal nor the environment.
+/// Renders the long help texts in the compact layout. The result depends on neither the terminal nor the environment.
 fn help(command: Command, is_shown: impl Fn(&Arg) -> bool) -> String {
     let about = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
     // Wrapping would break the lines of examples.

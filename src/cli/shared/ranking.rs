@@ -30,13 +30,13 @@ pub(crate) struct OrderArgs {
 }
 
 impl OrderArgs {
-    /// Returns the query, with `rows` unless a flag gives their number.
+    /// Returns the query. `rows` is the number of rows if `--limit` is not given.
     pub(crate) fn query(&self, rows: Option<u16>) -> Query {
         Query { sort: self.sort, limit: self.limit.or(rows).map_or(Query::default().limit, usize::from) }
     }
 }
 
-/// Prints a survey as JSON or as tables. Returns a failure if a broker or a store is missing in it.
+/// Prints a survey as JSON or as tables. The exit code is a failure if a broker or a store did not respond.
 pub(crate) fn print(survey: &Survey, common: &Common) -> anyhow::Result<ExitCode> {
     let mut document = serde_json::to_value(survey)?;
     if let Some(members) = document.as_object_mut() {
@@ -83,24 +83,24 @@ fn show(out: &mut Out, survey: &Survey, common: &Common) -> anyhow::Result<()> {
     out.lines(advice(survey, common))
 }
 
-/// Cuts a table to the width of the terminal, because wrapped rows cannot be read. Returns true if figures are left
-/// out.
+/// Truncates a table to the width of the terminal, because wrapped rows are unreadable. Returns true if columns were
+/// omitted.
 fn narrow(header: &mut Vec<&str>, rows: &mut [Vec<String>], sort: Sort, width: u16) -> bool {
     let columns = view::fitting_columns(header, rows, view::title(sort), width);
-    let cut = |row: &[String], (column, width): (usize, u16)| {
+    let truncate = |row: &[String], (column, width): (usize, u16)| {
         let cell = row.get(column)?;
         let fits = cell.chars().count() <= usize::from(width);
         Some(if fits { cell.clone() } else { cell.chars().take(usize::from(width) - 1).chain(['…']).collect() })
     };
     for row in rows.iter_mut() {
-        *row = columns.iter().filter_map(|column| cut(row, *column)).collect();
+        *row = columns.iter().filter_map(|column| truncate(row, *column)).collect();
     }
     let hides_columns = !rows.is_empty() && columns.len() < header.len();
     *header = columns.iter().filter_map(|(column, _)| header.get(*column).copied()).collect();
     hides_columns
 }
 
-/// Returns the lines below the tables.
+/// Returns the lines below the tables: commands that stop the busiest session or client, or other places to look.
 fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let own = survey.own.as_ref();
     let objection = |row: &Row| remedy::objection(row, survey.sort, own);
@@ -112,13 +112,22 @@ fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let mut lines = Vec::new();
     lines.extend(disconnect.map(|command| format!("to end the first session:   {command}")));
     lines.extend(revoke.map(|command| format!("to revoke the first client:  {command}")));
-    let nameless = |row: &&Row| row.agent.is_none() && objection(row).is_none();
-    lines.extend(session.filter(nameless).and_then(view::advice_for_nameless).into_iter().flatten());
+    if let Some(row) = session
+        && row.agent.is_none()
+        && objection(row).is_none()
+    {
+        lines.extend(view::advice_for_nameless(row).into_iter().flatten());
+    }
     if lines.is_empty() {
-        lines.extend(
-            agent.and_then(objection).map(|why| format!("nothing is proposed against the first client: {why}")),
-        );
-        if let Some(row) = agent.filter(|row| survey.sort == Sort::Drops && row.figures.total.dropped > 0) {
+        if let Some(row) = agent
+            && let Some(why) = objection(row)
+        {
+            lines.push(format!("nothing is proposed against the first client: {why}"));
+        }
+        if survey.sort == Sort::Drops
+            && let Some(row) = agent
+            && row.figures.total.dropped > 0
+        {
             lines.push(format!("{} has lost {} messages in all", view::agent_name(row), row.figures.total.dropped));
         }
         lines.push("these are the last seconds; the broker's log has refusals (DENY), and sessions that ended with drops (dropped=)".to_owned());

@@ -139,14 +139,14 @@ impl BucketConfig {
         StreamConfig::deserialize(stream).map_err(|error| BucketError::Invalid(error.to_string()))
     }
 
-    /// Returns the configuration of a stream, changed by these settings.
+    /// Applies these settings to the stream configuration `stream`, and returns the result.
     pub(super) fn over(&self, kind: BucketKind, mut stream: Value) -> Result<Value, BucketError> {
         self.check(kind)?;
         let limit = |max: u64| i64::try_from(max).unwrap_or(i64::MAX);
         let changes = [
             ("description", json!(self.description)),
             ("max_age", json!(self.ttl.map(nanos))),
-            // The window must not exceed the age. For 0, the home chooses one that fits.
+            // The duplicate window must not exceed the maximum age. The value 0 lets the home choose a valid window.
             ("duplicate_window", json!(self.ttl.map(|_| 0))),
             ("max_bytes", json!(self.max_bytes.map(limit))),
             ("max_msgs_per_subject", json!(self.history)),
@@ -174,7 +174,7 @@ impl BucketConfig {
 }
 
 impl BucketInfo {
-    /// Returns the state of a mirror that is known to lack contents.
+    /// Returns the replication state if the bucket is a mirror that is known to be incomplete.
     pub(super) fn incomplete_mirror(&self) -> Option<&CopyInfo> {
         self.mirror.as_ref().filter(|mirror| !mirror.is_complete)
     }
@@ -190,15 +190,14 @@ impl BucketInfo {
             return None;
         }
 
-        let has_keys = kind == BucketKind::KeyValue;
-        let config = BucketConfig {
-            description: Some(stream.description).filter(|text| !text.is_empty()),
-            ttl: stream.max_age,
-            max_bytes: stream.max_bytes,
-            history: stream.max_msgs_per_subject.filter(|_| has_keys),
-            max_value_bytes: stream.max_msg_size.filter(|_| has_keys),
-            marker_ttl: stream.subject_delete_marker_ttl.filter(|_| has_keys),
-        };
+        let description = if stream.description.is_empty() { None } else { Some(stream.description) };
+        let mut config =
+            BucketConfig { description, ttl: stream.max_age, max_bytes: stream.max_bytes, ..BucketConfig::default() };
+        if kind == BucketKind::KeyValue {
+            config.history = stream.max_msgs_per_subject;
+            config.max_value_bytes = stream.max_msg_size;
+            config.marker_ttl = stream.subject_delete_marker_ttl;
+        }
         Some(Self {
             name,
             stream: stream.name,

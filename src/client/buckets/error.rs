@@ -87,13 +87,13 @@ impl BucketError {
         matches!(self.kind(), Some(ErrorKind::ResourceLimits | ErrorKind::NoStorage | ErrorKind::StreamFull))
     }
 
-    /// Returns true if a publish that has ended with this error may be stored all the same.
+    /// Returns true if a publish that failed with this error may nevertheless have been stored.
     pub(super) const fn may_be_stored(&self) -> bool {
         use RequestError::{Disconnected, Timeout};
         matches!(self, Self::Stream(StreamError::Request(Timeout | Disconnected) | StreamError::Malformed))
     }
 
-    /// Returns true if the same request may succeed later.
+    /// Returns true if the error is transient, so that the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Stream(StreamError::Request(RequestError::Denied(denied))) => denied.code == Deny::Congested.code(),

@@ -48,7 +48,7 @@ const OPERATION: &str = "KV-Operation";
 #[derive(Clone, Debug)]
 pub struct KeyValue {
     bucket: Bucket,
-    /// Beginning of the subjects, with its last dot.
+    /// Prefix of the keys' subjects, including the final dot.
     prefix: String,
     /// True if the keys kept more than one revision when the bucket was opened.
     has_history: bool,
@@ -138,7 +138,10 @@ impl KeyValue {
     /// [`BucketError::OriginAway`], [`BucketError::NoBucket`], or [`BucketError::Invalid`] if the origin is a mirror,
     /// too.
     pub async fn origin(&self) -> Result<Self, BucketError> {
-        Ok(self.bucket.open_origin().await?.map_or_else(|| self.clone(), |(origin, info)| Self::new(origin, &info)))
+        match self.bucket.open_origin().await? {
+            Some((origin, info)) => Ok(Self::new(origin, &info)),
+            None => Ok(self.clone()),
+        }
     }
 
     /// Returns true if the bucket was a mirror when it was opened.
@@ -160,8 +163,11 @@ impl KeyValue {
     /// bucket's own time to live.
     #[must_use]
     pub fn lifetime(&self, ttl: Duration) -> Duration {
-        let shortest = self.marker_ttl.filter(|_| self.has_history).map_or(0, |marker_ttl| marker_ttl.as_secs());
-        ttl.max(Duration::from_secs(shortest)).min(self.ttl.unwrap_or(Duration::MAX))
+        let ttl_min = match self.marker_ttl {
+            Some(marker_ttl) if self.has_history => Duration::from_secs(marker_ttl.as_secs()),
+            _ => Duration::ZERO,
+        };
+        ttl.max(ttl_min).min(self.ttl.unwrap_or(Duration::MAX))
     }
 
     /// Returns the value of a key, or `None` if it has none.
@@ -226,7 +232,7 @@ impl KeyValue {
         self.put_with_headers(key, value, Headers::new(), condition, ttl).await
     }
 
-    /// Works as [`Self::put_with`], and stores headers that describe the value, such as `Content-Encoding`.
+    /// Like [`Self::put_with`], but also stores headers that describe the value, such as `Content-Encoding`.
     ///
     /// # Errors
     /// As [`Self::put_with`]. A header name that begins with `Nats-`, `Glocal-` or `KV-` causes
@@ -292,7 +298,7 @@ impl KeyValue {
         let selection = Selection { headers_only: true, ..self.selection(filter, WatchFrom::Latest)? };
         let mut reader = Reader::of_list(&self.bucket, selection);
         let mut keys = BTreeSet::new();
-        // A key that changes meanwhile comes again.
+        // A key that changes during the listing is delivered again, and its latest change decides.
         while let Some(message) = reader.next_stored().await? {
             let entry = Entry::new(message, &self.prefix);
             if entry.change == Change::Put {
@@ -349,7 +355,8 @@ impl KeyValue {
             Condition::Always => self.publish(key, publish, None).await,
             Condition::Revision(revision) => self.publish(key, publish, Some(revision)).await,
             Condition::Absent => match self.publish(key, publish.clone(), Some(0)).await {
-                // The key has a revision, which may be a marker, or may have expired since.
+                // The key has a revision. If that is a delete marker or has since expired, the key is still absent, so
+                // retry on top of it.
                 Err(conflict @ BucketError::Conflict(_)) => match self.latest(self.bucket.writable(), key).await? {
                     Some(entry) if entry.change == Change::Put => Err(conflict),
                     marker => self.publish(key, publish, Some(marker.map_or(0, |marker| marker.revision))).await,
@@ -369,7 +376,8 @@ impl KeyValue {
                 Err(BucketError::Conflict(key.to_owned()))
             }
             Err(error @ StreamError::Request(RequestError::NoResponders(_))) => {
-                // The home is away, or the bucket is deleted.
+                // Either the home is unreachable or the bucket was deleted. Query the bucket, so that a deletion is
+                // reported as `NoBucket`.
                 if self.bucket.open_origin().await?.is_none() {
                     self.bucket.info().await?;
                 }
@@ -421,7 +429,7 @@ impl Watch {
 
 impl Change {
     fn of(message: &StoredMessage) -> Self {
-        // The home gives its own markers a reason instead of an operation.
+        // Markers that the home writes itself have a reason header instead of an operation header.
         match (message.headers.value(OPERATION), message.headers.value("Nats-Marker-Reason")) {
             (Some("DEL"), _) | (None, Some("Remove")) => Self::Delete,
             (Some("PURGE"), _) | (None, Some(_)) => Self::Purge,
@@ -466,7 +474,8 @@ fn malformed(what: &str, text: &str, rule: impl fmt::Display) -> BucketError {
     BucketError::Invalid(format!("the {what} '{text}' is malformed: {rule}"))
 }
 
-/// Refuses headers that would change the meaning of a put, or leave no room for its condition and its time to live.
+/// Refuses headers that would change the meaning of a put, or leave no space for its condition and time-to-live
+/// headers.
 fn check_headers(headers: &Headers) -> Result<(), BucketError> {
     let is_reserved = |name: &str| ["Nats-", "Glocal-", "KV-"].iter().any(|start| name.starts_with(start));
     if let Some((name, _)) = headers.iter().find(|(name, _)| is_reserved(name)) {

@@ -1,10 +1,13 @@
 //! Detects that a bucket was deleted, recreated or restored from a backup while a reader was using it.
 //!
-//! A revision alone cannot say that: a bucket that is restored from a backup has its old time of creation, and may give
-//! out revisions a second time. So the reader also keeps the time of the latest revision that it knows. The home lists
-//! *resume points*: the revision and the time at which the bucket continued after a start or an import. If a resume
-//! point has the reader's revision or a lower one, but a later time, that revision was rolled back. A mirror keeps the
-//! times of its origin, so the reader compares how often it has emptied itself and begun again.
+//! A revision alone cannot reveal this: a restored bucket keeps its creation time, and may assign the same revisions a
+//! second time. The reader therefore also keeps the time of the latest revision that it has seen.
+//!
+//! The home lists *resume points*: the revision and the time at which the bucket continued after a start or an import.
+//! If a resume point has the reader's revision or a lower one, but a later time, the reader's revision was rolled back.
+//!
+//! A mirror keeps the times of its origin, so resume points do not apply to it. Instead, the reader compares the number
+//! of times that the mirror has emptied itself and restarted replication.
 
 use std::time::SystemTime;
 
@@ -20,7 +23,7 @@ pub(super) struct Point {
     pub(super) time: SystemTime,
 }
 
-/// State of a bucket as a reader knows it.
+/// State of a bucket as last seen by a reader.
 #[derive(Clone, Debug)]
 pub(super) struct BucketState {
     created: SystemTime,
@@ -32,11 +35,17 @@ pub(super) struct BucketState {
 }
 
 impl BucketState {
-    /// Reads the answer to `STREAM.INFO` with `glocal_resumed`.
+    /// Parses the response to a `STREAM.INFO` request with `glocal_resumed`.
     pub(super) fn of(info: &BucketInfo, answer: &Value) -> Self {
         let time = |value: Option<&Value>| parse_time(value?.as_str()?).ok();
         let point = |item: &Value| Some(Point { revision: item.get("seq")?.as_u64()?, time: time(item.get("ts"))? });
-        let resumed = answer.pointer("/state/glocal_resumed").and_then(Value::as_array);
+        // Ignore a mirror's resume points. They can be later than revisions that were still being replicated, although
+        // nothing was rolled back.
+        let resumed = if info.origin.is_none() {
+            answer.pointer("/state/glocal_resumed").and_then(Value::as_array)
+        } else {
+            None
+        };
         Self {
             created: info.created,
             restarts: info.mirror.as_ref().map_or(0, |mirror| mirror.restarts),
@@ -44,13 +53,11 @@ impl BucketState {
                 revision: info.revision,
                 time: time(answer.pointer("/state/last_ts")).unwrap_or(info.created),
             },
-            // A mirror's resume point can be later than revisions that were still being copied, although none was
-            // rolled back.
-            resumed: resumed.filter(|_| info.origin.is_none()).into_iter().flatten().filter_map(point).collect(),
+            resumed: resumed.into_iter().flatten().filter_map(point).collect(),
         }
     }
 
-    /// Notes a revision that the reader has got.
+    /// Records a revision that the reader has received.
     pub(super) const fn note(&mut self, point: Point) {
         if point.revision > self.latest.revision {
             self.latest = point;
@@ -60,7 +67,8 @@ impl BucketState {
     /// Returns true if the bucket in the state `later` has kept all revisions up to the latest known one.
     pub(super) fn continues_in(&self, later: &Self) -> bool {
         let Point { revision, time } = self.latest;
-        // A resume point that the reader already knows can have a later time if the home's clock has jumped back.
+        // Ignore resume points that the reader has seen before. They can have a later time if the home's clock has
+        // jumped back.
         let undoes = |point: &Point| point.revision <= revision && point.time > time && !self.resumed.contains(point);
         let is_same = self.created == later.created && self.restarts == later.restarts;
         is_same && revision <= later.latest.revision && !later.resumed.iter().any(undoes)

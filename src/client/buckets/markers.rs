@@ -1,5 +1,5 @@
-//! Removes the tombstones (*markers*) that deleted keys and objects leave for watchers. They count for the size of
-//! their bucket.
+//! Removes the tombstones (*markers*) that deleted keys and objects leave for watchers. Markers count towards the size
+//! of their bucket.
 
 use std::time::Duration;
 
@@ -21,10 +21,12 @@ impl Bucket {
         let mut removed = 0;
         while let Some(message) = reader.next_stored().await? {
             if is_marker(&message) && message.time.elapsed().unwrap_or_default() >= older_than {
-                // A value that is stored meanwhile has a higher sequence, and stays.
+                // Purge only up to the marker, so that a value stored concurrently survives.
                 let up_to_marker = json!({ "filter": message.subject, "seq": message.seq.saturating_add(1) });
-                let answer = self.api_patiently("STREAM.PURGE", up_to_marker).await?;
-                removed += u64::from(answer.get("purged").is_some_and(|purged| *purged != 0));
+                let response = self.api_patiently("STREAM.PURGE", up_to_marker).await?;
+                if response.get("purged").is_some_and(|purged| *purged != 0) {
+                    removed += 1;
+                }
             }
         }
         Ok(removed)

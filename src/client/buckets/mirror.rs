@@ -1,7 +1,8 @@
 //! Creates and opens *mirrors*, the read replicas of key-value and object buckets. A mirror serves reads from its own
 //! store, also while the original bucket (its *origin*) is unreachable. Changes go to the origin.
 //!
-//! A value that a mirror has was once the origin's. An absence or a list is true only if the mirror is complete.
+//! Every value in a mirror was once the origin's value. A missing key or a list is reliable only if the mirror is
+//! complete.
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use crate::streams::{Source, Streams, site};
 
 /// Longest wait for the settings of an origin. A mirror can be created without them.
 const ORIGIN_WAIT: Duration = Duration::from_secs(2);
-/// Longest wait for a mirror that is catching up. A busy one is behind for a moment again and again.
+/// Maximum wait for a mirror that is catching up. The mirror of a busy bucket often lags briefly.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
-/// Time between two looks at such a mirror.
+/// Interval at which a mirror's state is polled while it catches up.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Streams {
@@ -46,8 +47,8 @@ impl Streams {
             Err(error) => return Err(error),
         };
         let lacks_origin_settings = model.is_none();
-        let longest = (kind == BucketKind::KeyValue).then_some(BUCKET_HISTORY_MAX);
-        let model = model.unwrap_or_else(|| BucketConfig { history: longest, ..BucketConfig::default() });
+        let history_max = if kind == BucketKind::KeyValue { Some(BUCKET_HISTORY_MAX) } else { None };
+        let model = model.unwrap_or_else(|| BucketConfig { history: history_max, ..BucketConfig::default() });
         let config =
             BucketConfig { history: config.history.or(model.history), ttl: config.ttl.or(model.ttl), ..config.clone() };
         let mut stream = origin.clone();
@@ -61,10 +62,13 @@ impl Streams {
 }
 
 impl Bucket {
-    /// Asks for the settings, and learns from them whether the bucket is a mirror.
+    /// Fetches the bucket's settings, and records its origin if it is a mirror.
     pub(super) async fn open(mut self) -> Result<(Self, BucketInfo), BucketError> {
         let info = self.info().await?;
-        self.origin = info.origin.as_ref().map(|origin| self.at(origin)).transpose()?.map(Box::new);
+        self.origin = match &info.origin {
+            Some(origin) => Some(Box::new(self.at(origin)?)),
+            None => None,
+        };
         Ok((self, info))
     }
 
@@ -81,7 +85,7 @@ impl Bucket {
         }
     }
 
-    /// Runs a read that may find nothing. A mirror must be complete for that result.
+    /// Runs a read that may find nothing. On a mirror, `None` is returned only if the mirror is complete.
     pub(super) async fn find<T, F>(&self, read: impl Fn() -> F) -> Result<Option<T>, BucketError>
     where
         F: Future<Output = Result<Option<T>, BucketError>>,
@@ -110,9 +114,10 @@ impl Bucket {
         Err(BucketError::Incomplete { mirror: self.title(), reason: format!("{lack} ({}{cause})", mirror.state) })
     }
 
-    /// Returns the state of the bucket. Waits a moment for an incomplete mirror, unless something holds it up.
+    /// Returns the state of the bucket. Waits briefly for an incomplete mirror to catch up, unless its replication has
+    /// a fault.
     async fn info_after_catch_up(&self) -> Result<BucketInfo, BucketError> {
-        // A caller with a deadline of its own needs the answer before that.
+        // Use at most half of the request timeout, so that the caller gets a result before its own deadline.
         let ends_at = Instant::now() + CATCH_UP_WAIT.min(self.streams.timeout / 2);
         loop {
             let info = self.info().await?;
@@ -123,7 +128,7 @@ impl Bucket {
         }
     }
 
-    /// Returns the bucket that takes the changes.
+    /// Returns the bucket that accepts changes: the origin of a mirror, and otherwise this bucket.
     pub(super) fn writable(&self) -> &Self {
         self.origin.as_deref().unwrap_or(self)
     }
@@ -138,7 +143,7 @@ impl Bucket {
         site::title(&self.name, self.streams.site_name())
     }
 
-    /// Returns the bucket that an origin names, as this bucket's store sees it.
+    /// Returns a handle for the bucket that `origin` names. An origin without a site is in this bucket's store.
     fn at(&self, origin: &Source) -> Result<Self, BucketError> {
         let streams = match origin.site_name() {
             None => self.streams.clone(),
@@ -148,7 +153,7 @@ impl Bucket {
         Ok(Self { is_origin: true, ..Self::new(&streams, self.kind, &origin.name)? })
     }
 
-    /// Returns the settings of an origin, or `None` if it does not tell them.
+    /// Returns this bucket's settings as defaults for a new mirror, or `None` if the request fails or times out.
     async fn settings_for_mirror(&self) -> Result<Option<BucketConfig>, BucketError> {
         let Ok(Ok(info)) = tokio::time::timeout(ORIGIN_WAIT, self.info()).await else {
             // An unreachable origin is no error here, and must not be reported as the cause of a later error.

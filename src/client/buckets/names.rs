@@ -14,13 +14,13 @@ pub struct Names {
 
 #[derive(Debug)]
 pub(super) enum NameSource {
-    /// Beginning of the subjects of keys.
+    /// Lists the keys of a key-value bucket.
     Keys {
+        /// Prefix of the keys' subjects.
         prefix: String,
     },
-    Objects {
-        bucket: String,
-    },
+    /// Lists the object names of an object bucket.
+    Objects { bucket: String },
 }
 
 impl Names {
@@ -33,11 +33,11 @@ impl Names {
             let name = match &self.source {
                 NameSource::Keys { prefix } => {
                     let entry = Entry::new(message, prefix);
-                    (entry.change == Change::Put).then_some(entry.key)
+                    if entry.change == Change::Put { Some(entry.key) } else { None }
                 }
                 NameSource::Objects { bucket } => match ObjectInfo::read(bucket, &message) {
                     Ok(object) => object.map(|object| object.meta.name),
-                    // Its owner needs the name to delete it.
+                    // List a damaged object too, because its owner needs the name to delete it.
                     Err(BucketError::Damaged { name, .. }) => Some(name),
                     Err(error) => return Err(error),
                 },

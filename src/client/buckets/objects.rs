@@ -1,9 +1,9 @@
 //! Buckets of objects. An object is a series of chunks under `$O.<bucket>.C.<id>`, and a description in JSON under
 //! `$O.<bucket>.M.<name in base64>`.
 //!
-//! Each put has a new id and stores its description last, so readers get the old object or the new one. A description
-//! replaces only the revision that its writer has read. So exactly one writer learns of the old chunks, and deletes
-//! them.
+//! Each put has a new id and stores its description last, so readers get either the old object or the new one. The
+//! description is written with a compare-and-set on the revision that its writer has read. Exactly one writer therefore
+//! replaces the old description, and that writer deletes the old chunks.
 
 mod chunks;
 mod download;
@@ -73,7 +73,10 @@ impl ObjectStore {
     /// # Errors
     /// As [`crate::KeyValue::origin`].
     pub async fn origin(&self) -> Result<Self, BucketError> {
-        Ok(self.bucket.open_origin().await?.map_or_else(|| self.clone(), |(origin, _)| Self::new(origin)))
+        match self.bucket.open_origin().await? {
+            Some((origin, _)) => Ok(Self::new(origin)),
+            None => Ok(self.clone()),
+        }
     }
 
     /// Returns the name of the bucket, as `NAME@SITE` if it was opened at a site or as an origin.
@@ -178,7 +181,7 @@ impl ObjectStore {
         Ok(objects)
     }
 
-    /// Works as [`Self::list`], and also returns an error for each entry that the list omits.
+    /// Like [`Self::list`], but also returns an error for each entry that the list omits.
     ///
     /// # Errors
     /// As [`Self::list`].
@@ -239,7 +242,7 @@ impl ObjectStore {
         let marker = info::deletion(&self.bucket.name, name, id.as_deref().unwrap_or_default());
         match self.describe(name, &marker, Some(&old)).await {
             Err(error) if error.is_full() => {
-                // A full bucket refuses the marker, so the object goes without one.
+                // A full bucket refuses the marker, so purge the description without leaving one.
                 let description = json!({ "filter": old.subject, "seq": old.seq.saturating_add(1) });
                 self.bucket.api("STREAM.PURGE", description).await?;
             }
@@ -259,7 +262,7 @@ impl ObjectStore {
     /// case, nothing is deleted.
     pub async fn prune(&self, idle: Duration) -> Result<u64, BucketError> {
         let store = self.origin().await?;
-        // A put that ends between both lists is in the second one, so its chunks stay.
+        // List the chunks before the descriptions, so that an upload that finishes in between keeps its chunks.
         let mut unused = store.chunk_ids().await?;
         for object in store.descriptions().await? {
             unused.remove(&object?.id);
@@ -298,7 +301,7 @@ impl ObjectStore {
 
     fn description_reader(&self) -> Reader {
         let filter = format!("$O.{}.M.>", self.bucket.subject_name());
-        // Each description deletes the one before, so all messages are the latest ones.
+        // Each description replaces its predecessor, so reading from the start yields only the latest ones.
         let selection =
             Selection { filter, from: WatchFrom::Revision(1), headers_only: false, batch: BUCKET_BATCH_MAX };
         Reader::of_list(&self.bucket, selection)
@@ -342,13 +345,14 @@ impl ObjectStore {
         let mut offset = 0;
         loop {
             let query = json!({ "subjects_filter": format!("{prefix}*"), "offset": offset });
-            let answer = self.bucket.api_patiently("STREAM.INFO", query).await?;
-            let Some(page) = answer.pointer("/state/subjects").and_then(Value::as_object) else { return Ok(ids) };
+            let response = self.bucket.api_patiently("STREAM.INFO", query).await?;
+            let Some(page) = response.pointer("/state/subjects").and_then(Value::as_object) else { return Ok(ids) };
             let known = ids.len();
             let found = page.keys().filter_map(|subject| subject.strip_prefix(&prefix));
             ids.extend(found.filter(|id| info::is_id(id)).map(str::to_owned));
             offset += page.len() as u64;
-            if ids.len() == known || answer.get("total").and_then(Value::as_u64).is_none_or(|total| offset >= total) {
+            let is_last_page = response.get("total").and_then(Value::as_u64).is_none_or(|total| offset >= total);
+            if ids.len() == known || is_last_page {
                 return Ok(ids);
             }
         }
@@ -357,8 +361,8 @@ impl ObjectStore {
     /// Returns the number of chunks with an id.
     async fn count_chunks(&self, id: &str) -> Result<u64, BucketError> {
         let subject = self.chunk_subject(id);
-        let answer = self.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
-        let count = answer.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
+        let response = self.bucket.api_patiently("STREAM.INFO", json!({ "subjects_filter": subject })).await?;
+        let count = response.pointer("/state/subjects").and_then(|subjects| subjects.get(&subject));
         Ok(count.and_then(Value::as_u64).unwrap_or(0))
     }
 
@@ -379,11 +383,11 @@ impl ObjectStore {
         if id.is_empty() {
             return Ok(0);
         }
-        let answer = self.bucket.api_patiently("STREAM.PURGE", json!({ "filter": self.chunk_subject(id) })).await?;
-        Ok(answer.get("purged").and_then(Value::as_u64).unwrap_or(0))
+        let response = self.bucket.api_patiently("STREAM.PURGE", json!({ "filter": self.chunk_subject(id) })).await?;
+        Ok(response.get("purged").and_then(Value::as_u64).unwrap_or(0))
     }
 
-    /// Deletes chunks that no object needs. A failure only costs room, so it is logged.
+    /// Deletes chunks that no object needs. A failure only wastes storage, so it is logged and not returned.
     async fn discard_chunks(&self, id: &str) {
         match self.delete_chunks(id).await {
             Ok(_) | Err(BucketError::NoBucket(_)) => {}
@@ -402,6 +406,7 @@ impl ObjectStore {
 
     fn description_subject(&self, name: &str) -> Result<String, BucketError> {
         let prefix = format!("$O.{}.M.", self.bucket.subject_name());
+        // Base64 encodes three bytes as four characters.
         let bytes_max = (RAW_BYTES_MAX - prefix.len()) / 4 * 3;
         if !(1..=bytes_max).contains(&name.len()) {
             return Err(BucketError::Invalid(format!("an object's name in this bucket has 1 to {bytes_max} bytes")));

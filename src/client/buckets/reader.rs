@@ -1,9 +1,9 @@
-//! Reads the messages of a key-value or object bucket in order, each once. It continues after a restart of the client's
-//! broker, or of the *home*, the broker that stores the bucket.
+//! Reads the messages of a key-value or object bucket in order, and returns each message once. The reader continues
+//! after a restart of the client's broker, or of the *home*, the broker that stores the bucket.
 //!
-//! The reader pulls from a consumer of its own, without acknowledgements, and keeps its position itself. The consumer
-//! numbers its deliveries. After a missing number or an error, the reader makes a new consumer at its position. It
-//! pulls only when its caller asks for more, so a slow caller needs no more memory than one batch.
+//! The reader pulls from a private consumer without acknowledgements, and tracks its position itself. The consumer
+//! numbers its deliveries. After a gap in these numbers or an error, the reader creates a new consumer at its position.
+//! It pulls only when the caller requests the next message, so a slow caller needs no more memory than one batch.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,15 +20,18 @@ use crate::request::token;
 use crate::stored::StoredMessage;
 use crate::streams::{AckPolicy, BatchSize, ConsumerConfig, DeliverPolicy, Lease, Pull, control};
 
-/// Time for which a pull waits for a change. After it, the reader checks that no delivery was lost.
+/// Time for which a pull waits for a change. When it expires, the reader checks that no delivery was lost.
 const IDLE_PULL: Duration = Duration::from_secs(10);
-/// Time without a pull after which the home deletes the consumer of a reader that has gone.
+/// Time without a pull after which the home deletes the consumer of an abandoned reader.
 const ABANDONED: Duration = Duration::from_secs(30);
 
 /// Time that the messages of one pull should take. The round trip between two pulls is then negligible.
 const PULL_DURATION: Duration = Duration::from_secs(20);
-/// Least size of the first pull: 1 MiB of an object.
+/// Minimum number of messages in the first pull. For an object, this is 1 MiB of chunks.
 const FIRST_BATCH_MIN: usize = 8;
+
+/// The first pull requests this fraction of the maximum batch, because the speed of the link is not known yet.
+const FIRST_BATCH_DIVISOR: usize = 8;
 
 /// Position at which a watch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +44,7 @@ pub enum WatchFrom {
     Revision(u64),
 }
 
-/// Messages that a reader wants.
+/// Selects the messages that a reader returns.
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) filter: String,
@@ -65,12 +68,12 @@ pub(super) struct Reader {
     bucket: Bucket,
     selection: Selection,
     batch: BatchSize,
-    /// Lowest sequence that the caller has not passed yet.
+    /// Lowest sequence that has not been returned to the caller yet.
     next_seq: u64,
     /// State of the bucket that `next_seq` refers to; `None` before the first consumer.
     known: Option<BucketState>,
     consumer: Option<Consumer>,
-    /// Earliest time for the next consumer.
+    /// Earliest time at which the next consumer may be created, which limits the rate of retries.
     opens_at: Instant,
     is_caught_up: bool,
     is_interrupted: bool,
@@ -80,7 +83,7 @@ pub(super) struct Reader {
 /// Treatment of a mirror that lacks contents of its origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Completeness {
-    /// It does not matter, or the bucket was complete.
+    /// Completeness is not required, or the bucket has been seen to be complete.
     Settled,
     /// The reader fails before its first message.
     Required,
@@ -93,7 +96,7 @@ struct Consumer {
     name: String,
     /// Number of the last delivery that has arrived.
     delivery: u64,
-    /// Number of messages after that delivery, as far as the reader knows.
+    /// Number of messages after that delivery, as last reported by the home.
     pending: u64,
     pull: Option<OpenPull>,
 }
@@ -116,7 +119,7 @@ enum Advance {
 }
 
 impl Reader {
-    /// Makes a reader and its first consumer, which fixes the start.
+    /// Creates a reader and its first consumer, which fixes the start position.
     pub(super) async fn open(bucket: &Bucket, selection: Selection) -> Result<Self, BucketError> {
         let completeness = if selection.from == WatchFrom::Now { Completeness::Settled } else { Completeness::Awaited };
         let mut reader = Self { completeness, ..Self::new(bucket, selection) };
@@ -124,17 +127,17 @@ impl Reader {
         Ok(reader)
     }
 
-    /// Works as [`Self::new`] for a caller that needs the complete contents. The reader fails if the bucket is an
+    /// Like [`Self::new`], for a caller that needs the complete contents. The reader fails if the bucket is an
     /// incomplete mirror.
     pub(super) fn of_list(bucket: &Bucket, selection: Selection) -> Self {
         Self { completeness: Completeness::Required, ..Self::new(bucket, selection) }
     }
 
-    /// Makes a reader that sends nothing before its first step.
+    /// Creates a reader that sends no request before its first step.
     pub(super) fn new(bucket: &Bucket, selection: Selection) -> Self {
         let mut bucket = bucket.clone();
         bucket.streams = bucket.streams.patient();
-        let first_batch = (selection.batch / 8).max(FIRST_BATCH_MIN);
+        let first_batch = (selection.batch / FIRST_BATCH_DIVISOR).max(FIRST_BATCH_MIN);
         Self {
             bucket,
             batch: BatchSize::new(first_batch, selection.batch, PULL_DURATION),
@@ -149,7 +152,7 @@ impl Reader {
         }
     }
 
-    /// Returns the next stored message, or `None` at the end of the bucket. Waits for the end of a short outage.
+    /// Returns the next stored message, or `None` at the end of the bucket. Waits out a short outage.
     pub(super) async fn next_stored(&mut self) -> Result<Option<StoredMessage>, BucketError> {
         let client = self.bucket.streams.client.clone();
         let mut deadline = Deadline::sliding(self.bucket.streams.timeout + Duration::from_millis(BUCKET_OUTAGE_MS_MAX))
@@ -185,7 +188,8 @@ impl Reader {
                 return Ok(Step::CaughtUp);
             }
             if is_at_end && self.bucket.info().await.is_ok_and(|info| info.incomplete_mirror().is_none()) {
-                // A new consumer counts the messages that the mirror has got meanwhile.
+                // Recreate the consumer, so that its pending count includes the messages that the mirror has replicated
+                // meanwhile.
                 self.completeness = Completeness::Settled;
                 self.close().await;
                 continue;
@@ -198,7 +202,7 @@ impl Reader {
                     }
                     return Ok(Step::Message(*message));
                 }
-                // A new consumer for the latest revisions repeats those that the caller has.
+                // A new consumer for the latest revisions redelivers messages that were already returned. Skip them.
                 Ok(Advance::Message(_) | Advance::Nothing) => {}
                 Ok(Advance::Gap) => self.close().await,
                 Err(error) if error.may_pass() || is_consumer_lost(&error) => self.close().await,
@@ -207,7 +211,7 @@ impl Reader {
         }
     }
 
-    /// Deletes the consumer, without waiting for an answer. If the request is lost, the consumer expires.
+    /// Deletes the consumer, without waiting for a response. If the request is lost, the consumer expires.
     pub(super) async fn close(&mut self) {
         let Some(consumer) = self.consumer.take() else { return };
         let client = &self.bucket.streams.client;
@@ -222,11 +226,12 @@ impl Reader {
     async fn reopen(&mut self) -> Result<Option<Step>, BucketError> {
         sleep_until(self.opens_at).await;
         let Err(error) = self.open_consumer().await else {
-            return Ok(std::mem::take(&mut self.is_interrupted).then_some(Step::Resumed));
+            let was_interrupted = std::mem::take(&mut self.is_interrupted);
+            return Ok(if was_interrupted { Some(Step::Resumed) } else { None });
         };
-        let may_pass = error.may_pass() && !self.bucket.streams.client.is_closed();
+        let is_transient = error.may_pass() && !self.bucket.streams.client.is_closed();
         match error {
-            BucketError::Stream(error) if may_pass => {
+            BucketError::Stream(error) if is_transient => {
                 self.is_interrupted = true;
                 Ok(Some(Step::Interrupted(error)))
             }
@@ -240,20 +245,20 @@ impl Reader {
             self.bucket.require_complete().await?;
             self.completeness = Completeness::Settled;
         }
-        let answer = self.bucket.api("STREAM.INFO", json!({ "glocal_resumed": true })).await?;
-        let info = self.bucket.describe(&answer)?;
-        let life = BucketState::of(&info, &answer);
+        let response = self.bucket.api("STREAM.INFO", json!({ "glocal_resumed": true })).await?;
+        let info = self.bucket.describe(&response)?;
+        let state = BucketState::of(&info, &response);
         match &self.known {
-            Some(known) if !known.continues_in(&life) => return Err(BucketError::Replaced(self.bucket.title())),
+            Some(known) if !known.continues_in(&state) => return Err(BucketError::Replaced(self.bucket.title())),
             None if self.selection.from == WatchFrom::Now => self.next_seq = info.revision.saturating_add(1),
             _ => {}
         }
-        self.known = Some(life);
+        self.known = Some(state);
         if info.incomplete_mirror().is_none() {
             self.completeness = Completeness::Settled;
         }
 
-        // Until the caller has all latest revisions, a start at a sequence would mix older ones among them.
+        // Until the caller has all latest revisions, starting at a sequence would also deliver superseded revisions.
         let wants_latest = self.selection.from == WatchFrom::Latest && !self.is_caught_up;
         let config = ConsumerConfig::ephemeral(token())
             .filter_subject(&self.selection.filter)
@@ -308,8 +313,8 @@ impl Consumer {
         })))
     }
 
-    /// Asks the home for the consumer's position after an empty pull. No later delivery reveals the loss of the last
-    /// one, or that the pending messages were deleted.
+    /// Compares the reader's position with the consumer's after an empty pull. Without a later delivery, this is the
+    /// only way to detect that the last delivery was lost, or that the pending messages were deleted.
     async fn compare(&mut self, bucket: &Bucket) -> Result<Advance, BucketError> {
         let info = bucket.streams.consumer_info(&bucket.stream, &self.name).await;
         let info = info.map_err(|error| bucket.named(error))?;

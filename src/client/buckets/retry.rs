@@ -11,7 +11,7 @@ use crate::error::{RequestError, StreamError};
 use crate::limits::{BUCKET_OUTAGE_MS_MAX, BUCKET_RETRY_MS};
 use crate::streams::Streams;
 
-/// Time for which one step of a long operation is repeated. It begins with the step's first failure.
+/// Time for which one step of a long operation is retried. The time starts at the step's first failure.
 pub(super) struct RetryBudget {
     client: Client,
     ends_at: Option<Instant>,
@@ -31,7 +31,7 @@ impl RetryBudget {
         Ok(())
     }
 
-    /// Fails if the time is over, or if the client will not connect again.
+    /// Fails if the budget is spent, or if the client is closed. The first call starts the budget.
     pub(super) fn check(&mut self) -> Result<(), StreamError> {
         let now = Instant::now();
         let ends_at = *self.ends_at.get_or_insert(now + Duration::from_millis(BUCKET_OUTAGE_MS_MAX));

@@ -1,20 +1,20 @@
-//! Hosts that are dialled without the proxy, in the forms of `NO_PROXY`.
+//! Matches hosts against a list of proxy exceptions in the format of `NO_PROXY`.
 //!
-//! No standard defines them. These are the forms that curl and Go have in common, with Go's ports. Names are never
-//! resolved.
+//! No standard defines this format. This module accepts the syntax that curl and Go have in common, plus Go's port
+//! suffixes. Host names are never resolved.
 
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 
-/// Returns true if an entry of the list covers the host. Commas, semicolons or spaces separate the entries. One that
-/// cannot be read covers nothing, because other programs share the variable and have forms of their own.
+/// Returns true if an entry of the list matches the host. Commas, semicolons or spaces separate the entries. A
+/// malformed entry is ignored, because other programs share the variable and have their own syntax.
 pub(super) fn cover(list: &str, host: &str, port: u16) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let list = list.to_ascii_lowercase();
     entries(&list).any(|entry| covers(entry, &host, port))
 }
 
-/// Returns the first entry that can cover no host.
+/// Returns the first malformed entry, which cannot match any host.
 pub(super) fn unreadable(list: &str) -> Option<&str> {
     entries(list).find(|entry| !is_readable(entry))
 }
@@ -36,7 +36,7 @@ fn is_readable(entry: &str) -> bool {
     let domain = pattern.trim_start_matches('*').trim_matches('.');
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
-    // Digits alone are a mistyped address.
+    // An entry of only digits and dots is a mistyped IP address, not a host name.
     let is_name = domain.contains(|c: char| !c.is_ascii_digit() && c != '.');
     entry == "*" || (is_name && domain.split('.').all(is_label))
 }
@@ -65,15 +65,21 @@ fn split_port(entry: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Returns true if `network` is this address, or a prefix of it such as `10.0.0.0/8`.
+/// Returns true if `network` equals `ip`, or is a CIDR block such as `10.0.0.0/8` that contains `ip`.
 fn contains(network: &str, ip: IpAddr) -> bool {
-    let (first, length) = network.split_once('/').map_or((network, None), |(first, length)| (first, Some(length)));
+    let (first, length) = match network.split_once('/') {
+        Some((first, length)) => (first, Some(length)),
+        None => (network, None),
+    };
     let (same_bits, all_bits) = match (first.parse(), ip) {
         (Ok(IpAddr::V4(first)), IpAddr::V4(ip)) => ((first.to_bits() ^ ip.to_bits()).leading_zeros(), u32::BITS),
         (Ok(IpAddr::V6(first)), IpAddr::V6(ip)) => ((first.to_bits() ^ ip.to_bits()).leading_zeros(), u128::BITS),
         _ => return false,
     };
-    length.map_or(Ok(all_bits), str::parse::<u32>).is_ok_and(|length| same_bits >= length)
+    match length {
+        Some(length) => length.parse::<u32>().is_ok_and(|length| same_bits >= length),
+        None => same_bits >= all_bits,
+    }
 }
 
 #[cfg(test)]

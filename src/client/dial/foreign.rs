@@ -4,7 +4,7 @@
 use glocal_core::access::identity::leaf_name;
 use glocal_core::text::printable;
 
-/// Longest name of a foreign certificate's issuer in a message, in bytes. A stranger chooses it.
+/// Maximum length of a foreign issuer's name in an error message, in bytes. An untrusted party chooses this name.
 const FOREIGN_ISSUER_BYTES_MAX: usize = 200;
 
 /// A server's certificate that no fabric has issued. The handshake has ended before the client sent a token or a
@@ -25,7 +25,7 @@ impl Foreign {
     pub fn of(leaf: &[u8]) -> Option<Self> {
         let (_, certificate) = x509_parser::parse_x509_certificate(leaf).ok()?;
         let issuer = certificate.issuer();
-        // Such devices copy the names of the real leaf, so only the issuer tells the two apart.
+        // TLS inspection copies the subject of the real leaf, so only the issuer distinguishes the two certificates.
         let region_ca = leaf_name(leaf).ok().and_then(|name| name.region).map(|region| format!("{region} CA"));
         let common_name = issuer.iter_common_name().next().and_then(|name| name.as_str().ok());
         if region_ca.is_some() && region_ca.as_deref() == common_name {

@@ -11,14 +11,14 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use super::refusal::LastRefusal;
 use super::{DialError, exceptions};
 
-/// Maximum size of the file with a proxy's password, in bytes. Proxies refuse longer heads.
+/// Maximum size of the file with a proxy's password, in bytes. Proxies would refuse a longer request header.
 const PROXY_PASSWORD_BYTES_MAX: u64 = 4_096;
 
 /// Port of a URL without one (RFC 9110, section 4.2.1).
 const HTTP_PORT: u16 = 80;
 /// Characters that are escaped in the user of a URL (RFC 3986, section 2.3).
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// Schemes that an error may repeat. Any other text before `://` could be a part of a password.
+/// Schemes that an error may quote. Any other text before `://` could be part of a password.
 const OTHER_SCHEMES: [&str; 10] =
     ["https", "socks", "socks4", "socks4a", "socks5", "socks5h", "ftp", "tcp", "tls", "quic"];
 
@@ -79,10 +79,10 @@ impl Proxy {
     /// [`ProxyError`].
     pub fn parse(url: &str) -> Result<Self, ProxyError> {
         let rest = without_scheme(url.trim())?;
-        // People leave `@` and `/` in a password unescaped. A host has neither.
+        // Split at the last `@`, because users leave `@` and `/` in a password unescaped. A host contains neither.
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let authority = rest.trim_end_matches('/');
-        // A mistyped scheme, such as `http//`, is no path.
+        // Report a mistyped scheme, such as `http//`, as a malformed address and not as a path.
         if authority.contains("//") || authority.contains(":/") {
             return Err(ProxyError::Address);
         }
@@ -90,10 +90,7 @@ impl Proxy {
             return Err(ProxyError::Path);
         }
         let has_port = authority.contains(':') && !authority.ends_with(']');
-        let address = match has_port {
-            true => HostPort::parse(authority),
-            false => HostPort::new(authority, HTTP_PORT),
-        };
+        let address = if has_port { HostPort::parse(authority) } else { HostPort::new(authority, HTTP_PORT) };
         let address = address.map_err(|_| ProxyError::Address)?;
 
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
@@ -207,9 +204,11 @@ impl Proxy {
 }
 
 fn without_scheme(url: &str) -> Result<&str, ProxyError> {
-    let Some((scheme, rest)) = url.split_once("://").filter(|(scheme, _)| !scheme.contains([':', '@'])) else {
+    let Some((scheme, rest)) = url.split_once("://") else { return Ok(url) };
+    // After a `:` or an `@`, the separator is not that of a scheme. It may be part of a password.
+    if scheme.contains([':', '@']) {
         return Ok(url);
-    };
+    }
     let scheme = scheme.to_ascii_lowercase();
     match scheme.as_str() {
         "http" => Ok(rest),
@@ -218,13 +217,13 @@ fn without_scheme(url: &str) -> Result<&str, ProxyError> {
     }
 }
 
-/// Returns `None` for an empty text.
+/// Decodes the percent escapes of a user or password. Returns `None` for an empty text.
 fn unescaped(text: &str) -> Result<Option<String>, ProxyError> {
     let text = percent_decode_str(text).decode_utf8().map_err(|_| ProxyError::Credentials)?;
     if text.contains(char::is_control) {
         return Err(ProxyError::Credentials);
     }
-    Ok((!text.is_empty()).then(|| text.into_owned()))
+    Ok(if text.is_empty() { None } else { Some(text.into_owned()) })
 }
 
 /// Reads one line in any encoding that editors use. Spaces belong to the password.

@@ -1,5 +1,5 @@
-//! Remembers that a proxy has refused a password, so that it is not tried again at once. Brokers and clients dial again
-//! every few seconds, which would lock the proxy's account.
+//! Remembers that a proxy has refused a password, so that the password is not retried at once. Brokers and clients
+//! redial every few seconds, which would lock the account at the proxy.
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Time for which a refused password is not sent again. Another password is sent at once.
+/// Time for which a refused password is not sent again. A different password is sent immediately.
 const PAUSE: Duration = Duration::from_secs(300);
 
-/// Last refusal of a password. All clones of a proxy share it, and it does not distinguish proxies.
+/// The last refusal of a password, shared by all clones of a proxy. All values compare as equal and hash alike, so that
+/// this state does not affect the comparison of proxies.
 #[derive(Clone, Default)]
 pub(super) struct LastRefusal(Arc<Mutex<Option<Refusal>>>);
 
@@ -29,7 +30,8 @@ impl LastRefusal {
     /// Returns the status with which the proxy has recently refused this password.
     pub(super) fn status_for(&self, password: &str) -> Option<u16> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        last.as_ref().filter(|last| last.password == password && last.at.elapsed() < PAUSE).map(|last| last.status)
+        let refusal = last.as_ref()?;
+        if refusal.password == password && refusal.at.elapsed() < PAUSE { Some(refusal.status) } else { None }
     }
 }
 

@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 use super::{DialError, Proxy};
 use crate::limits::PROXY_HEAD_BYTES_MAX;
 
-/// Schemes of authentication that an error may name. A proxy that repeats the request must not put the password into a
-/// log.
+/// Authentication schemes that an error may name. Other text is never quoted, because a proxy that echoes the request
+/// could otherwise put the password into a log.
 const KNOWN_SCHEMES: [&str; 6] = ["Basic", "Bearer", "Digest", "Kerberos", "Negotiate", "NTLM"];
 
-/// Size of one read of a proxy's answer, in bytes. Most answers are smaller.
+/// Size of one read of a proxy's response, in bytes. Most responses are smaller.
 const READ_BYTES: usize = 4096;
 
 /// A request, which may contain the password.
@@ -25,7 +25,7 @@ pub(super) struct ConnectRequest {
 }
 
 pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectRequest, DialError> {
-    // A line break in the host would begin a field of its own.
+    // Validate the host, because a line break in it would inject a header field.
     if check_host(host).is_err() {
         let host = host.escape_debug().to_string();
         return Err(DialError::Resolve { host, cause: io::ErrorKind::InvalidInput.into() });
@@ -42,7 +42,8 @@ pub(super) fn head(proxy: &Proxy, host: &str, target: &str) -> Result<ConnectReq
     Ok(ConnectRequest { text, password })
 }
 
-/// Sends the request, and reads exactly the head of the answer. The bytes behind it belong to the server.
+/// Sends the request, and reads exactly the header section of the response. Any later bytes belong to the tunnel, so
+/// each piece is peeked before it is consumed.
 pub(super) async fn exchange(
     stream: &mut TcpStream,
     head: &ConnectRequest,
@@ -53,23 +54,23 @@ pub(super) async fn exchange(
     let failed = |error: io::Error| not_a_proxy(error.to_string());
     stream.write_all(head.text.as_bytes()).await.map_err(failed)?;
 
-    let mut answer = Answer::default();
+    let mut response = Answer::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let seen = stream.peek(&mut buffer).await.map_err(failed)?;
         if seen == 0 {
             return Err(not_a_proxy("it has closed the connection".to_owned()));
         }
-        let end = answer.take(buffer.get(..seen).unwrap_or_default()).map_err(not_a_proxy)?;
+        let end = response.take(buffer.get(..seen).unwrap_or_default()).map_err(not_a_proxy)?;
         stream.read_exact(buffer.get_mut(..end.unwrap_or(seen)).unwrap_or_default()).await.map_err(failed)?;
         if end.is_some() {
-            return answer.verdict(head, proxy.to_string(), target.to_owned());
+            return response.verdict(head, proxy.to_string(), target.to_owned());
         }
     }
 }
 
-/// Head of an answer, as far as it has arrived. Only its status and its challenges matter, so no malformed field is
-/// refused.
+/// Incremental parser for the header section of a response. Only the status and the authentication challenges matter,
+/// so malformed fields are ignored.
 #[derive(Default)]
 struct Answer {
     head_bytes: usize,
@@ -77,13 +78,13 @@ struct Answer {
     line: Vec<u8>,
     /// Status of the current head, or 0 before its first line.
     status: u16,
-    /// True if the last field has challenges. A folded line continues it.
+    /// True if the last field contains authentication challenges, which a folded line would continue.
     is_in_challenges: bool,
     schemes: Vec<&'static str>,
 }
 
 impl Answer {
-    /// Takes the next bytes. If the last head ends among them, returns the number of those that belong to it.
+    /// Parses the next bytes. If the final header section ends within them, returns the number of bytes up to its end.
     fn take(&mut self, bytes: &[u8]) -> Result<Option<usize>, String> {
         let mut taken = 0;
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -93,9 +94,11 @@ impl Answer {
                 return Err(format!("the head of its answer is longer than {PROXY_HEAD_BYTES_MAX} bytes"));
             }
             self.line.extend_from_slice(part);
-            // A server of another protocol may never end its line.
+            // Check the prefix before the line is complete, because a server of another protocol may never send a line
+            // feed.
             let is_http = self.line.iter().zip(b"HTTP/").all(|(byte, expected)| byte.eq_ignore_ascii_case(expected));
-            if self.status == 0 && !is_http && !b"\r\n".iter().any(|end| self.line.first() == Some(end)) {
+            let is_blank = matches!(self.line.first(), Some(b'\r' | b'\n'));
+            if self.status == 0 && !is_http && !is_blank {
                 return Err("its answer does not begin with 'HTTP/'".to_owned());
             }
             if part.ends_with(b"\n") && self.end_line()? {
@@ -105,7 +108,8 @@ impl Answer {
         Ok(None)
     }
 
-    /// Returns true at the end of the last head. Interim answers come before it (RFC 9110, section 15.2).
+    /// Processes a complete line. Returns true at the end of the final header section. Interim responses are skipped
+    /// (RFC 9110, section 15.2).
     fn end_line(&mut self) -> Result<bool, String> {
         let line = std::mem::take(&mut self.line);
         match (self.status, matches!(line.as_slice(), b"\n" | b"\r\n")) {
@@ -118,7 +122,7 @@ impl Answer {
         Ok(false)
     }
 
-    /// Notes the scheme of each challenge in a line. One field can have several (RFC 9110, section 11.7.1).
+    /// Records the scheme of each challenge in a line. One field can have several (RFC 9110, section 11.7.1).
     fn note_schemes(&mut self, line: &[u8]) {
         let text = String::from_utf8_lossy(line);
         let mut value = text.as_ref();
@@ -128,10 +132,15 @@ impl Answer {
             self.is_in_challenges = names.iter().any(|known| name.trim().eq_ignore_ascii_case(known));
             value = rest;
         }
+        if !self.is_in_challenges {
+            return;
+        }
         for word in value.split(',').filter_map(|challenge| challenge.split_whitespace().next()) {
-            let scheme = KNOWN_SCHEMES.into_iter().find(|scheme| word.eq_ignore_ascii_case(scheme));
-            let scheme = scheme.filter(|scheme| self.is_in_challenges && !self.schemes.contains(scheme));
-            self.schemes.extend(scheme);
+            if let Some(scheme) = KNOWN_SCHEMES.into_iter().find(|scheme| word.eq_ignore_ascii_case(scheme))
+                && !self.schemes.contains(&scheme)
+            {
+                self.schemes.push(scheme);
+            }
         }
     }
 

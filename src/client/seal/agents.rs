@@ -25,7 +25,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Reads the names in a leaf without verifying it. The error is a reason in words.
+    /// Reads the identity in a leaf certificate without verifying it. The error is a human-readable reason.
     pub(super) fn of(leaf: &CertificateDer<'_>) -> Result<Self, &'static str> {
         let names = leaf_name(leaf).map_err(refusal_text)?;
         if names.node.is_some() {
@@ -101,7 +101,7 @@ impl Recipient {
     }
 }
 
-/// The way on which a message has come.
+/// Distinguishes a message that has just been delivered from one that was read from a stream or a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arrival {
     Live,
@@ -110,23 +110,25 @@ pub(super) enum Arrival {
 
 /// The senders that a recipient accepts.
 pub(super) struct Senders {
-    /// CAs whose agents of the own tenant are accepted.
+    /// Trusted CAs. A sender that they certify is accepted if it belongs to the recipient's tenant.
     authorities: Option<Roots>,
-    /// These with the roots that a rekey has retired. They count only for stored messages.
+    /// The same CAs, plus the roots that a rekey has retired. This set is used only for stored messages.
     of_stored: Option<Roots>,
-    /// Agents that are accepted by their keys, because a renewal changes the rest of a certificate.
+    /// Senders that are pinned by public key, because a renewal changes the rest of a certificate.
     pinned: Vec<Agent>,
 }
 
 impl Senders {
     pub(super) fn under(root: &PemSource) -> Result<Self, SealError> {
         let roots = tls::roots(root)?;
-        let retired = match root {
-            PemSource::File(path) => Some(crate::retired_roots_file(path)).filter(|file| file.exists()),
-            PemSource::Text(_) => None,
-        };
-        let retired = retired.map(|file| tls::roots(&PemSource::File(file))).transpose()?;
-        let of_stored = retired.map(|retired| roots.and(&retired));
+        let mut of_stored = None;
+        if let PemSource::File(path) = root {
+            let retired_file = crate::retired_roots_file(path);
+            if retired_file.exists() {
+                let retired = tls::roots(&PemSource::File(retired_file))?;
+                of_stored = Some(roots.and(&retired));
+            }
+        }
         Ok(Self { authorities: Some(roots), of_stored, pinned: Vec::new() })
     }
 
@@ -136,7 +138,8 @@ impl Senders {
         for file in files {
             let certificates = tls::certificates("certificate of a sender", file)?;
             let (cas, leaves): (Vec<_>, Vec<_>) = certificates.into_iter().partition(is_authority);
-            // An agent's file also has its region's CA. Whoever names the agent does not mean the whole region.
+            // A client's file also contains its region's CA. Ignore that CA, or pinning one client would trust its
+            // whole region.
             if leaves.is_empty() {
                 Roots::new(&cas).map_err(|reason| SealError::certificate(file, refusal_text(reason)))?;
                 authorities.extend(cas);
@@ -148,8 +151,8 @@ impl Senders {
         Ok(Self { authorities: Roots::new(&authorities).ok(), of_stored: None, pinned })
     }
 
-    /// Returns the agent that had this chain at `time`, if it is accepted. The caller has verified a signature of the
-    /// leaf's key.
+    /// Returns the identity of the sender with this chain, if the sender was acceptable at `time`. The caller must have
+    /// verified a signature by the leaf's key.
     pub(super) fn identify(
         &self,
         own: &TenantId,
@@ -158,11 +161,14 @@ impl Senders {
         origin: Arrival,
     ) -> Result<Agent, OpenError> {
         let claimed = Agent::of(chain.first().ok_or(OpenError::Damaged)?).map_err(OpenError::Sender)?;
-        // The names come from the file. Nobody has verified those in the envelope.
+        // Return the identity from the pinned file, because the identity in the envelope is unverified.
         if let Some(pinned) = self.pinned.iter().find(|pinned| pinned.key == claimed.key) {
             return Ok(pinned.clone());
         }
-        let authorities = self.of_stored.as_ref().filter(|_| origin == Arrival::Stored).or(self.authorities.as_ref());
+        let authorities = match &self.of_stored {
+            Some(with_retired) if origin == Arrival::Stored => Some(with_retired),
+            _ => self.authorities.as_ref(),
+        };
         let authorities = authorities.ok_or(OpenError::Sender("its key is not an accepted one"))?;
         glocal_pki::verify(authorities, chain, Usage::Client, time).map_err(|reason| {
             OpenError::Sender(match reason {

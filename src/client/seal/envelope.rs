@@ -1,8 +1,9 @@
 //! Encodes and decodes the *envelope*, the signed and encrypted payload of an end-to-end encrypted message.
 //! `docs/reference/protocol.md` has the layout.
 //!
-//! The signature is inside the encryption, and covers the head with the recipients. So a recipient cannot pass a
-//! message on as if it were sealed for somebody else. Each envelope has a key of its own, so the nonce is constant.
+//! The signature is inside the encryption, and covers the head, which lists the recipients. A recipient therefore
+//! cannot forward a message as if it had been sealed for another client. Each envelope has a fresh key, so a constant
+//! nonce is safe.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use bytes::{BufMut as _, Bytes};
@@ -19,13 +20,15 @@ use crate::limits::SEALED_RECIPIENTS_MAX;
 /// First bytes of an envelope. The last one is the version.
 const MAGIC: &[u8] = b"GLOCALE1";
 const MAGIC_OF_ALL_VERSIONS: &[u8] = b"GLOCALE";
-/// Beginning of the signed bytes. The same key also signs handshakes of TLS and requests of administrators.
+/// Prefix of the signed bytes, for domain separation. The same key also signs TLS handshakes and administrators'
+/// requests.
 const SIGNATURE_LABEL: &[u8] = b"glocal sealed message\0";
 /// HPKE's `info`.
 const KEY_LABEL: &[u8] = b"glocal key of a sealed message";
 /// Size of a recipient in the head: the id of its key, and the wrapped key of the envelope.
 const ENTRY_BYTES: usize = 32 + WRAPPED_BYTES;
-/// The last second of the year 9999, where certificates end. Later times overflow the types of clocks.
+/// The last second of the year 9999, the latest time that a certificate can express. Later times could overflow the
+/// clock types.
 const LAST_SECOND: i64 = 253_402_300_799;
 
 /// Random id of a message.
@@ -87,7 +90,7 @@ pub(super) fn encrypt(mut head: Vec<u8>, secret: &Secret, mut plain: Vec<u8>) ->
     Some(head)
 }
 
-/// A decrypted envelope. Anybody can have made it.
+/// A decrypted envelope whose signature is not verified yet, so its contents are untrusted.
 pub(super) struct Decrypted<'e> {
     pub(super) head: &'e [u8],
     pub(super) plain: Bytes,
@@ -102,7 +105,8 @@ pub(super) fn decrypt<'e>(envelope: &'e [u8], key: &UnwrappingKey) -> Result<Dec
     Ok(Decrypted { head, plain: plain.into() })
 }
 
-/// Returns the head and the key of an envelope. It tries one entry, so an envelope costs at most one key agreement.
+/// Returns the head and the key of an envelope. Only the first matching entry is tried, so an envelope costs at most
+/// one key agreement.
 pub(super) fn unwrap_key<'e>(envelope: &'e [u8], key: &UnwrappingKey) -> Result<(&'e [u8], Secret), OpenError> {
     format::check_magic(envelope, MAGIC_OF_ALL_VERSIONS, format::FIRST)
         .map_err(|newer| OpenError::Version(newer.found))?;
@@ -131,7 +135,7 @@ impl Decrypted<'_> {
         Ok(contents)
     }
 
-    /// Returns a part of the contents without a copy.
+    /// Returns `part`, a slice of the plaintext, as a shared buffer without copying it.
     pub(super) fn share(&self, part: &[u8]) -> Bytes {
         self.plain.slice_ref(part)
     }
@@ -155,7 +159,10 @@ impl<'a> Contents<'a> {
 
     fn decode(body: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(body);
-        let time = Some(i64::from_le_bytes(reader.array()?)).filter(|time| (0..=LAST_SECOND).contains(time))?;
+        let time = i64::from_le_bytes(reader.array()?);
+        if !(0..=LAST_SECOND).contains(&time) {
+            return None;
+        }
         let id = reader.array()?;
         let answers = match reader.sized()? {
             [] => None,
@@ -165,7 +172,11 @@ impl<'a> Contents<'a> {
         let subject = str::from_utf8(reader.sized()?).ok()?;
         let mut chain = Vec::new();
         for _ in 0..reader.count(CHAIN_CERTIFICATES_MAX)? {
-            chain.push(reader.sized().filter(|der| der.len() <= CERTIFICATE_BYTES_MAX)?.into());
+            let der = reader.sized()?;
+            if der.len() > CERTIFICATE_BYTES_MAX {
+                return None;
+            }
+            chain.push(der.into());
         }
         Some(Self { time: UnixTime(time), id, answers, tenant, subject, chain, payload: reader.0 })
     }
@@ -189,7 +200,7 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// The bytes that are not read yet.
+/// Cursor over the unread bytes of an envelope.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -206,9 +217,10 @@ impl<'a> Reader<'a> {
         self.bytes(length.into())
     }
 
-    /// Reads a number from 1 to `most`.
-    fn count(&mut self, most: usize) -> Option<usize> {
+    /// Reads a one-byte count. Returns `None` unless it is from 1 to `max`.
+    fn count(&mut self, max: usize) -> Option<usize> {
         let [count] = self.array()?;
-        Some(usize::from(count)).filter(|count| (1..=most).contains(count))
+        let count = usize::from(count);
+        if (1..=max).contains(&count) { Some(count) } else { None }
     }
 }

@@ -1,9 +1,9 @@
 //! Replay protection for end-to-end encrypted messages. A message's id is remembered for as long as its timestamp would
 //! be accepted.
 //!
-//! Each id is charged to its sender and to the sender's tenant. The more these hold, the more room they must leave
-//! free. So one sender gets at most eight ninths of the room, a tenant with any number of keys sixteen seventeenths,
-//! and the rest is for others.
+//! Each id is charged to its sender and to the sender's tenant. The more ids these two hold, the more of the cache they
+//! must leave free. One sender can therefore use at most 8/9 of the capacity, and a tenant with any number of keys at
+//! most 16/17. The rest stays available to other senders.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,29 +16,30 @@ use super::envelope::Id;
 use super::error::OpenError;
 use crate::limits::SEALED_AGE_SECONDS_MAX;
 
-/// Maximum number of ids of sealed messages that a recipient remembers for one sender: those of five minutes at 6,990
-/// messages/s, in about 130 MB. All senders together have an eighth more.
+/// Maximum number of message ids that a recipient remembers for one sender. This covers five minutes at 6,990
+/// messages/s, and takes about 130 MB. The capacity for all senders together is an eighth larger.
 const SEALED_IDS_MAX: usize = 2 * 1024 * 1024;
 
-/// Number of ids that a sender and its tenant together may hold for each free place.
+/// Number of ids that a sender and its tenant together may hold for each free slot in the cache.
 const HELD_PER_FREE: usize = 16;
 
-/// Owner of ids.
+/// Sender to which ids are charged.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sender {
     pub(super) tenant: TenantId,
     pub(super) key: KeyId,
 }
 
-/// The messages of the last minutes.
+/// Cache of the ids of recently opened messages.
 pub(super) struct Replays {
     /// Signed time, and a digest of sender and id. Without the sender in the digest, one recipient could send its own
     /// message with the same id to another recipient, which would then refuse the original as a replay.
     seen: BTreeMap<(UnixTime, [u8; 16]), Arc<Sender>>,
-    /// Numbers of ids in `seen`.
+    /// Number of ids in `seen` for each sender.
     by_sender: BTreeMap<Arc<Sender>, usize>,
+    /// Number of ids in `seen` for each tenant.
     by_tenant: BTreeMap<TenantId, usize>,
-    /// Time of the newest forgotten message. Nothing up to it is accepted again, even if the clock is set back.
+    /// Signed time of the newest evicted id. No message up to this time is accepted, even if the clock is set back.
     forgotten: UnixTime,
     capacity: usize,
 }
@@ -50,7 +51,7 @@ impl Default for Replays {
             by_sender: BTreeMap::new(),
             by_tenant: BTreeMap::new(),
             forgotten: UnixTime(i64::MIN),
-            // A lone sender then gets exactly the maximum.
+            // With this capacity, a single sender can hold exactly `SEALED_IDS_MAX` ids.
             capacity: SEALED_IDS_MAX + 2 * SEALED_IDS_MAX / HELD_PER_FREE,
         }
     }
@@ -82,7 +83,9 @@ impl Replays {
     }
 
     fn forget_before(&mut self, oldest: UnixTime) {
-        while let Some(first) = self.seen.first_entry().filter(|first| first.key().0 < oldest) {
+        while let Some(first) = self.seen.first_entry()
+            && first.key().0 < oldest
+        {
             let ((time, _), sender) = first.remove_entry();
             self.forgotten = time;
             count_down(&mut self.by_tenant, &sender.tenant);

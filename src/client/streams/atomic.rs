@@ -1,4 +1,4 @@
-//! Publishing of atomic batches: several messages that a stream stores all or none of.
+//! Publishes atomic batches: several messages that a stream stores either completely or not at all.
 
 use glocal_core::home::{BATCH_COMMIT_HEADER, BATCH_ID_HEADER, BATCH_SEQUENCE_HEADER};
 use glocal_core::jetstream::ApiError;
@@ -28,7 +28,7 @@ impl Streams {
         for publish in publishes {
             waiting.push(self.send(publish).await?);
         }
-        // The first error names the cause. All later messages only hear that their batch is incomplete.
+        // Return the first error, which names the cause. Later messages fail only because their batch is incomplete.
         for storing in waiting {
             storing.kept().await?;
         }
@@ -37,17 +37,17 @@ impl Streams {
 }
 
 impl Storing {
-    /// Waits until the home keeps a message for its batch.
+    /// Waits until the home has buffered a message for its batch.
     async fn kept(mut self) -> Result<(), StreamError> {
-        let answer = self.0.next().await?;
-        if answer.status().is_none() && answer.payload().is_empty() {
+        let response = self.0.next().await?;
+        if response.status().is_none() && response.payload().is_empty() {
             return Ok(());
         }
-        Err(parse(&answer).err().unwrap_or(StreamError::Malformed))
+        Err(parse(&response).err().unwrap_or(StreamError::Malformed))
     }
 }
 
-/// Gives messages the headers of a new batch.
+/// Adds the headers of a new batch to the messages: its id, their positions, and the commit mark on the last message.
 fn numbered(mut publishes: Vec<Publish>) -> Result<Vec<Publish>, StreamError> {
     let id = format!("{:016x}{:016x}", establish::random(), establish::random());
     let count = publishes.len();
@@ -55,10 +55,12 @@ fn numbered(mut publishes: Vec<Publish>) -> Result<Vec<Publish>, StreamError> {
         if publish.headers.iter().any(|(name, _)| name.starts_with("Nats-Batch-")) {
             return Err(bad_request("a message of a batch must not have headers 'Nats-Batch-…' of its own".to_owned()));
         }
-        let text = number.to_string();
-        let commit = (number == count).then_some((BATCH_COMMIT_HEADER, "1"));
-        for (name, value) in [(BATCH_ID_HEADER, id.as_str()), (BATCH_SEQUENCE_HEADER, &text)].into_iter().chain(commit)
-        {
+        let sequence = number.to_string();
+        let mut headers = vec![(BATCH_ID_HEADER, id.as_str()), (BATCH_SEQUENCE_HEADER, sequence.as_str())];
+        if number == count {
+            headers.push((BATCH_COMMIT_HEADER, "1"));
+        }
+        for (name, value) in headers {
             publish.headers.add(name, value).map_err(|error| bad_request(error.to_string()))?;
         }
     }

@@ -11,7 +11,8 @@ pub struct BatchSize {
 }
 
 impl BatchSize {
-    /// Largest factor from one batch to the next. A rate limit lets a short burst pass at full speed.
+    /// Maximum growth factor from one batch to the next. A small batch can overstate the speed, because a rate limit
+    /// lets a short burst pass at full speed.
     const GROWTH_MAX: usize = 12;
 
     /// Returns a size that starts at `first`, and aims at batches that arrive within `target`.
@@ -26,10 +27,12 @@ impl BatchSize {
         self.messages
     }
 
-    /// Notes that `count` messages have arrived within `elapsed` after their request.
+    /// Adapts the size after `count` messages have arrived within `elapsed` of their request.
     pub fn note(&mut self, count: usize, elapsed: Duration) {
         let fitting = count as u128 * self.target.as_micros() / elapsed.as_micros().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
+        // A partial batch that arrived in time reveals nothing about the path, because the stream may have had no more
+        // messages.
         if count >= self.messages || (count > 0 && elapsed > self.target) {
             self.messages = fitting.min(Self::GROWTH_MAX * count).min(self.max).max(1);
         }

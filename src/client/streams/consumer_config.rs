@@ -196,7 +196,7 @@ impl ConsumerConfig {
 
     /// Returns the filters, from `filter_subjects` or `filter_subject`.
     pub fn filters(&self) -> impl Iterator<Item = &str> {
-        let single = Some(&self.filter_subject).filter(|filter| !filter.is_empty());
+        let single = if self.filter_subject.is_empty() { None } else { Some(&self.filter_subject) };
         self.filter_subjects.iter().chain(single).map(String::as_str)
     }
 

@@ -101,7 +101,7 @@ struct Reported {
     state: String,
     error: Option<Cause>,
     lag: u64,
-    /// Nanoseconds, or -1.
+    /// Time since the last contact in nanoseconds, or -1 if there was none.
     active: Option<i64>,
     active_before: Option<u64>,
     complete: Option<bool>,
@@ -155,8 +155,12 @@ impl Source {
     /// replicating stream.
     #[must_use]
     pub fn site_name(&self) -> Option<&str> {
-        let domain = || self.other.get("domain")?.as_str().filter(|domain| !domain.is_empty());
-        self.external.as_ref().and_then(External::site).or_else(domain)
+        if let Some(external) = &self.external
+            && let Some(site) = external.site()
+        {
+            return Some(site);
+        }
+        self.other.get("domain")?.as_str().filter(|domain| !domain.is_empty())
     }
 }
 
@@ -164,8 +168,11 @@ impl FromStr for Source {
     type Err = SourceError;
 
     fn from_str(text: &str) -> Result<Self, SourceError> {
-        // The name of a stream may have an '@', but that of a site may not.
-        let (name, site) = text.rsplit_once('@').map_or((text, None), |(name, site)| (name, Some(site)));
+        // Split at the last '@', because a stream's name may contain one and a site's name may not.
+        let (name, site) = match text.rsplit_once('@') {
+            Some((name, site)) => (name, Some(site)),
+            None => (text, None),
+        };
         if !is_name(name) {
             let rule = "an origin is NAME or NAME@SITE; its name is one word without '.', '*', '>' and slashes";
             return Err(SourceError(rule.to_owned()));

@@ -18,7 +18,7 @@ pub(super) fn positive<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Opti
     Ok(number.and_then(|number| number.as_u64()).filter(|number| *number > 0))
 }
 
-/// Reads the domain in an answer. The home is `None`, whether it names itself or not.
+/// Reads the JetStream domain in a response as a site name. Both a missing domain and `home` become `None`.
 pub(super) fn site<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     let domain: Option<String> = serde::Deserialize::deserialize(from)?;
     Ok(domain.filter(|domain| !domain.is_empty() && domain != glocal_core::name::SiteName::HOME))
@@ -77,7 +77,7 @@ pub(super) mod timestamp {
     use crate::streams::nanos;
     use crate::streams::parse_time;
 
-    /// Formats a time. It is moved into the years 1970 to 2262, which the API can store.
+    /// Formats a time, clamped to the years 1970 to 2262, which the API can store.
     pub(crate) fn format(time: SystemTime) -> Result<String, time::error::Format> {
         let ns = nanos(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default());
         (OffsetDateTime::UNIX_EPOCH + time::Duration::nanoseconds(ns)).format(&Rfc3339)
@@ -87,8 +87,8 @@ pub(super) mod timestamp {
         time.map(format).transpose().map_err(S::Error::custom)?.serialize(to)
     }
 
-    /// A malformed time is `None`. The home keeps an unused `opt_start_time` unread, and it must not spoil a whole
-    /// list.
+    /// Reads a time, and returns `None` if it is malformed. The home does not validate an unused `opt_start_time`, and
+    /// one bad value must not make a whole list fail.
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SystemTime>, D::Error> {
         let time = Option::<String>::deserialize(from)?.and_then(|text| parse_time(&text).ok());
         Ok(time.filter(|time| *time >= SystemTime::UNIX_EPOCH))

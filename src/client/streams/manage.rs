@@ -35,7 +35,7 @@ impl Purge {
     /// Selects only the messages before a sequence. The store refuses a purge that also uses [`Self::keep`].
     #[must_use]
     pub fn before(self, seq: u64) -> Self {
-        // The home takes 0 for no bound, and would delete everything.
+        // The home treats 0 as no limit, and would delete everything.
         Self { seq: Some(seq.max(1)), ..self }
     }
 
@@ -88,7 +88,7 @@ impl Streams {
     /// # Errors
     /// [`StreamError`].
     pub async fn closed_streams(&self) -> Result<Vec<String>, StreamError> {
-        // Each page has the names, also an empty one behind the end.
+        // Every page lists the closed streams, so request an empty page beyond the end.
         let page = self.api("STREAM.LIST", json!({ "offset": u32::MAX })).await?;
         let names = page.get("missing").and_then(Value::as_array).into_iter().flatten();
         Ok(names.filter_map(Value::as_str).map(str::to_owned).collect())
@@ -109,7 +109,7 @@ impl Streams {
     /// # Errors
     /// [`ErrorKind::StreamNotFound`], [`ErrorKind::CannotPurge`], or [`ErrorKind::BadRequest`] for an empty filter.
     pub async fn purge_stream(&self, stream: &str, purge: &Purge) -> Result<Purged, StreamError> {
-        // The home takes an empty filter for none, and would delete everything.
+        // The home treats an empty filter as no filter, and would delete everything.
         if purge.filter.as_ref().is_some_and(String::is_empty) {
             return Err(bad_request("the filter of a purge is empty"));
         }
@@ -239,7 +239,8 @@ impl Streams {
     }
 }
 
-/// Returns the subject of a request after `$JS.API.`. A name with a dot would make it another request.
+/// Returns the subject of a request after `$JS.API.`. The names are validated, because a dot in one could turn the
+/// subject into that of a different request.
 fn request(action: &str, names: &[&str]) -> Result<String, StreamError> {
     match names.iter().find(|name| !is_name(name)) {
         None => Ok(format!("{action}.{}", names.join("."))),
@@ -255,7 +256,7 @@ fn redriven(answer: &Value) -> Result<u64, StreamError> {
     answer.get("redriven").and_then(Value::as_u64).ok_or(StreamError::Malformed)
 }
 
-/// Returns the refusal of a request that is not sent.
+/// Returns the error for an invalid request that the client refuses to send.
 pub(super) fn bad_request(reason: impl Into<String>) -> StreamError {
     StreamError::refused(ApiError::new(ErrorKind::BadRequest, reason))
 }

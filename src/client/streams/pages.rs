@@ -1,25 +1,28 @@
 //! Joins the pages of a list that can change while it is read.
 //!
-//! The JetStream API pages by offset. So a deletion before the offset would hide an item, and a creation would repeat
-//! one. Each page therefore begins a little before the end of the previous one, and counts only from the last known
-//! item on.
+//! The JetStream API pages by offset. A deletion before the offset would therefore hide an item, and a creation would
+//! duplicate one. To prevent both, each page overlaps the end of the previous page, and only the items after the last
+//! known item are added. If a page contains no known item, deletions have shifted the list by more than the overlap,
+//! and the reader steps back.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// Number of items that a page repeats, unless pages are short.
+/// Number of items by which a page overlaps the previous one. Short pages overlap by at most half.
 const OVERLAP: usize = 8;
 
-/// The items so far, and the place of the next page.
+/// The items collected so far, and the offset of the next page.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
     items: Vec<Value>,
     names: BTreeSet<String>,
     offset: usize,
-    /// Distance of a step back; 0 if the next page need not have a known item.
+    /// Number of items by which the offset steps back if the next page has no known item; 0 if that page has no
+    /// overlap.
     stride: usize,
-    /// Steps back so far. They stay below the number of items, so that wrong answers cannot keep the list going.
+    /// Number of steps back so far. It is limited to the number of items, so that wrong responses cannot cause an
+    /// endless loop.
     steps_back: usize,
     is_done: bool,
 }
@@ -34,7 +37,8 @@ impl Pages {
     pub(super) fn add(&mut self, page: Vec<Value>, total: u64) {
         let names = Vec::from_iter(page.iter().map(name_of));
         let last_known = names.iter().rposition(|name| name.as_ref().is_some_and(|name| self.names.contains(name)));
-        if last_known.is_none() && self.stride > 0 && self.offset > 0 && self.steps_back < self.items.len() {
+        let has_lost_position = last_known.is_none() && self.stride > 0 && self.offset > 0;
+        if has_lost_position && self.steps_back < self.items.len() {
             self.steps_back += 1;
             self.offset = self.offset.saturating_sub(self.stride);
             return;
@@ -42,12 +46,13 @@ impl Pages {
 
         let length = page.len();
         let overlap = if names.iter().all(Option::is_some) { OVERLAP.min(length / 2) } else { 0 };
-        for (item, name) in page.into_iter().zip(names).skip(last_known.map_or(0, |known| known + 1)) {
+        let first_new = last_known.map_or(0, |known| known + 1);
+        for (item, name) in page.into_iter().zip(names).skip(first_new) {
             self.names.extend(name);
             self.items.push(item);
         }
         let end = self.offset + length;
-        // An empty page ends the list too, so that a wrong total cannot keep it going.
+        // An empty page ends the list too, so that a wrong total cannot cause an endless loop.
         self.is_done = length == 0 || end as u64 >= total;
         self.offset = end - overlap;
         self.stride = if overlap > 0 { length - overlap } else { 0 };
@@ -58,11 +63,14 @@ impl Pages {
     }
 }
 
-/// Returns a text that tells an item from the others of its list, if it has one.
+/// Returns a key that identifies an item within its list, if the item has one.
 fn name_of(item: &Value) -> Option<String> {
+    if let Some(name) = item.as_str() {
+        return Some(name.to_owned());
+    }
     let keys = ["/name", "/config/name", "/stream", "/consumer", "/seq"];
     let parts = Vec::from_iter(keys.iter().filter_map(|key| item.pointer(key)).map(Value::to_string));
-    item.as_str().map(str::to_owned).or_else(|| (!parts.is_empty()).then(|| parts.join(" ")))
+    if parts.is_empty() { None } else { Some(parts.join(" ")) }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Classifies the error responses of the JetStream API, which come from the *home*, the broker that stores the tenant's
 //! streams.
 //!
-//! The number and the code in an answer decide the kind. [`StreamError::Refused`] has no field for the code, and
-//! programs match all its fields. So where two kinds share a number, the client itself records the kind at the start of
-//! the description, in the words of its own catalogue. The home's wording never matters.
+//! The kind of an error follows from two fields of the response: `err_code` and the HTTP-like `code`.
+//! [`StreamError::Refused`] has no field for `code`, and adding one would break applications that match all its fields.
+//! Where two kinds share an `err_code`, the client therefore records the kind as a prefix of the description, with the
+//! text from its own catalogue. The classification never depends on the home's wording.
 
 use glocal_core::jetstream::{ApiError, ErrorKind, StatusLine};
 
@@ -35,7 +36,7 @@ impl StreamError {
     #[must_use]
     pub fn status_line(&self) -> Option<StatusLine> {
         match self {
-            // The text can go on with the sequence of the message.
+            // Match only the code, because the text may be followed by the message's sequence.
             Self::Status { code: 403, .. } => Some(StatusLine::PermissionDenied),
             Self::Status { code, text } => StatusLine::of(*code, text),
             _ => None,
@@ -49,7 +50,7 @@ impl StreamError {
         matches!(self, Self::Status { code, .. } if is_unserved(*code))
     }
 
-    /// Returns the error for a refusal in an answer.
+    /// Converts the error in a response to a [`StreamError`], and records its kind as the module comment describes.
     pub(super) fn refused(ApiError { code, err_code, description }: ApiError) -> Self {
         match ErrorKind::of(code, err_code) {
             Some(ErrorKind::StaleDelivery) => Self::Stale,
@@ -61,7 +62,7 @@ impl StreamError {
     }
 }
 
-/// Returns true for the code of a status that says that nothing serves a request. It has no fixed text.
+/// Returns true if a status code means that a request has no responder. This status has no fixed text.
 pub(super) const fn is_unserved(code: u16) -> bool {
     code == ErrorKind::Unavailable.code()
 }

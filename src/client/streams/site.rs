@@ -3,7 +3,7 @@
 
 use glocal_core::name::SiteName;
 
-/// Checks the name of a site, or `home`. It becomes one token of a subject.
+/// Checks the name of a site, or `home`. The name must be valid as one token of a subject.
 pub(super) fn check(site: &str) -> Result<(), String> {
     SiteName::parse_store(site)
         .map(drop)
@@ -12,5 +12,8 @@ pub(super) fn check(site: &str) -> Result<(), String> {
 
 /// Returns `NAME@SITE`, or the name alone.
 pub(crate) fn title(name: &str, site: Option<&str>) -> String {
-    site.map_or_else(|| name.to_owned(), |site| format!("{name}@{site}"))
+    match site {
+        Some(site) => format!("{name}@{site}"),
+        None => name.to_owned(),
+    }
 }

@@ -7,8 +7,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serializer};
 use serde_json::Value;
 
-/// Listeners whose field is `null` when they are closed, as in the first version of the route. Other closed ones have
-/// no field.
+/// Listeners whose field is `null` when they are disabled, as in the first version of the route. Other disabled
+/// listeners have no field.
 const NULL_IF_CLOSED: [Listener; 2] = [Listener::Nats, Listener::NatsWs];
 
 pub(super) fn serialize<S: Serializer>(ports: &Ports, serializer: S) -> Result<S::Ok, S::Error> {
@@ -17,7 +17,8 @@ pub(super) fn serialize<S: Serializer>(ports: &Ports, serializer: S) -> Result<S
         .collect_map(Listener::of_broker().filter(has_field).map(|listener| (listener.key(), ports.get(listener))))
 }
 
-/// Ignores unknown fields. A missing one has its default, because the controller may be older than the listener.
+/// Ignores unknown fields. A missing field gets its default, because the controller's release may predate that
+/// listener.
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ports, D::Error> {
     let fields = BTreeMap::<String, Value>::deserialize(deserializer)?;
     let mut given = BTreeMap::new();

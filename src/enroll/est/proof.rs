@@ -1,4 +1,5 @@
-//! Check of a certificate request's signature, which proves that its sender has the key.
+//! Verifies the signature of a certificate request, which proves that the sender holds the private key (proof of
+//! possession).
 
 use glocal_pki::controller::{OBJECT_IDENTIFIER, SEQUENCE, der};
 use x509_parser::der_parser::asn1_rs::{Any, BitString};
@@ -13,8 +14,8 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use super::{RSA_BITS, RequestError, parts};
 
-/// The parts of a request that its proof needs. Devices write names and attributes in many forms, or leave them out, so
-/// they are not parsed.
+/// The parts of a request that are needed to verify its signature. The subject and the attributes are not parsed,
+/// because devices encode them in many ways or omit them.
 pub(super) struct Signed<'d> {
     /// The whole request.
     pub(super) der: &'d [u8],
@@ -26,11 +27,19 @@ pub(super) struct Signed<'d> {
 }
 
 impl<'d> Signed<'d> {
-    /// Parses a request. The rest of a device's buffer, or the end of a line, may follow it.
+    /// Parses a request in DER. Trailing NULs and white space are ignored, because devices send the rest of their
+    /// buffer or a line ending.
     pub(super) fn parse(bytes: &'d [u8]) -> Option<Self> {
-        let (rest, _) = Any::from_der(bytes).ok().filter(|_| bytes.first() == Some(&SEQUENCE))?;
-        let der =
-            bytes.strip_suffix(rest).filter(|_| rest.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()))?;
+        if bytes.first() != Some(&SEQUENCE) {
+            return None;
+        }
+        let (rest, _) = Any::from_der(bytes).ok()?;
+        let is_padding = rest.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace());
+        if !is_padding {
+            return None;
+        }
+
+        let der = bytes.strip_suffix(rest)?;
         let [info, algorithm, signature] = parts(der)?[..] else { return None };
         let ([_version, _subject, key] | [_version, _subject, key, _]) = parts(info)?[..] else { return None };
         Some(Self {
@@ -42,7 +51,8 @@ impl<'d> Signed<'d> {
         })
     }
 
-    /// Checks the kind of the key first, so that "the signature is wrong" is said only if it is.
+    /// Verifies the signature. The key type is checked first, so that an unsupported key is not reported as a wrong
+    /// signature.
     pub(super) fn check(&self) -> Result<(), RequestError> {
         check_key(&self.key)?;
         match verify_signature(&self.key, &self.algorithm, &self.signature, self.info) {
@@ -53,7 +63,8 @@ impl<'d> Signed<'d> {
         }
     }
 
-    /// The library of TLS knows further pairs of a curve and a hash, such as P-256 with SHA-512.
+    /// Verifies the signature with the algorithms of rustls, which supports more combinations of curve and hash, such
+    /// as P-256 with SHA-512.
     fn check_as_tls_does(&self) -> Result<(), RequestError> {
         let named = der(OBJECT_IDENTIFIER, self.algorithm.algorithm.as_bytes());
         let all = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all;

@@ -1,16 +1,16 @@
-//! Cleans up an enrolment token that a person has pasted. It removes quotes, marks of mail and chat, line breaks and
-//! invisible characters.
+//! Cleans up an enrolment token that a person has pasted. It removes quotes, the markup of mail and chat clients, line
+//! breaks and invisible characters.
 
-/// Text without its white space and marks.
+/// Pasted text with white space and markup removed.
 pub(super) struct Pasted {
     pub(super) text: String,
-    /// Positions in `text` at which a visible gap or mark was removed, in ascending order.
+    /// Positions in `text` at which white space or markup was removed, in ascending order.
     gaps: Vec<usize>,
 }
 
 impl Pasted {
-    /// Removes only characters that no token has. Other letters stay, so a damaged address never becomes another valid
-    /// one.
+    /// Removes only characters that cannot occur in a token. All others are kept, so a damaged address never turns into
+    /// a different valid one.
     pub(super) fn new(original: &str) -> Self {
         let mut text = String::new();
         let mut gaps = Vec::new();
@@ -32,12 +32,13 @@ impl Pasted {
     }
 }
 
-/// Returns true for soft hyphens, spaces without a width, and marks of the writing direction.
+/// Returns true for soft hyphens, zero-width spaces, and marks of the writing direction.
 const fn is_invisible(character: char) -> bool {
     matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
-/// Returns true for quotes, for marks at the start or end of a broken line, and for bytes of an unknown encoding.
+/// Returns true for quotes, for markup at the start or end of a wrapped line, and for the Unicode replacement
+/// character.
 const fn is_mark(character: char) -> bool {
     let is_quote = matches!(character, '"' | '\'' | '`' | '\u{2018}'..='\u{201f}' | '«' | '»');
     is_quote || matches!(character, '>' | '|' | '│' | '\\' | '#' | '*' | '\u{fffd}')

@@ -1,5 +1,5 @@
-//! Creates directories, and renames and deletes files, durably. Such a change survives a power cut only after its
-//! directory is synced.
+//! Creates directories, and renames and deletes files, durably. Such a change survives a power failure only after the
+//! containing directory is synced.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -34,7 +34,7 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if parent_of(from) == parent_of(to) { Ok(()) } else { sync_name(from) }
 }
 
-/// Deletes a file, so that it does not come back after a power cut.
+/// Deletes a file durably, so that it does not reappear after a power failure.
 ///
 /// # Errors
 /// The error of the file system.
@@ -47,13 +47,15 @@ fn make(path: &Path, mode: u32, parents_mode: u32) -> io::Result<()> {
     if path.as_os_str().is_empty() || path.is_dir() {
         return Ok(());
     }
-    // If the parent is a file, the error below says that it is not a directory.
-    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
+    // If the parent exists but is a file, the call below fails with "not a directory".
+    if let Some(parent) = path.parent()
+        && !parent.exists()
+    {
         make(parent, parents_mode, parents_mode)?;
     }
-    // Without a final `.`, which the system would refuse in the name of a new directory.
+    // `components` removes a final `.`, which the system would refuse in the name of a new directory.
     match DirBuilder::new().mode(mode).create(path.components().as_path()) {
-        // Another process was faster, and may not have synced the name yet.
+        // Another process has just created the directory, and may not have synced its parent yet.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
         made => made?,
     }

@@ -54,7 +54,8 @@ impl Draft {
         self.file().sync_all()?;
         let Self { file, path } = self;
         file.persist_noclobber(&path).or_else(|failed| match failed.error.kind() {
-            // Some file systems have no links, and can only rename with replacement.
+            // `persist_noclobber` needs hard links, which some file systems lack. Fall back to a plain rename if the
+            // target does not exist.
             ErrorKind::Unsupported | ErrorKind::PermissionDenied if path.symlink_metadata().is_err() => {
                 failed.file.persist(&path)
             }
@@ -84,8 +85,8 @@ impl Write for Draft {
     }
 }
 
-/// Deletes the drafts that killed processes have left in a directory. Recent ones stay, because a command may still
-/// write them. Errors are ignored: such a file only takes room.
+/// Deletes the drafts that killed processes have left in a directory. Recent drafts are kept, because a command may
+/// still be writing them. Errors are ignored, because a leftover draft only wastes space.
 pub fn remove_stale_drafts(directory: &Path) {
     remove_drafts_if(directory, |age| age > STALE);
 }

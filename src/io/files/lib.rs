@@ -68,9 +68,9 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     draft.replace()
 }
 
-/// Replaces the text of an existing small file in place, which needs no free space on most file systems. Spaces fill
-/// the rest of the old text. A disk writes one sector atomically, so a power cut leaves the old or the new text. A
-/// concurrent reader may see a mix.
+/// Replaces the text of an existing small file in place, which needs no free space on most file systems. The new text
+/// is padded with spaces to the old length. A disk writes one sector atomically, so a power failure leaves either the
+/// old or the new text. A concurrent reader may see a mix.
 ///
 /// # Errors
 /// The error of the file system, or [`io::ErrorKind::FileTooLarge`] for more than one sector.

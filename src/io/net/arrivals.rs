@@ -1,4 +1,4 @@
-//! Queues that pass accepted TCP connections from a port that chooses by ALPN to the service that they are for.
+//! Queues that pass accepted TCP connections from the shared port, which selects a service by ALPN, to that service.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of connections with a complete hello in the queue of one service. Further ones wait in their places.
+/// Maximum number of connections with a complete TLS hello in the queue of one service. Further connections wait at the
+/// port, and keep their slots there.
 const ARRIVALS_MAX: usize = 16;
 
 /// Connections that wait for each service.
@@ -20,7 +21,8 @@ pub struct Arrivals {
     pub enrolments: Queue,
 }
 
-/// Unread connections for one service. They belong to no runtime, because the services have threads of their own.
+/// Unread connections for one service. They are not registered with a runtime, because each service runs on its own
+/// threads.
 #[derive(Debug)]
 pub struct Queue {
     /// The port's end of the queue.

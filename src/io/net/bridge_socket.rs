@@ -1,8 +1,8 @@
-//! The UDP socket of bridges. Unlike quinn's own, it asks the kernel to report only input.
+//! The UDP socket of bridges. Unlike quinn's default socket, it registers only for read readiness.
 //!
-//! Linux reports a UDP socket as writable each time that a datagram has left. After a
-//! [direct handoff](glocal_os::handoff), that would wake the very thread that the handoff has spared. So a writer that
-//! finds the socket full tries again after a pause.
+//! Linux reports a UDP socket as writable each time a datagram has been sent. After a [direct
+//! handoff](glocal_os::handoff), that event would wake the very thread that the handoff avoided waking. A writer that
+//! finds the socket full therefore retries after a pause, instead of waiting for write readiness.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -22,7 +22,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(super) struct BridgeSocket {
-    /// A pipe's reading end is tokio's safe way to watch a descriptor for input alone.
+    /// The UDP socket. Wrapping it as a pipe's read end is tokio's safe way to register a descriptor for reading only.
     socket: pipe::Receiver,
     address: SocketAddr,
     state: UdpSocketState,
@@ -56,10 +56,12 @@ impl AsyncUdpSocket for BridgeSocket {
         loop {
             ready!(self.socket.poll_read_ready(cx))?;
             let mut count = 0;
-            // `WouldBlock` clears the readiness. Any other error concerns one datagram, and must not end the endpoint.
+            // `WouldBlock` clears the readiness. Any other error concerns one datagram, and must not close the
+            // endpoint.
             let _ = self.socket.try_io(|| {
                 count = self.state.recv((&self.socket).into(), buffers, metas)?;
-                // A short read has emptied the socket, which saves the call that would only confirm that.
+                // A short read has emptied the socket. Reporting `WouldBlock` now saves the system call that would
+                // confirm that.
                 if count < buffers.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
             if count > 0 {
@@ -89,7 +91,7 @@ impl AsyncUdpSocket for BridgeSocket {
     }
 }
 
-/// One connection's wait for room in the socket.
+/// Poller with which one connection waits for space in the socket's send buffer.
 #[derive(Debug)]
 struct Writer {
     socket: Arc<BridgeSocket>,

@@ -1,5 +1,5 @@
-//! Congestion control for QUIC connections between brokers. It makes [`SendWindow`] quinn's congestion controller, and
-//! limits the writes by it.
+//! Congestion control for QUIC connections between brokers. This module adapts [`SendWindow`] as quinn's congestion
+//! controller, and limits stream writes to the same window.
 //!
 //! quinn owns the controller, so the controller and the writing task share their count of the bytes in flight in
 //! [`SharedWindow`].
@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 /// wait for no subscriber.
 const UNREAD: Duration = Duration::from_secs(10);
 
-/// Creates the congestion controllers of bridges that stay on their path.
+/// Creates the congestion controllers of bridges whose path never changes.
 #[derive(Debug, Default)]
 pub struct Controllers;
 
@@ -35,8 +35,8 @@ impl ControllerFactory for Controllers {
     }
 }
 
-/// Creates the congestion controllers of one connection, whose peer may change its address. quinn gives each new path
-/// its own controller. They share one account, so the connection's [`Window`] follows the path in use.
+/// Creates the congestion controllers of one connection whose peer may change its address. quinn creates a controller
+/// for each new path. All of them share one `SharedWindow`, so the connection's [`Window`] follows the path in use.
 #[derive(Debug, Default)]
 pub struct PathControllers(OnceLock<Arc<SharedWindow>>);
 
@@ -54,7 +54,7 @@ impl ControllerFactory for PathControllers {
 #[derive(Debug)]
 struct SharedWindow {
     flight: Mutex<Flight>,
-    /// Wakes the writing task when `flight` has room again.
+    /// Wakes the writing task when `flight` has capacity again.
     room: Notify,
     /// Delivery rate in bytes per second; 0 if it is unknown.
     rate: AtomicU64,
@@ -62,7 +62,7 @@ struct SharedWindow {
     packet_data_bytes: AtomicU64,
     /// Configured rate in bytes per second; 0 if there is none.
     configured: AtomicU64,
-    /// Time that acknowledgements may lose on a slow return path, in microseconds.
+    /// Delay that a slow return path may add to acknowledgements, in microseconds.
     return_micros: AtomicU64,
     /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
     fastest_micros: AtomicU64,
@@ -74,7 +74,9 @@ struct SharedWindow {
     limit_bytes: AtomicU64,
     /// True while the link of the connection's tunnel loses many packets. Unset without a tunnel.
     tunnel_is_lossy: OnceLock<Arc<AtomicBool>>,
+    /// True while the writing task has no data to send.
     is_idle: AtomicBool,
+    /// True if the writing task was idle at any time since the last batch of acknowledgements.
     was_idle: AtomicBool,
 }
 
@@ -106,7 +108,7 @@ impl SharedWindow {
         self.change(|flight| flight.on_acknowledged(window, in_flight_bytes))
     }
 
-    /// Changes the account, and wakes the writing task if it may be waiting.
+    /// Updates the count of bytes in flight, and wakes the writing task if capacity has become available.
     fn change(&self, change: impl FnOnce(&mut Flight)) -> Flight {
         let mut flight = self.flight.lock();
         let was_full = flight.room() == 0;
@@ -164,11 +166,12 @@ impl Controller for Measuring {
             let delivered = Delivered {
                 bytes: std::mem::take(&mut self.delivered),
                 rtt_micros: std::mem::replace(&mut self.rtt_micros, u64::MAX),
-                // The control stream alone may fill the window, such as with a large bundle.
+                // Also require `app_limited`, because the control stream alone may fill the window, for example with a
+                // large bundle.
                 limited: was_idle && app_limited,
             };
             let configured = self.shared.configured.load(Ordering::Relaxed);
-            self.window.set_rate((configured > 0).then_some(configured));
+            self.window.set_rate(if configured > 0 { Some(configured) } else { None });
             self.window.set_return_micros(self.shared.return_micros.load(Ordering::Relaxed));
             self.window.set_limit(self.shared.limit_bytes.load(Ordering::Relaxed));
             self.window.on_delivered(delivered, Time(micros(now, self.since)));
@@ -214,7 +217,7 @@ fn micros(now: Instant, before: Instant) -> u64 {
 /// Reason why data was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// The stream or its connection has ended.
+    /// The stream or its connection is closed.
     #[error(transparent)]
     Closed(#[from] quinn::WriteError),
     /// The peer has read nothing for too long.
@@ -227,13 +230,14 @@ pub enum WriteError {
 pub struct Window(Arc<SharedWindow>);
 
 impl Window {
-    /// Returns the window of a connection, or `None` if the connection's controller is not one of this file.
+    /// Returns the window of a connection, or `None` if the connection uses a congestion controller from another
+    /// module.
     pub fn of(connection: &quinn::Connection) -> Option<Self> {
         let controller = connection.congestion_state().into_any().downcast::<Measuring>().ok()?;
         Some(Self(controller.shared))
     }
 
-    /// Writes the parts to a stream, as fast as the window has room.
+    /// Writes the parts to a stream, as fast as the window allows.
     ///
     /// # Errors
     /// Fails if the stream is closed, or if the peer does not read it.
@@ -257,12 +261,13 @@ impl Window {
             return;
         }
         let micros = packet_micros * bytes as u64 / self.0.packet_data_bytes.load(Ordering::Relaxed).max(1);
-        // Without jitter, the bridges of one line would meet in its buffer again and again.
-        let jittered = micros * (75 + rand_u64() % 50) / 100;
+        // Vary the pause by ±25%. Without jitter, the bridges of one line would keep colliding in its buffer.
+        let percent = 75 + rand_u64() % 50;
+        let jittered = micros * percent / 100;
         tokio::time::sleep(Duration::from_micros(jittered)).await;
     }
 
-    /// Waits for room, and takes at most `bytes` of it.
+    /// Waits until the window has capacity, reserves at most `bytes` of it, and returns the reserved amount.
     async fn reserve_capacity(&self, bytes: usize) -> usize {
         loop {
             let taken = self.0.flight.lock().take(bytes as u64);
@@ -273,7 +278,7 @@ impl Window {
         }
     }
 
-    /// Notes that the connection passes a tunnel. `is_lossy` is set while the tunnel's link loses many packets.
+    /// Records that the connection runs through a tunnel. `is_lossy` is set while the tunnel's link loses many packets.
     pub(crate) fn set_tunnel(&self, is_lossy: Arc<AtomicBool>) {
         let _ = self.0.tunnel_is_lossy.set(is_lossy);
     }
@@ -291,7 +296,7 @@ impl Window {
     /// Returns the shortest round trip of a packet since the last call, in microseconds.
     pub fn take_fastest_micros(&self) -> Option<u64> {
         let micros = self.0.fastest_micros.swap(u64::MAX, Ordering::Relaxed);
-        (micros != u64::MAX).then_some(micros)
+        if micros == u64::MAX { None } else { Some(micros) }
     }
 
     /// Returns true while heavy loss keeps the window below its ordinary size.
@@ -306,7 +311,7 @@ impl Window {
         }
     }
 
-    /// Returns the number of bytes that are in flight, or are about to leave.
+    /// Returns the number of bytes that are in flight or reserved for sending.
     pub fn used_bytes(&self) -> u64 {
         self.0.flight.lock().used_bytes()
     }
@@ -318,7 +323,8 @@ impl Window {
 
     /// Returns the configured or measured rate in bytes per second, or `None` if it is unknown.
     pub fn rate(&self) -> Option<u64> {
-        Some(self.0.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
+        let rate = self.0.rate.load(Ordering::Relaxed);
+        if rate > 0 { Some(rate) } else { None }
     }
 
     /// Returns the bytes of a stream that fit into one packet.
@@ -345,7 +351,9 @@ fn split_off_front(parts: &mut Vec<Bytes>, mut bytes: usize) -> Vec<Bytes> {
     }
     let rest = parts.split_off(whole);
     let mut front = std::mem::replace(parts, rest);
-    if let Some(next) = parts.first_mut().filter(|_| bytes > 0) {
+    if bytes > 0
+        && let Some(next) = parts.first_mut()
+    {
         front.push(next.split_to(bytes));
     }
     front

@@ -1,9 +1,9 @@
-//! Wraps the UDP socket for QUIC clients, so that quinn gets each packet in an allocation of its own. This bounds the
+//! Wraps the UDP socket for QUIC clients, so that quinn gets each packet in a separate allocation. This limits the
 //! memory that a client can hold.
 //!
-//! quinn copies all that one read has brought into one allocation: up to 64 KiB of datagrams (receive offload), each
-//! with several packets (RFC 9000, section 12.2). Data that arrives out of order keeps this allocation, but counts only
-//! with the size of its packet. A client could so hold a thousand times its window.
+//! quinn copies all data from one read into one allocation: up to 64 KiB of datagrams (receive offload), each with
+//! several packets (RFC 9000, section 12.2). Data that arrives out of order keeps this whole allocation alive, but only
+//! the size of its packet is counted. Without this wrapper, a client could hold a thousand times its window.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
@@ -35,7 +35,7 @@ pub(super) struct Separated {
 #[derive(Debug)]
 struct Received {
     bytes: Vec<u8>,
-    /// Datagrams, or rests of them, that were not returned yet.
+    /// Datagrams, or their remainders, that have not been returned yet, with their ranges in `bytes`.
     waiting: VecDeque<(RecvMeta, Range<usize>)>,
 }
 

@@ -1,9 +1,9 @@
-//! Limits the number of unfinished TLS and QUIC handshakes. Each holds a *place* in the pool of
-//! [`glocal_core::quota::handshakes`], and ends if a new connection evicts it.
+//! Limits the number of unfinished TLS and QUIC handshakes. Each handshake holds a *slot* (also called a place) in the
+//! pool of [`glocal_core::quota::handshakes`], and is aborted if a new connection evicts it.
 //!
-//! The pool closes a handshake only while the broker waits for its peer, unless the peer's network holds most places.
-//! Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it has
-//! arrived.
+//! The pool evicts a handshake only while the broker is waiting for its peer, unless the peer's network holds most
+//! slots. Each step of a handshake therefore runs in a future that records when it begins to wait, and when data for it
+//! arrives.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,16 +21,16 @@ use glocal_os::clock::Clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Time that a peer has for its next answer in a handshake before a new handshake may take its place, in milliseconds.
+/// Time that a peer has for its next message in a handshake before a new handshake may evict it, in milliseconds.
 const HANDSHAKE_ANSWER_MS: u64 = 500;
 
 /// Reason why a step of a handshake was not completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unfinished {
-    /// The time limit is over.
+    /// The step timed out.
     #[error("took too long")]
     Late,
-    /// A new connection has taken its place.
+    /// A new connection has evicted the handshake.
     #[error("closed to make room: too many unfinished handshakes, most of them from this network")]
     Displaced,
 }
@@ -41,7 +41,7 @@ pub struct Handshakes {
     pool: Arc<Mutex<HandshakePool<Arc<Progress>>>>,
     ended: Arc<Notify>,
     clock: Clock,
-    /// Memory of the node, and the bytes that each handshake sets aside in it.
+    /// The broker's memory pool, and the number of bytes that each handshake reserves in it.
     memory: Option<(Arc<Pool>, usize)>,
 }
 
@@ -51,16 +51,19 @@ impl Handshakes {
         Self { pool: Arc::default(), ended: Arc::default(), clock, memory: None }
     }
 
-    /// Returns a handle of the same pool. Its handshakes set `bytes` aside, and have fewer places while little memory
-    /// is free.
+    /// Returns a handle to the same pool whose handshakes each reserve `bytes` of `memory`. It allows fewer slots while
+    /// little memory is free.
     #[must_use]
     pub fn charged_to(&self, memory: &Arc<Pool>, bytes: usize) -> Self {
         Self { memory: Some((Arc::clone(memory), bytes)), ..self.clone() }
     }
 
-    /// Returns the number of places that the memory allows, but at most `max`.
+    /// Returns the number of slots that the memory allows, but at most `max`.
     pub fn places(&self, max: usize) -> usize {
-        self.memory.as_ref().map_or(max, |(memory, bytes)| memory.handshakes_max(self.held(), *bytes).min(max))
+        match &self.memory {
+            Some((memory, bytes)) => memory.handshakes_max(self.held(), *bytes).min(max),
+            None => max,
+        }
     }
 
     /// Returns the number of unfinished handshakes.
@@ -68,14 +71,14 @@ impl Handshakes {
         self.pool.lock().held()
     }
 
-    /// Takes one of at most `max` places for a connection from `remote`. If all are taken, closes another handshake or
-    /// returns `None`. Waits while too many closed handshakes have not ended yet.
+    /// Takes one of at most `max` slots for a connection from `remote`. If all are taken, evicts another handshake or
+    /// returns `None`. Waits while too many evicted handshakes have not released their slots yet.
     ///
-    /// The place is boxed because several futures pass it on.
+    /// The slot is boxed because it is moved through several futures.
     pub async fn enter(&self, remote: SocketAddr, max: usize) -> Option<Box<HandshakeSlot>> {
         loop {
             match self.try_enter(remote, max) {
-                Ok(place) => return Some(place),
+                Ok(slot) => return Some(slot),
                 Err(NoPlace::Refused) => return None,
                 Err(NoPlace::Wait) => self.ended.notified().await,
             }
@@ -97,7 +100,7 @@ impl Handshakes {
     }
 }
 
-/// Place of one handshake. Dropping it frees the place.
+/// Slot of one handshake. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct HandshakeSlot {
     handshakes: Handshakes,
@@ -122,8 +125,8 @@ impl HandshakeSlot {
         self.remote
     }
 
-    /// Records that the peer has sent data. From now on, it has [`HANDSHAKE_ANSWER_MS`] for each answer before a new
-    /// connection from a network with equally many places may evict it.
+    /// Records that the peer has sent data. From now on, the peer has [`HANDSHAKE_ANSWER_MS`] for each message before a
+    /// new connection from a network with equally many slots may evict it.
     pub fn on_data(&self) {
         self.peer.has_answered.store(true, Ordering::Relaxed);
     }
@@ -146,7 +149,7 @@ const POLLED: u64 = 1;
 /// State of one handshake that the pool needs.
 #[derive(Debug, Default)]
 struct Progress {
-    /// [`BUSY`], [`POLLED`], or the time since which the broker waits for the peer, in microseconds.
+    /// [`BUSY`], [`POLLED`], or the time since which the broker has been waiting for the peer, in microseconds.
     waits_since: AtomicU64,
     has_answered: AtomicBool,
     displaced: AtomicBool,
@@ -154,7 +157,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Creates the state of a new handshake. No work is lost if it is closed.
+    /// Creates the state of a new handshake. It starts as waiting, because evicting it now loses no work.
     fn new(now: Time) -> Self {
         let peer = Self::default();
         peer.wait(BUSY, now);
@@ -167,10 +170,11 @@ impl Progress {
         let _ = self.waits_since.compare_exchange(expected, since, Ordering::Relaxed, Ordering::Relaxed);
     }
 
+    /// Returns the time from which the handshake counts as idle, or `None` while the broker is working on it.
     fn idle_from(&self) -> Option<Time> {
         let since = self.waits_since.load(Ordering::Relaxed);
         let grace_ms = if self.has_answered.load(Ordering::Relaxed) { HANDSHAKE_ANSWER_MS } else { 0 };
-        (since > POLLED).then(|| Time(since).plus_millis(grace_ms))
+        if since > POLLED { Some(Time(since).plus_millis(grace_ms)) } else { None }
     }
 
     fn displace(&self) {
@@ -179,7 +183,7 @@ impl Progress {
     }
 }
 
-/// Data for the handshake has arrived.
+/// A wake means that data for the handshake has arrived, so the handshake is marked as busy.
 impl Wake for Progress {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();

@@ -1,7 +1,7 @@
 //! Peeks at a TLS ClientHello to find its ALPN protocols and its server name, without consuming it.
 //!
-//! The bytes stay in the kernel. So a slow hello holds no buffer here, and any thread can begin the handshake
-//! afterwards.
+//! The bytes stay in the kernel. A slow hello therefore holds no buffer in the broker, and any thread can begin the
+//! handshake afterwards.
 
 use std::io::{self, ErrorKind};
 use std::net::TcpStream;
@@ -16,11 +16,11 @@ pub const HELLO_BYTES_MAX: usize = 5 + 16 * 1024;
 /// Maximum number of pieces in which a hello may arrive. Each piece costs a copy of all earlier ones.
 const HELLO_PIECES_MAX: usize = 64;
 
-/// Returns the stream, and the result of `choose` for its hello. A hello that is malformed or too large has
-/// none. `on_data` is called when a piece has arrived.
+/// Returns the stream, and the result of `choose` for its hello. The result is `None` if the hello is malformed or too
+/// large. `on_data` is called whenever a piece has arrived.
 ///
 /// # Errors
-/// An error if the connection ends first, or if the hello has too many pieces.
+/// An error if the connection is closed first, or if the hello arrives in too many pieces.
 pub async fn peek<T>(
     stream: tokio::net::TcpStream,
     on_data: impl Fn(),
@@ -29,11 +29,11 @@ pub async fn peek<T>(
     #[expect(deprecated, reason = "the stream owns its descriptor and never replaces it; the successor is unsafe")]
     let stream = AsyncFd::with_interest(stream.into_std()?, Interest::READABLE)?;
     let mut pieces = 0;
-    let look = |stream: &TcpStream| {
+    let try_peek = |stream: &TcpStream| {
         let mut bytes = vec![0; HELLO_BYTES_MAX];
         let length = stream.peek(&mut bytes)?;
         bytes.truncate(length);
-        // A connection that ends within its hello stays readable, and reaches this limit at once.
+        // A connection that is closed in the middle of its hello stays readable, so it reaches this limit at once.
         pieces += 1;
         if length == 0 || pieces > HELLO_PIECES_MAX {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "the hello is incomplete"));
@@ -41,11 +41,11 @@ pub async fn peek<T>(
         on_data();
         chosen(&bytes, &choose)
     };
-    let chosen = stream.async_io(Interest::READABLE, look).await?;
+    let chosen = stream.async_io(Interest::READABLE, try_peek).await?;
     Ok((stream.into_inner(), chosen))
 }
 
-/// Fails with `WouldBlock` if more bytes are needed.
+/// Parses a hello, and applies `choose` to it. Fails with `WouldBlock` if more bytes are needed.
 fn chosen<T>(bytes: &[u8], choose: impl Fn(&ClientHello<'_>) -> Option<T>) -> io::Result<Option<T>> {
     let mut acceptor = Acceptor::default();
     let mut rest = bytes;

@@ -1,8 +1,9 @@
 //! Frees a closed QUIC connection before quinn does.
 //!
-//! quinn keeps a closed connection with its buffers for three probe timeouts (RFC 9000, section 10.2), and the peer can
-//! stretch them to most of a minute. quinn has no call to end this time, but it frees a connection whose task is
-//! dropped. So endpoints use a runtime that can drop this task. Later packets of the peer get a stateless reset.
+//! quinn keeps a closed connection with its buffers for three probe timeouts (RFC 9000, section 10.2), which the peer
+//! can stretch to almost a minute. quinn has no API to shorten this draining period, but it frees a connection whose
+//! task is dropped. Endpoints therefore use a runtime that can drop this task. Later packets from the peer get a
+//! stateless reset.
 
 use std::future::Future;
 use std::io;
@@ -20,12 +21,12 @@ use crate::datagrams::Separated;
 use crate::send_batch::{self, Batching};
 
 tokio::task_local! {
-    /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling it ends the task, and the task's end
-    /// cancels it.
+    /// Token for the task that quinn spawns within [`Driver::accept`]. Cancelling the token stops the task, and the
+    /// task cancels the token when it finishes.
     static END: CancellationToken;
 }
 
-/// Owner of the task that sends and receives for one connection. Dropping it ends the task.
+/// Owner of the task that sends and receives for one connection. Dropping the driver stops the task.
 #[derive(Debug)]
 pub struct Driver {
     end: CancellationToken,
@@ -33,14 +34,14 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Returns a runtime for one QUIC endpoint.
+    /// Creates a driver that does not own a task yet.
     pub fn new() -> Self {
         let end = CancellationToken::new();
         Self { guard: end.clone().drop_guard(), end }
     }
 
-    /// Performs the handshake of a connection, whose task belongs to this value. `config` replaces that of the
-    /// endpoint.
+    /// Performs the handshake of a connection, and takes ownership of its task. `config` overrides the endpoint's
+    /// configuration.
     pub async fn accept(
         &self,
         incoming: quinn::Incoming,
@@ -53,23 +54,23 @@ impl Driver {
         connecting.inspect_err(|_| self.end.cancel())?.await
     }
 
-    /// Waits until quinn has ended the task.
+    /// Waits until the connection's task has finished.
     pub async fn ended(&self) {
         self.end.cancelled().await;
     }
 
-    /// Leaves the task to quinn.
+    /// Gives up ownership, so that the task runs until quinn finishes it.
     pub fn detach(self) {
         self.guard.disarm();
     }
 }
 
-/// Runtime for endpoints, on which a [`Driver`] can end its task.
+/// Runtime for QUIC endpoints, on which a [`Driver`] can stop its connection's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Runtime {
-    /// For the port of clients, whose memory must be counted exactly.
+    /// Runtime for the clients' port, where memory must be accounted exactly.
     Clients,
-    /// For bridges, which send and read large batches of datagrams.
+    /// Runtime for bridges, which send and read large batches of datagrams.
     Bridges,
 }
 

@@ -1,12 +1,12 @@
 //! A read buffer between a client's socket and TLS. It reads large chunks for a busy client, and uses little memory for
-//! any other.
+//! all other clients.
 //!
-//! rustls reads 4 KiB at a time from its socket, which means one system call for a dozen small messages. For a client
-//! that sends much, this layer reads more at once. It returns all buffered bytes before it reads the socket again.
+//! rustls reads 4 KiB at a time from its socket, which means one system call for a dozen small messages. For a busy
+//! client, this layer reads more at once. It returns all buffered bytes before it reads the socket again.
 //!
-//! rustls takes up to 32 KiB for an incomplete record, and frees them only between two records. So for any other
-//! client, this layer keeps an incomplete record until its rest has arrived. It only uses memory while it holds bytes,
-//! or while its client sends much.
+//! rustls allocates up to 32 KiB for an incomplete record, and frees that buffer only between two records. For other
+//! clients, this layer therefore holds back an incomplete record until the rest has arrived. The layer uses memory only
+//! while it holds bytes, or while its client is busy.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -26,11 +26,11 @@ mod records;
 pub const RECORD_CIPHER_BYTES: usize = 24;
 /// Number of bytes to read at once: four full TLS records.
 pub const AHEAD_BYTES: usize = 64 * 1024;
-/// Number of bytes after which a small buffer pauses at the end of a record. TLS would otherwise read on until its
-/// caller's buffer is full, and keep the last record until the next read.
+/// Number of bytes after which reading in the small mode yields at the end of a record. TLS would otherwise keep
+/// reading until its caller's buffer is full, and hold the last record in memory until the next read.
 const PAUSE_BYTES: usize = 4 * 1024;
-/// Minimum number of bytes in one read for which a large buffer is kept for the next read. The allocator caches no
-/// blocks of that buffer's size.
+/// Minimum size of a read, in bytes, after which the large buffer is kept for the next read. Reallocating it would be
+/// slow, because the allocator does not cache blocks of that size.
 const BUSY_BYTES: usize = 16 * 1024;
 
 /// Byte stream of a session.
@@ -41,11 +41,11 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {
     /// Sets the maximum number of written bytes that the stream holds while its client does not read.
     fn limit_output(&mut self, _bytes: usize) {}
 
-    /// Frees the memory that a small buffer has taken for the last read. The next read does so, too.
+    /// Frees the memory that the last read has allocated in the small mode. The next read also frees it.
     fn rest(&mut self) {}
 
-    /// Waits for new input, after a read has returned `Pending`. It costs less than another read, and may be ready
-    /// without input.
+    /// Waits for new input after a read has returned `Pending`. This is cheaper than another read, but may be ready
+    /// spuriously.
     fn poll_input(&self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
@@ -66,7 +66,7 @@ impl Transport for Box<tokio_rustls::server::TlsStream<ReadAhead<tokio::net::Tcp
     fn rest(&mut self) {
         let (stream, tls) = self.get_mut();
         if stream.mode == Mode::Small {
-            // rustls shrinks an empty buffer before it reads. The error is that of `Silent`.
+            // Trigger a dummy read, because rustls shrinks an empty buffer before it reads. `Silent` always fails.
             let _ = tls.read_tls(&mut Silent);
         }
     }
@@ -90,7 +90,7 @@ impl io::Read for Silent {
     }
 }
 
-/// Way to read the socket.
+/// Strategy for reading the socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     /// Reads pass through. This is for the handshake.
@@ -107,7 +107,7 @@ pub struct ReadAhead<S> {
     stream: S,
     mode: Mode,
     ahead: BytesMut,
-    /// True while `ahead` is the beginning of a record that waits for its rest.
+    /// True while `ahead` holds the beginning of a record whose rest has not arrived.
     is_incomplete: bool,
     /// True if `ahead` keeps its memory when it is empty.
     is_busy: bool,
@@ -132,7 +132,7 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         }
     }
 
-    /// Returns the size of the largest record that the client's hello has asked for, in bytes.
+    /// Returns the maximum record size that the client's hello has requested, in bytes.
     pub const fn asked_record_bytes(&self) -> Option<usize> {
         self.hello.record_bytes()
     }
@@ -180,8 +180,8 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
         polled.map_ok(drop)
     }
 
-    /// Reads into the caller's buffer, and takes an incomplete record out again if the mode asks for it. Returns the
-    /// number of bytes that are left to the caller.
+    /// Reads directly into the caller's buffer. In the small mode, an incomplete final record is then moved to `ahead`.
+    /// Returns the number of bytes that remain in the caller's buffer.
     fn poll_direct(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
@@ -210,10 +210,10 @@ impl<S: AsyncRead + Unpin> ReadAhead<S> {
                 whole.extend_from_slice(&self.ahead);
                 self.ahead = whole;
             }
-            let mut room = (&mut self.ahead).limit(missing);
-            let read = ready!(pin!(self.stream.read_buf(&mut room)).poll(cx))?;
+            let mut limited = (&mut self.ahead).limit(missing);
+            let read = ready!(pin!(self.stream.read_buf(&mut limited)).poll(cx))?;
             self.records.pass(self.ahead.get(before..).unwrap_or_default());
-            // At the end of the stream, TLS must see that the record is cut off.
+            // At the end of the stream, release the partial record, so that TLS sees that it is truncated.
             self.is_incomplete = read > 0 && self.records.begun_bytes() > 0;
         }
         Poll::Ready(Ok(()))

@@ -1,9 +1,9 @@
 //! Joins quinn's writes to a UDP socket, so that one system call sends up to 40 datagrams.
 //!
 //! With segmentation offload, the kernel's work depends mostly on the number of calls, at the sender and at the
-//! receiver. quinn puts at most ten datagrams into a call, which is only 14 kB on Ethernet. So [`Batching`] holds a
-//! write of ten back, and appends those that follow it. No datagram waits for a timer: [`drive`] sends the batch before
-//! the connection's task sleeps.
+//! receiver. quinn puts at most ten datagrams into a call, which is only 14 kB on Ethernet. [`Batching`] therefore
+//! holds back a full write of ten datagrams, and appends the following writes to it. No datagram waits for a timer:
+//! [`drive`] sends the batch before the connection's task sleeps.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// Number of datagrams in quinn's largest write. After a smaller one, it has nothing more to send.
+/// Number of datagrams in quinn's largest write. A smaller write means that quinn has nothing more to send.
 const WRITE_DATAGRAMS: usize = 10;
 /// Maximum size of a batch in bytes. With its headers, it must fit the 64 KiB of one IP packet.
 const BATCH_BYTES_MAX: usize = 59_000;
@@ -27,11 +27,11 @@ tokio::task_local! {
     static BATCH: RefCell<Option<Batch>>;
 }
 
-/// Runs a task of quinn, and sends the batches that it leaves.
+/// Runs a task of quinn, and sends any pending batch after each poll.
 pub(super) fn drive(mut task: BoxFuture<'static, ()>) -> impl Future<Output = ()> {
     let driven = poll_fn(move |cx| {
         let mut polled = task.as_mut().poll(cx);
-        // quinn yields after two writes, which is half a batch.
+        // quinn yields after two writes, which is half a batch, so poll once more to fill it.
         if polled.is_pending() && BATCH.with(|batch| batch.borrow().is_some()) {
             polled = task.as_mut().poll(cx);
         }
@@ -63,7 +63,7 @@ impl Batching {
                 batch.contents.extend_from_slice(transmit.contents);
                 return Ok(());
             }
-            // If the socket is full, quinn repeats its write, so the order is kept.
+            // If the socket is full, quinn retries its write, so the datagrams stay in order.
             batch.send()?;
         }
         *held = Batch::begin(&self.0, transmit);
@@ -72,7 +72,7 @@ impl Batching {
 }
 
 impl Batch {
-    /// Returns `None` unless a further write is likely, and would fit.
+    /// Starts a batch with `transmit`. Returns `None` unless a further write is likely, and would fit.
     fn begin(socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> Option<Self> {
         let Transmit { destination, ecn, contents: first, segment_size, src_ip } = *transmit;
         let datagram_bytes = segment_size?;
@@ -85,7 +85,8 @@ impl Batch {
         Some(Self { socket: Arc::clone(socket), head, datagram_bytes, contents, poller: None })
     }
 
-    /// Returns true if the kernel would split the longer batch into the same datagrams.
+    /// Returns true if `next` can be appended: it fits, has the same path, and the kernel would split the longer batch
+    /// at the same datagram boundaries.
     fn takes(&self, next: &Transmit<'_>) -> bool {
         let head = &self.head;
         let is_same_path = (head.destination, head.ecn, head.src_ip) == (next.destination, next.ecn, next.src_ip);
@@ -102,8 +103,8 @@ impl Batch {
         self.socket.try_send(&Transmit { contents: &self.contents, ..self.head })
     }
 
-    /// Sends the batch when the socket has room. After any other error, QUIC counts the datagrams as lost and repeats
-    /// their data.
+    /// Sends the batch once the socket has space. After any other error, QUIC counts the datagrams as lost and
+    /// retransmits their data.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match self.send() {

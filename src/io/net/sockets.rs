@@ -60,14 +60,16 @@ pub fn endpoint(
     // The system may grant less. quinn then loses more packets in a burst.
     let _ = buffers.set_recv_buffer_size(UDP_BUFFER_BYTES);
     let _ = buffers.set_send_buffer_size(UDP_BUFFER_BYTES);
-    if let Some(granted) = buffers.recv_buffer_size().ok().filter(|granted| *granted < UDP_BUFFER_BYTES) {
+    if let Ok(granted) = buffers.recv_buffer_size()
+        && granted < UDP_BUFFER_BYTES
+    {
         log_small_buffer(granted);
     }
     quinn::Endpoint::new(config, server, socket, Arc::new(runtime))
 }
 
-/// Logs only once, because each dial of a dedicated edge opens an endpoint. Most systems grant less by default, so it
-/// is no warning.
+/// Logs that the system has granted a smaller buffer. The message appears only once, because each dial of a dedicated
+/// edge opens an endpoint. It is not a warning, because most systems grant less by default.
 fn log_small_buffer(granted: usize) {
     static LOGGED: std::sync::Once = std::sync::Once::new();
     LOGGED.call_once(|| {
@@ -116,13 +118,17 @@ pub fn family_mismatch(own: IpAddr, remote: IpAddr) -> Option<String> {
 /// Returns the reason if a socket at `own` is bound to loopback, and so cannot send UDP to `remote` on another machine.
 #[must_use]
 pub fn beyond_loopback(own: IpAddr, remote: IpAddr) -> Option<String> {
-    let is_foreign = || {
-        let bound = std::net::UdpSocket::bind((remote, 0));
-        bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
-    };
-    (own.to_canonical().is_loopback() && is_foreign()).then(|| {
-        format!("listen_address = \"{own}\" lets no UDP reach {remote}: set it to \"::\" in node.toml, and restart")
-    })
+    if !own.to_canonical().is_loopback() {
+        return None;
+    }
+
+    // Binding to an address of another machine fails with `AddrNotAvailable`.
+    let probe = std::net::UdpSocket::bind((remote, 0));
+    let is_other_machine = probe.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable);
+    if !is_other_machine {
+        return None;
+    }
+    Some(format!("listen_address = \"{own}\" lets no UDP reach {remote}: set it to \"::\" in node.toml, and restart"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! *Tunnels* carry the packets of one QUIC connection between brokers in TLS over TCP, for networks that block UDP.
 //!
-//! Each tunnel has a QUIC endpoint of its own. The endpoint reads the stream, and one task writes it. No packet is
-//! dropped while the stream lasts: if its queue is full, QUIC waits. The connection and the stream end together,
-//! whichever ends first.
+//! Each tunnel has its own QUIC endpoint. The endpoint reads the stream, and one task writes to it. No packet is
+//! dropped while the stream is open: if the write queue is full, QUIC waits. Closing either the connection or the
+//! stream closes the other.
 
 mod frames;
 mod outer;
@@ -39,7 +39,7 @@ const TUNNEL_LINGER_MS: u64 = 1_000;
 /// Number of bytes to read from the kernel at once. TLS alone would read 4 KiB at a time.
 const READ_BYTES: usize = 32 * 1024;
 
-/// A tunnel's TCP connection, as QUIC sees it. QUIC reports its addresses as its own.
+/// The addresses of a tunnel's TCP connection, which QUIC reports as its own.
 #[derive(Clone, Debug)]
 pub struct Ends {
     pub(crate) local: SocketAddr,
@@ -70,8 +70,8 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// Starts a tunnel on the current runtime. The accepting side has a `server`. `held` is dropped when the stream is
-    /// closed.
+    /// Starts a tunnel on the current runtime. The accepting side passes a `server` configuration. `held` is a guard
+    /// that is dropped when the stream is closed.
     pub fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         ends: Ends,
@@ -102,8 +102,8 @@ impl Tunnel {
         &self.endpoint
     }
 
-    /// Notes the connection after its handshake, so that the end of the stream does not replace its peer's reason for
-    /// closing. Its send window then chooses the congestion control of TCP.
+    /// Registers the connection after its handshake, so that closing the stream does not overwrite the peer's close
+    /// reason. From then on, the connection's send window selects the congestion control of TCP.
     pub fn established(&self, connection: &quinn::Connection) {
         let _ = self.connection.set(connection.clone());
         if let Some(window) = Window::of(connection) {
@@ -111,13 +111,13 @@ impl Tunnel {
         }
     }
 
-    /// Returns the reason why the stream has ended, if it has. QUIC reports this end as `LocallyClosed`.
+    /// Returns the reason if the stream has closed. QUIC itself reports this case only as `LocallyClosed`.
     pub fn end(&self) -> Option<&io::Error> {
         self.socket.end()
     }
 }
 
-/// Writes the stream until it ends or the tunnel is dropped, and then closes both.
+/// Writes to the stream until it closes or the tunnel is dropped, and then closes the connection and the stream.
 async fn carry(
     output: impl AsyncWrite + Unpin,
     socket: Arc<Socket>,
@@ -127,13 +127,13 @@ async fn carry(
 ) {
     let mut writing = pin!(write(output, &socket));
     tokio::select! {
-        // The writer cannot end before `Socket::finish`.
+        // The writer cannot finish before `Socket::finish`.
         () = &mut writing => return,
         () = unused.cancelled() => {}
         () = socket.ended() => {}
     }
     if connection.get().is_none_or(|connection| connection.close_reason().is_none()) {
-        // This reaches the connection after all its packets, so a reason in one of them prevails.
+        // The connection processes this after all received packets, so a close reason from the peer takes precedence.
         endpoint.close(quinn::VarInt::from_u32(0), b"");
     }
     let closing = async {
@@ -142,7 +142,7 @@ async fn carry(
     };
     let _ =
         tokio::time::timeout(Duration::from_millis(TUNNEL_LINGER_MS), async { tokio::join!(writing, closing) }).await;
-    // A handle of the connection may keep the socket, but must not keep the stream.
+    // A handle to the connection may keep the socket alive, but must not keep the stream open.
     socket.release();
 }
 
@@ -150,7 +150,7 @@ async fn carry(
 async fn write(mut output: impl AsyncWrite + Unpin, socket: &Socket) {
     let mut batch = Vec::new();
     while socket.next_batch(&mut batch).await {
-        // The reader gets the same error, after the packets that have arrived.
+        // Ignore write errors. The reader gets the same error, after it has delivered the packets that have arrived.
         if output.write_all(&batch).await.is_ok() {
             let _ = output.flush().await;
         }
@@ -158,7 +158,8 @@ async fn write(mut output: impl AsyncWrite + Unpin, socket: &Socket) {
     let _ = output.shutdown().await;
 }
 
-/// Runtime whose tasks end with the stream. quinn would keep a closed connection for as long as its peer chooses.
+/// Runtime whose tasks stop when the stream closes. Otherwise the peer could make quinn keep a closed connection for a
+/// long time.
 #[derive(Debug)]
 struct ScopedRuntime(CancellationToken);
 
@@ -166,7 +167,8 @@ impl quinn::Runtime for ScopedRuntime {
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         let closed = self.0.clone();
         tokio::spawn(async move {
-            // A connection that outlived its endpoint's task would replace its reason for closing by an internal error.
+            // Check for cancellation first, so that all tasks stop together. A connection that outlived its endpoint's
+            // task would replace its close reason with an internal error.
             tokio::select! {
                 biased;
                 () = closed.cancelled() => {}

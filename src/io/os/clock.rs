@@ -6,8 +6,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use glocal_core::time::{Time, UnixTime};
 
-/// Minimum length of a turn that is measured by the thread's processor time, in nanoseconds. Reading this time is a
-/// system call, which a single message should not pay.
+/// Minimum length of a turn for which the thread's processor time is read, in nanoseconds. That read is a system call,
+/// which is too expensive for a turn with a single message.
 const ASK_NANOS_MIN: u64 = 150_000;
 
 thread_local! {
@@ -30,13 +30,16 @@ impl Stopwatch {
     /// included.
     pub fn nanos(&self) -> u64 {
         let elapsed = u64::try_from(self.0.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let (asked, since) = MEASURED.get();
-        let Some(now) = Some(elapsed).filter(|elapsed| *elapsed >= ASK_NANOS_MIN).and_then(|_| thread_nanos()) else {
-            MEASURED.set((asked, since.saturating_add(elapsed)));
+        let (last_cpu_nanos, short_turns_nanos) = MEASURED.get();
+        let cpu_nanos = if elapsed >= ASK_NANOS_MIN { thread_nanos() } else { None };
+        let Some(cpu_nanos) = cpu_nanos else {
+            MEASURED.set((last_cpu_nanos, short_turns_nanos.saturating_add(elapsed)));
             return elapsed;
         };
-        MEASURED.set((now, 0));
-        elapsed.min(now.saturating_sub(asked).saturating_sub(since))
+        MEASURED.set((cpu_nanos, 0));
+
+        // The processor time since the last reading includes the short turns, which have already been charged.
+        elapsed.min(cpu_nanos.saturating_sub(last_cpu_nanos).saturating_sub(short_turns_nanos))
     }
 }
 

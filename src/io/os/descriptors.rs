@@ -27,7 +27,7 @@ impl OwnDescriptors {
         Self(std::fs::read_dir("/dev/fd").map_or(OWN, Iterator::count))
     }
 
-    /// Adds descriptors that the broker holds for a while.
+    /// Adds descriptors that the broker opens temporarily.
     pub const fn and(self, more: usize) -> Self {
         Self(self.0 + more)
     }

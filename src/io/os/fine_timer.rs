@@ -57,8 +57,8 @@ mod linux {
     use tokio::io::AsyncReadExt;
     use tokio::net::unix::pipe::Receiver;
 
-    /// Opens a timer that becomes readable when it has expired. A pipe's end is the only safe way to wait for a
-    /// descriptor that is not a socket. The runtime only polls and reads it.
+    /// Opens a timer that becomes readable when it expires. Wrapping it as a pipe's read end is tokio's only safe way
+    /// to wait for a descriptor that is not a socket. The runtime only polls and reads it.
     pub(crate) fn open() -> io::Result<Receiver> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         Receiver::from_file_unchecked(rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags)?.into())
@@ -70,7 +70,7 @@ mod linux {
         let it_value = Timespec::try_from(rest.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
         let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value };
         rustix::time::timerfd_settime(&*timer, TimerfdTimerFlags::empty(), &once)?;
-        // The timer returns eight bytes. A longer buffer tells the runtime that no more data follows.
+        // The timer returns eight bytes. With a longer buffer, the runtime sees a short read and clears the readiness.
         timer.read(&mut [0_u8; 16]).await.map(drop)
     }
 }

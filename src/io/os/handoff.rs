@@ -1,17 +1,18 @@
 //! Direct handoff between the runtime of sessions and that of bridges.
 //!
 //! A message between a client and a bridge passes from one runtime to the other. On an idle broker, waking the other
-//! runtime's thread takes longer than the work itself. So a thread that has woken a future of a sleeping runtime polls
-//! that future itself, as soon as its own poll has ended. A request across a bridge saves four thread switches.
+//! runtime's thread takes longer than the work itself. A thread that wakes a future of a sleeping runtime therefore
+//! polls that future itself, as soon as its current poll has returned. This saves four thread switches for a request
+//! across a bridge.
 //!
-//! Under load, the runtimes stay isolated. A handoff needs all of the following; otherwise, the wake is an ordinary
-//! one:
+//! Under load, the runtimes stay isolated. A handoff happens only if all of the following hold. Otherwise the future is
+//! woken normally.
 //!
 //! - Both futures are wrapped in [`Handoff`].
-//! - All threads of the woken future's runtime sleep, so the future overtakes no other work.
-//! - The waking thread has itself slept less than [`AWAKE_MAX`] ago, so it has no backlog.
-//! - The woken future is *brief*. A handoff that takes [`AWAKE_MAX`] ends that, until a poll on the future's own
-//!   runtime is shorter.
+//! - All threads of the woken future's runtime are parked, so the future overtakes no other work.
+//! - The waking thread was itself parked less than [`AWAKE_MAX`] ago, so it has no backlog.
+//! - The woken future is *brief*. A future stops being brief when a handoff takes [`AWAKE_MAX`] or longer, and becomes
+//!   brief again after a shorter poll on its own runtime.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,7 +28,7 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeMetrics};
 
-/// Time after a sleep in which a thread may begin work of the other runtime: as long as a tenant's turn.
+/// Time after unparking in which a thread may begin work of the other runtime. It equals the length of a tenant's turn.
 const AWAKE_MAX: Duration = Duration::from_micros(200);
 /// Maximum number of futures that wait for a handoff on one thread. A larger fan-out is worth a second thread.
 const WAITING_MAX: usize = 2;
@@ -40,14 +41,15 @@ thread_local! {
     static WAITING: RefCell<VecDeque<Arc<dyn Woken>>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Notes that the current thread has slept until now. Threads that never call this make no handoff.
+/// Records that the current thread has just been unparked. Threads that never call this perform no handoff.
 pub fn note_unpark() {
     DEADLINE.set(Some(Instant::now() + AWAKE_MAX));
 }
 
-/// Future that a thread of another runtime may poll, and that polls such futures when it wakes them.
+/// Wrapper that lets a future take part in handoffs. A thread of another runtime may poll the future, and the future's
+/// thread may poll other wrapped futures that it wakes.
 ///
-/// Dropping it waits for a poll on another thread, so the inner future never runs afterwards.
+/// Dropping the wrapper waits for any poll on another thread, so the inner future never runs afterwards.
 pub struct Handoff<T> {
     task: Arc<Task<T>>,
 }
@@ -98,7 +100,8 @@ impl<T: Send + 'static> Future for Handoff<T> {
         task.owner.register(cx.waker());
         let mut state = task.state.lock();
         let was_collecting = IS_COLLECTING.replace(true);
-        // Most messages stay on one runtime, and should not pay for reading the clock.
+        // Skip the measurement for a brief future. Most messages stay on one runtime, and should not pay for reading
+        // the clock.
         if task.is_brief.load(Ordering::Relaxed) {
             task.poll(&mut state);
         } else {
@@ -122,7 +125,7 @@ impl<T: Send + 'static> Future for Handoff<T> {
 impl<T> Drop for Handoff<T> {
     fn drop(&mut self) {
         *self.task.state.lock() = State::Gone;
-        // A stale waker of the future must not keep the owner's memory.
+        // Drop the owner's waker, so that a stale waker of the inner future cannot keep the owner's task allocated.
         self.task.owner.take();
     }
 }
@@ -133,7 +136,8 @@ impl<T: Send + 'static> Task<T> {
         self.is_brief.store(began.elapsed() < AWAKE_MAX, Ordering::Relaxed);
     }
 
-    /// Polls the future unless it has ended. A panic is kept for the owner, because it must not end another task.
+    /// Polls the future unless it has finished. A panic is stored for the owner, because it must not abort the
+    /// unrelated task that is polling.
     fn poll(self: &Arc<Self>, state: &mut State<T>) {
         let State::Running(future) = state else { return };
         let waker = Waker::from(Arc::clone(self));

@@ -1,5 +1,5 @@
-//! Access to the operating system: clocks, timers, random numbers, file descriptors, Unix sockets and users. It knows
-//! nothing of brokers.
+//! Access to the operating system: clocks, timers, random numbers, file descriptors, Unix sockets and users. The crate
+//! contains no broker logic.
 //!
 //! The crate is internal to Glocal, and its API may change in any release.
 

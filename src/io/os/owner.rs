@@ -29,7 +29,7 @@ pub fn as_owner<T: Send, E: From<io::Error> + Send>(
 #[must_use]
 pub fn other_owner(directory: &Path) -> Option<(u32, u32)> {
     let metadata = directory.metadata().ok()?;
-    (geteuid().is_root() && metadata.uid() != 0).then(|| (metadata.uid(), metadata.gid()))
+    if geteuid().is_root() && metadata.uid() != 0 { Some((metadata.uid(), metadata.gid())) } else { None }
 }
 
 fn switch_thread(user: u32, group: u32) -> io::Result<()> {

@@ -12,11 +12,11 @@ use rustix::fs::{Advice, fadvise};
 /// Size of a part, in bytes.
 const PART_BYTES: usize = 8 * STORE_STEP_BYTES;
 
-/// Syncs a file while it is written. One sync at the end would make the commits of a home on the same disk wait for all
-/// of it.
+/// Writer that syncs a file in parts while it is written. A single sync at the end would block the commits of a store
+/// on the same disk until the whole file is written out.
 ///
-/// A thread syncs one part while the next one is written. Call [`Write::flush`] at the end: the system reports a failed
-/// sync only once.
+/// A background thread syncs one part while the next one is written. Call [`Write::flush`] at the end to collect that
+/// thread's result, because the system reports a failed sync only once.
 #[derive(Debug)]
 pub struct Paced<'f> {
     file: &'f File,
@@ -31,12 +31,12 @@ impl<'f> Paced<'f> {
         Self { file, stays_in_cache: true, unsynced_bytes: 0, syncer: None }
     }
 
-    /// Works as [`Self::new`], for a file that must not push the pages of a store out of the system's cache.
+    /// Like [`Self::new`], but drops synced data from the page cache, so that the file does not evict a store's pages.
     pub const fn uncached(file: &'f File) -> Self {
         Self { file, stays_in_cache: false, unsynced_bytes: 0, syncer: None }
     }
 
-    /// Waits for the sync of the part before, and begins the next one.
+    /// Waits for the sync of the previous part, and starts the next sync.
     fn begin_sync(&mut self) -> io::Result<()> {
         self.unsynced_bytes = 0;
         if self.syncer.is_none() {
@@ -59,7 +59,7 @@ impl<'f> Paced<'f> {
 fn sync(file: &File, stays_in_cache: bool) -> io::Result<()> {
     file.sync_data()?;
     if !stays_in_cache {
-        // This is only advice.
+        // Ignore errors, because the call is only a hint to the kernel.
         let _ = fadvise(file, 0, None, Advice::DontNeed);
     }
     Ok(())

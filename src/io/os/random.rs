@@ -3,8 +3,8 @@
 /// Returns 64 unpredictable bits.
 pub fn rand_u64() -> u64 {
     let mut bytes = [0; 8];
-    // If this fails, reply inboxes become predictable, but policy still protects them. Pauses between dials then become
-    // regular.
+    // Ignore a failure. Reply inboxes would become predictable, but the policy still protects them, and the pauses
+    // between dials would merely lose their jitter.
     let _ = aws_lc_rs::rand::fill(&mut bytes);
     u64::from_le_bytes(bytes)
 }

@@ -1,8 +1,8 @@
 //! Opens Unix sockets whose paths have any length.
 //!
 //! The address of a socket holds only [`SOCKET_PATH_BYTES_MAX`] bytes. A longer path is opened as a descriptor without
-//! any access (`O_PATH`), and the address names that descriptor in `/proc/self/fd`. The system still checks the rights
-//! to each directory of the path, and to the socket.
+//! any access (`O_PATH`), and the address names that descriptor in `/proc/self/fd`. The system still checks the
+//! permissions of each directory in the path, and of the socket.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -62,7 +62,7 @@ impl Address {
     fn of_descriptor(file: &Path) -> io::Result<Self> {
         let descriptor = rustix::fs::open(file, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let path = PathBuf::from(format!("/proc/self/fd/{}", descriptor.as_raw_fd()));
-        // Callers would take the system's error for a missing socket, and so for a broker that does not run.
+        // Report a missing /proc explicitly. Callers would mistake "not found" for a broker that is not running.
         if path.symlink_metadata().is_err() {
             return Err(io::Error::other(format!(
                 "a socket's path of more than {SOCKET_PATH_BYTES_MAX} bytes needs /proc; mount it, or choose a shorter directory"

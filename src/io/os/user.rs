@@ -35,19 +35,27 @@ fn describe(uid: u32, sudo: Option<(String, u32)>, login: Option<u32>) -> String
     if let Some((name, uid)) = &sudo {
         let _ = write!(text, ", through sudo by {name} (uid {uid})");
     }
-    if let Some(login) = login.filter(|login| *login != sudo.as_ref().map_or(uid, |(_, uid)| *uid)) {
+    let invoking_uid = match &sudo {
+        Some((_, sudo_uid)) => *sudo_uid,
+        None => uid,
+    };
+    if let Some(login) = login
+        && login != invoking_uid
+    {
         let _ = write!(text, ", logged in as {}", named(login));
     }
     text
 }
 
-/// Names a user from `/etc/passwd`. A static program cannot ask a directory service, so other users appear only by
-/// their uid.
+/// Formats a user with the name from `/etc/passwd`. A statically linked binary cannot query a directory service, so
+/// other users appear only by their uid.
 fn named(uid: u32) -> String {
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
-    let name = line.and_then(|line| line.split(':').next());
-    name.map_or_else(|| format!("uid {uid}"), |name| format!("{name} (uid {uid})"))
+    match line.and_then(|line| line.split(':').next()) {
+        Some(name) => format!("{name} (uid {uid})"),
+        None => format!("uid {uid}"),
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ Examples:
   glocal pki show certs/demo/agents/tenantA/carol@region-a.pem
   glocal pki verify --explain certs/demo/agents/tenantA/carol@region-a.pem";
 
-/// Signed bundle.
+/// Default locations of the signed bundle, relative to a certificate.
 const BUNDLE: Nearby =
     Nearby { name: "bundle.glocal", in_fabric: "bundle/bundle.glocal", what: "bundle", flag: "--bundle" };
 
@@ -176,18 +176,23 @@ fn run_issue(args: IssueArgs) -> anyhow::Result<ExitCode> {
     let region = args.region.or(own_region).ok_or_else(|| {
         usage(format!("{}: does not name a region", certificate.display()), "give the region with --region")
     })?;
-    // `--dedicated` asks for a broker's certificate, too. clap has made sure that it has no hosts.
+    // `--dedicated` also requests a broker certificate. clap rejects `--host` together with that flag.
     let is_node = args.node || args.dedicated;
     let kind = if is_node { LeafKind::Node { hosts: args.host } } else { LeafKind::Agent };
     let request = LeafRequest { tenant: args.tenant, region, agent: args.agent, kind, days: args.days };
     let root = ROOT.near(&certificate);
     let bundle = args.bundle.or_else(|| {
-        let near = BUNDLE.near(&certificate);
-        // Without the check, a damaged bundle is no obstacle.
-        near.filter(|file| !args.no_check || bundle::read(file).is_ok())
+        let nearby = BUNDLE.near(&certificate)?;
+        // With `--no-check`, an unreadable bundle is ignored instead of failing the command.
+        if args.no_check && bundle::read(&nearby).is_err() {
+            return None;
+        }
+        Some(nearby)
     });
-    // The bundle is passed even without the check, because a revocation in it decides when the certificate begins.
-    let trust = issue::Trust { bundle: bundle.as_deref(), root: root.as_deref().filter(|_| !args.no_check) };
+    // The bundle is passed even with `--no-check`, because a revocation in it sets the start of the certificate's
+    // validity.
+    let checked_root = if args.no_check { None } else { root.as_deref() };
+    let trust = issue::Trust { bundle: bundle.as_deref(), root: checked_root };
     let issued = issue::issue(&certificate, &key, &request, &args.out, trust)?;
     if (root.is_none() || bundle.is_none()) && !args.no_check {
         output::complain("note", "no root and bundle are near the CA; check the certificate with 'glocal pki verify'");
@@ -258,7 +263,7 @@ fn certificate_rows(certificate: &Certificate) -> Vec<(&'static str, String)> {
 
 fn kind(certificate: &Certificate) -> &'static str {
     match certificate.ca {
-        // The inner number is the limit of the path length.
+        // The inner number is the CA's path length constraint.
         Some(Some(0)) => "CA that issues leaf certificates only",
         Some(_) => "CA",
         None if certificate.names.iter().any(|n| n.starts_with("URI:glocal://node/")) => "node",
@@ -291,28 +296,28 @@ fn verify(args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let bundle_path = BUNDLE.given_or_near(args.bundle.as_deref(), &args.file)?;
     let roots = key_files::read_roots(&root)?;
     let envelope = bundle::read(&bundle_path)?;
-    let answer = explain(&presented, &roots, &envelope, glocal_fabric::apply::now());
+    let explanation = explain(&presented, &roots, &envelope, glocal_fabric::apply::now());
     let mut out = Out::new();
     if args.json {
-        out.json(&explanation_document(&answer))?;
+        out.json(&explanation_document(&explanation))?;
     } else if args.explain {
         out.line(&format!("root    {}\nbundle  {}\n", root.display(), bundle_path.display()))?;
-        for step in &answer.steps {
+        for step in &explanation.steps {
             let mark = if step.passed { "✓" } else { "✗" };
             let code = step.deny.map(|deny| format!("{deny}: ")).unwrap_or_default();
             out.line(&format!("{mark} {:<10} {code}{}", step.name, step.text))?;
         }
     } else {
-        out.line(&verdict(&answer))?;
+        out.line(&verdict(&explanation))?;
         out.line(&format!("by root {} and bundle {}", root.display(), bundle_path.display()))?;
     }
     out.flush()?;
-    // A refusal is the answer to the question and no error, so only the exit code tells it apart.
-    Ok(if answer.is_admitted() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    // A refusal is a valid result of the check, so it sets the exit code but prints no error.
+    Ok(if explanation.is_admitted() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn verdict(answer: &Explanation) -> String {
-    match (&answer.principal, answer.steps.last()) {
+fn verdict(explanation: &Explanation) -> String {
+    match (&explanation.principal, explanation.steps.last()) {
         (Some(principal), _) => format!("admitted as {}: {principal}", principal.role()),
         (None, Some(step)) => {
             // A step without a deny reason has found a fault of the bundle, not of the certificate.
@@ -323,13 +328,13 @@ fn verdict(answer: &Explanation) -> String {
     }
 }
 
-fn explanation_document(answer: &Explanation) -> Value {
-    let steps: Vec<Value> = answer
+fn explanation_document(explanation: &Explanation) -> Value {
+    let steps: Vec<Value> = explanation
         .steps
         .iter()
         .map(|s| json!({"step": s.name, "passed": s.passed, "text": s.text, "deny": s.deny.map(|d| d.code())}))
         .collect();
-    let principal = answer.principal.as_ref().map(|p| {
+    let principal = explanation.principal.as_ref().map(|p| {
         json!({
             "tenant": p.tenant().as_str(),
             "role": p.role().to_string(),
@@ -339,7 +344,7 @@ fn explanation_document(answer: &Explanation) -> Value {
             "uid": p.uid(),
         })
     });
-    json!({"admitted": answer.is_admitted(), "principal": principal, "steps": steps})
+    json!({"admitted": explanation.is_admitted(), "principal": principal, "steps": steps})
 }
 
 #[cfg(test)]

@@ -138,8 +138,8 @@ struct RevokedAgent {
 }
 
 impl RevokedAgent {
-    /// Looks for schedules, and prints the result. That needs the user's contexts, which the broker's own user cannot
-    /// read.
+    /// Looks up the client's remaining schedules, and prints the result. The lookup needs the invoking user's contexts,
+    /// which the broker's system user cannot read, so this must run outside `as_owner`.
     fn print(mut self, actor: &Actor, json: bool) -> anyhow::Result<ExitCode> {
         let left = LeftSchedules::of(actor, &self.tenant, &[self.place]);
         left.add_to(&mut self.details);
@@ -207,10 +207,11 @@ fn as_administrator(
     if let Ok(chain) = Chain::of(options) {
         check_target(chain.name(), &tenant, &place, force)?;
     }
-    // The list comes first, because the administrator may revoke itself. Without a controller, there are no tokens.
+    // List the tokens before revoking, because the administrator may revoke itself. A fabric without a controller has
+    // no tokens.
     let actor = Actor::Administrator(Box::new(options.clone()));
     let tokens = tokens::list(&actor).ok();
-    let enrolled = tokens.as_ref().and_then(|_| enrolled::find(&actor, &tenant, Some(&place)).ok());
+    let enrolled = if tokens.is_some() { enrolled::find(&actor, &tenant, Some(&place)).ok() } else { None };
     let enrolled = Vec::from_iter(enrolled.into_iter().flat_map(|found| found.names));
     let reporter = block_on(Reporter::open(options, wait))?;
     if let Some(Reporter { regions, .. }) = &reporter {
@@ -221,8 +222,8 @@ fn as_administrator(
             some(regions.iter())
         );
     }
-    if let Some(tokens) = tokens.as_ref().filter(|_| !force) {
-        // The record of a token ends long before its clients do.
+    if !force && let Some(tokens) = &tokens {
+        // A token's record expires long before its clients do, so the list of clients is needed too.
         let clients = client_list::list(&actor, Some(tenant.as_str())).unwrap_or_default();
         check_spelling(agent, tokens, clients.into_iter().map(|client| client.name).collect())?;
     }
@@ -258,17 +259,23 @@ fn as_administrator(
 
 /// Returns the warning about brokers that have not confirmed a revocation, if there are any.
 fn still_connects(holder: &str, brokers: &[String]) -> Option<String> {
+    if brokers.is_empty() {
+        return None;
+    }
     let names = brokers.join(", ");
-    (!brokers.is_empty()).then(|| format!("{holder} still connects at {names}, until the change arrives there"))
+    Some(format!("{holder} still connects at {names}, until the change arrives there"))
 }
 
-/// Returns the warning about revoked brokers, if there are any. No change arrives there, and nobody knows if they run.
+/// Returns the warning about revoked brokers, if there are any. They receive no updates, and may still be running.
 fn may_connect(holder: &str, brokers: &[String]) -> Option<String> {
+    if brokers.is_empty() {
+        return None;
+    }
     let names = brokers.join(", ");
-    (!brokers.is_empty()).then(|| format!("{holder} may connect at revoked brokers, unless they are stopped: {names}"))
+    Some(format!("{holder} may connect at revoked brokers, unless they are stopped: {names}"))
 }
 
-/// Works as [`crate::shared::control::rules::SCHEDULES_STAY`], and names the tenant.
+/// Returns the notice of [`crate::shared::control::rules::SCHEDULES_STAY`], with the tenant's name added.
 fn schedules_stay(tenant: &TenantId) -> String {
     format!(
         "schedules of revoked clients stay, and keep publishing; 'glocal stream schedules --context NAME' lists them, \
@@ -276,7 +283,7 @@ fn schedules_stay(tenant: &TenantId) -> String {
     )
 }
 
-/// Refuses a client of another tenant. Asks an administrator at a terminal before it locks itself out.
+/// Refuses a client of another tenant. On a terminal, asks for confirmation before an administrator revokes itself.
 fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) -> anyhow::Result<()> {
     if own.tenant != *tenant {
         let error = anyhow::anyhow!("you can revoke only clients of '{}'", own.tenant);
@@ -295,8 +302,8 @@ fn check_target(own: &LeafName, tenant: &TenantId, place: &NodeId, force: bool) 
     anyhow::bail!("nothing was revoked")
 }
 
-/// Refuses a name that nobody has, if somebody has a similar one. Otherwise a script with a typing error would believe
-/// that the intended client is revoked.
+/// Refuses an unknown client identity that resembles a known one. Otherwise a script with a typo would succeed while
+/// the intended client stays valid.
 fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> anyhow::Result<()> {
     for token in tokens {
         known.push(token.purpose.name.clone());
@@ -305,7 +312,7 @@ fn check_spelling(name: &str, tokens: &[TokenInfo], mut known: Vec<String>) -> a
     if known.iter().any(|one| one == name) {
         return Ok(());
     }
-    // The same tenant and region would make all short names look similar.
+    // Compare only the last part, because a shared tenant and region would make all short names look similar.
     let (place, agent) = name.rsplit_once('/').unwrap_or_default();
     let neighbours =
         known.iter().filter_map(|one| one.strip_prefix(place)?.strip_prefix('/')).filter(|one| !one.ends_with('*'));
@@ -377,7 +384,7 @@ fn of_broker(control: &Control, broker: &NodeId, json: bool) -> anyhow::Result<E
     spread.print(&changed, &done, json!({"revoked": broker.to_string(), "still_connects_at": open}), json)
 }
 
-/// Names the brokers whose only path leads over a revoked one.
+/// Warns about the brokers whose only path passes through the revoked broker.
 fn warn_of_lost_paths(bundle: &Bundle, revoked: &NodeId) {
     const WARNINGS_MAX: usize = 10;
     let mut lost = Vec::new();
@@ -443,7 +450,7 @@ fn dropped_from_crl(section: &Section, listed: &[Revocation]) -> usize {
     section.revocations.iter().filter(is_of_own_ca).filter(|one| !listed.contains(one)).count()
 }
 
-/// Returns a line if the CRL imposes or lifts holds. A complete CRL lifts a hold by leaving its entry out.
+/// Returns a notice if the CRL imposes or lifts certificate holds. A complete CRL lifts a hold by omitting its entry.
 fn holds_are_permanent(holds: glocal_fabric::crl::Holds, dropped: usize) -> Option<String> {
     let fact = if holds.imposed > 0 {
         format!("the CRL has {} on hold", counted(holds.imposed, "certificate"))

@@ -26,6 +26,9 @@ mod signals;
 
 /// Maximum time for writing the final error of a failed broker to standard error.
 const FINAL_ERROR_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time that the runtime waits for its remaining tasks when the broker exits.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Interval at which a waiting broker checks if a call to its controller has failed.
 const WAIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,12 +62,13 @@ pub(crate) struct Args {
     rotate_log: Option<PathBuf>,
 }
 
-/// Runs the command. A blocked standard error never prevents the broker from ending.
+/// Runs the command. A blocked standard error never prevents the process from exiting.
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     allocator::restart_with_settings();
-    let ended = serve(args);
+    let result = serve(args);
     telemetry::finish();
-    let Err(error) = ended else { return ended };
+    let Err(error) = result else { return result };
+    // Print the error on another thread, so that the wait for standard error can time out.
     let (sender, report) = mpsc::channel();
     std::thread::spawn(move || sender.send(failure::report(&error)));
     Ok(report.recv_timeout(FINAL_ERROR_TIMEOUT).unwrap_or(ExitCode::FAILURE))
@@ -115,11 +119,12 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
             }
         }
 
-        let waits = Duration::from_millis(node.context().config().lame_duck_ms + node.context().config().drain_ms);
-        // The report runs beside the shutdown, so a manager that does not take it causes no delay.
+        let shutdown_time =
+            Duration::from_millis(node.context().config().lame_duck_ms + node.context().config().drain_ms);
+        // The notification runs concurrently with the shutdown, so an unresponsive service manager causes no delay.
         let report = async {
             if let Some(manager) = manager {
-                manager.stopping(waits).await;
+                manager.stopping(shutdown_time).await;
             }
             std::future::pending::<()>().await;
         };
@@ -131,12 +136,12 @@ fn serve(args: Args) -> anyhow::Result<ExitCode> {
         }
         anyhow::Ok(())
     })?;
-    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Replaces files that have expired while the broker was off. Returns `None` if a signal ends the wait for the
-/// controller.
+/// Renews the files that expired while the broker was stopped, and returns the current configuration. Returns `None` if
+/// a signal interrupts the wait for the controller.
 fn caught_up(
     config: Config,
     define: &[(String, String)],
@@ -153,7 +158,8 @@ fn caught_up(
     };
     let has_changed = runtime.block_on(async {
         tokio::select! {
-            // Without anything to wait for, no signal is taken from the running broker, and no socket is opened.
+            // Poll `catch_up` first. If it completes at once, no socket is opened, and pending signals are left for the
+            // running broker.
             biased;
             result = glocal_controller::catch_up(&config, &wait) => anyhow::Ok(Some(result?)),
             () = signals.leave() => Ok(None),
@@ -161,7 +167,7 @@ fn caught_up(
             never = release_command(&wait), if is_detached => match never {},
         }
     })?;
-    if let Some(manager) = manager.filter(|_| has_waited) {
+    if has_waited && let Some(manager) = manager {
         manager.notify("STATUS=");
     }
     Ok(match has_changed {
@@ -171,8 +177,8 @@ fn caught_up(
     })
 }
 
-/// Tells commands and the service manager that the broker waits. Returns only if the operators' socket cannot be
-/// opened.
+/// Reports to commands and to the service manager that the broker is waiting for its controller. Returns only if the
+/// operators' socket cannot be opened.
 async fn show_wait(
     config: &Config,
     wait: &RefCell<Wait>,
@@ -190,8 +196,8 @@ async fn show_wait(
     }
 }
 
-/// Tells the command that has started this broker if the wait will be long. A first call that is only slow does not
-/// count.
+/// Notifies the command that started this broker that the wait will be long, so that the command can exit. This
+/// requires a failed call to the controller; a slow first call is not enough.
 async fn release_command(wait: &RefCell<Wait>) -> Infallible {
     tokio::time::sleep(START_TIMEOUT).await;
     while !wait.borrow().has_failed() {
@@ -205,7 +211,8 @@ async fn release_command(wait: &RefCell<Wait>) -> Infallible {
 fn watchdog() -> Option<Duration> {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-    number("WATCHDOG_USEC").filter(|micros| is_ours && *micros > 0).map(Duration::from_micros)
+    let micros = number("WATCHDOG_USEC")?;
+    if is_ours && micros > 0 { Some(Duration::from_micros(micros)) } else { None }
 }
 
 /// Switches off the guards that a test names. Exists only in test builds.

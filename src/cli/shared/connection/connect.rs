@@ -45,14 +45,14 @@ pub(crate) struct ConnectArgs {
     connect_timeout: Duration,
 }
 
-/// Returns true if `written` is another way to write the address `shown`, such as without its scheme.
+/// Returns true if `written` parses to the address `shown`, for example because it only omits the scheme.
 fn is_same_address(written: &OsStr, shown: &OsStr) -> bool {
     let address = written.to_str().and_then(|text| text.parse::<Address>().ok());
     address.is_some_and(|address| *address.to_string() == *shown)
 }
 
 impl ConnectArgs {
-    /// Returns true if a flag or the environment names a client, so that it is not only the current context.
+    /// Returns true if a flag or the environment selects a client, instead of the current context.
     pub(crate) const fn names_agent(&self) -> bool {
         self.context.is_some() || self.cert.is_some()
     }
@@ -67,8 +67,8 @@ impl ConnectArgs {
         self.context.is_some() && self.context != std::env::var("GLOCAL_CONTEXT").ok()
     }
 
-    /// Returns the flags that a further command needs to connect in the same way, each with a space before it. It
-    /// leaves out what the environment says anyway.
+    /// Returns the flags that another command needs for the same connection, each preceded by a space. Flags whose
+    /// values are already set in the environment are omitted.
     pub(crate) fn flags(&self) -> String {
         let servers: Vec<_> = self.server.iter().map(ToString::to_string).collect();
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.clone().into_os_string());
@@ -82,9 +82,10 @@ impl ConnectArgs {
         ];
         let mut flags = String::new();
         for (name, value) in given {
+            let Some(value) = value else { continue };
             let variable = std::env::var_os(format!("GLOCAL_{}", name.to_uppercase()));
-            let is_new = |value: &OsString| variable.is_none_or(|set| set != *value && !is_same_address(&set, value));
-            if let Some(value) = value.filter(is_new) {
+            let is_in_environment = variable.is_some_and(|set| set == value || is_same_address(&set, &value));
+            if !is_in_environment {
                 flags = format!("{flags} --{name} {}", shell_word(value.as_encoded_bytes()));
             }
         }
@@ -96,7 +97,7 @@ impl ConnectArgs {
         self.over(self.base(!self.server.is_empty() && self.root.is_some())?)
     }
 
-    /// Works as [`Self::options`] for a command that needs no broker.
+    /// Like [`Self::options`], but does not require a broker address.
     pub(crate) fn credentials(&self) -> anyhow::Result<ConnectOptions> {
         self.apply(self.base(self.cert.is_some() && self.root.is_some())?)
     }
@@ -121,6 +122,7 @@ impl ConnectArgs {
         saved_options(&name, saved).map(Some)
     }
 
+    /// Like `apply`, but fails if neither the flags nor `base` give a broker address.
     fn over(&self, base: Option<ConnectOptions>) -> anyhow::Result<ConnectOptions> {
         if self.server.is_empty() && base.as_ref().is_none_or(|base| base.addresses.is_empty()) {
             return Err(usage(
@@ -133,6 +135,7 @@ impl ConnectArgs {
         self.apply(base)
     }
 
+    /// Overrides the context's options in `base` with the flags.
     fn apply(&self, base: Option<ConnectOptions>) -> anyhow::Result<ConnectOptions> {
         let mut options = match (base, &self.root) {
             (Some(base), None) => base,
@@ -183,14 +186,15 @@ pub(crate) async fn connect(options: ConnectOptions) -> anyhow::Result<Client> {
         Err(error) => return Err(advised(&options, error).await),
     };
     if options.reconnect.enabled {
-        // A command can outlast its certificate. The tasks end with the command's runtime.
+        // A command can outlive its certificate, so renew it in the background. The tasks stop with the command's
+        // runtime.
         tokio::spawn(glocal_enroll::renew_when_refused(options.clone(), client.events()));
         tokio::spawn(super::renewal::keep_renewed(options));
     }
     Ok(client)
 }
 
-/// Returns the error of a connection with its next step.
+/// Adds a hint to a connection error, if one applies.
 pub(crate) async fn advised(options: &ConnectOptions, error: ConnectError) -> anyhow::Error {
     let specific = advice_on_hosts(options, &error).await.or(advice_on_inspection(options, &error).await);
     let specific = specific.or_else(|| advice_on_names(options, &error)).or_else(|| advice_on_chain(options, &error));
@@ -200,7 +204,7 @@ pub(crate) async fn advised(options: &ConnectOptions, error: ConnectError) -> an
     }
 }
 
-/// Returns true for the errors of a client that has missed a rekey.
+/// Returns true if the error could be caused by a rekey that the client has missed.
 pub(crate) fn may_follow_rekey(error: &ConnectError) -> bool {
     each_error(error).iter().any(|error| {
         let is_refused = matches!(error, ConnectError::RefusedCertificate { .. }) && !error.is_revoked();
@@ -216,10 +220,12 @@ fn each_error(error: &ConnectError) -> &[ConnectError] {
     }
 }
 
-/// Returns a hint if a refused client certificate has malformed names. If a tenant's own CA has issued it, the broker's
-/// TLS alert only says that it is untrusted.
+/// Returns a hint if a refused client certificate has a malformed subject. If a tenant's own CA has issued the
+/// certificate, the broker's TLS alert only reports it as untrusted.
 fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
-    each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
+    if !each_error(error).iter().any(|error| matches!(error, ConnectError::RefusedCertificate { .. })) {
+        return None;
+    }
     let chain = options.identity.as_ref()?.chain().ok()?;
     let reason = glocal_core::access::identity::leaf_name(chain.first()?).err()?;
     Some(format!(
@@ -230,15 +236,19 @@ fn advice_on_names(options: &ConnectOptions, error: &ConnectError) -> Option<Str
     ))
 }
 
-/// Returns a hint if a refused client certificate was sent without its region's CA. One from a tenant's own CA needs no
-/// chain.
+/// Returns a hint if a refused client certificate was sent without its region's CA. A certificate from a tenant's own
+/// CA needs no chain.
 fn advice_on_chain(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
-    each_error(error).iter().find(|error| matches!(error, ConnectError::RefusedCertificate { .. }))?;
+    if !each_error(error).iter().any(|error| matches!(error, ConnectError::RefusedCertificate { .. })) {
+        return None;
+    }
     let chain = glocal_enroll::Chain::of(options).ok()?;
     let [leaf] = <[_; 1]>::try_from(chain.certificates()).ok()?;
     let region = chain.name().region.as_ref()?;
     let issuer = glocal_fabric::inspect::inspect(&leaf).ok()?.issuer;
-    issuer.iter().find(|attribute| attribute.value == format!("{region} CA"))?;
+    if !issuer.iter().any(|attribute| attribute.value == format!("{region} CA")) {
+        return None;
+    }
     let source = match chain.controller() {
         Some(controller) => format!("which is in {}/cacerts", glocal_pki::controller::url(&controller, region)),
         None => format!("regions/{region}/ca.pem in the fabric's directory"),
@@ -247,7 +257,7 @@ fn advice_on_chain(options: &ConnectOptions, error: &ConnectError) -> Option<Str
     Some(format!("{file} has the certificate without its CA; append the CA of region '{region}', {source}"))
 }
 
-/// Lists the hosts in the certificate of a broker that was dialled by another name.
+/// Returns a hint that lists the hosts in the broker's certificate, if the dialled host is not among them.
 async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     let address = each_error(error).iter().find_map(|error| match error {
         ConnectError::Server { address, source: ServerError::Host(_) } => Some(address),
@@ -264,7 +274,8 @@ async fn advice_on_hosts(options: &ConnectOptions, error: &ConnectError) -> Opti
     ))
 }
 
-/// Names the issuer of a server certificate that no fabric has issued, such as that of a proxy that inspects TLS.
+/// Returns a hint that names the issuer of a server certificate from outside any fabric, such as that of a proxy that
+/// inspects TLS.
 async fn advice_on_inspection(options: &ConnectOptions, error: &ConnectError) -> Option<String> {
     let address = each_error(error).iter().find_map(|error| match error {
         ConnectError::Server { address, source: ServerError::Certificate(_) } => Some(address),
@@ -273,7 +284,7 @@ async fn advice_on_inspection(options: &ConnectOptions, error: &ConnectError) ->
     Some(Box::pin(options.foreign_certificate(address)).await?.to_string())
 }
 
-/// Returns advice about an error, where there is any.
+/// Returns the general hint for this kind of error, if there is one.
 pub(crate) fn advice(error: &ConnectError) -> Option<&'static str> {
     Some(match error {
         _ if error.obstacle().is_some() => {

@@ -141,7 +141,7 @@ impl Store {
         write_private(&self.current_path(), &format!("{name}\n"))
     }
 
-    /// Refuses to touch a context that a later release wrote. A damaged one may be replaced or deleted.
+    /// Fails if a later release wrote the context. A damaged context passes, so that it can be replaced or deleted.
     pub(crate) fn refuse_newer(&self, name: &str) -> anyhow::Result<()> {
         match self.load(name) {
             Err(error) if error.downcast_ref().is_some_and(ConfigErrors::is_newer_format) => Err(error),

@@ -1,4 +1,5 @@
-//! A client's files in PKCS #12 and DER: the flags that ask for them, and their update after a renewal.
+//! Writes a client's credentials in the additional formats (*forms*) PKCS #12 and DER, and updates these files after a
+//! renewal. The module also defines the flags that select the formats.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -49,7 +50,7 @@ impl FormArgs {
     }
 }
 
-/// Adds the `wanted` forms to a client's folder, and updates those that it has. Returns the paths of their files.
+/// Adds the `wanted` formats to a client's folder, and updates the existing ones. Returns the paths of their files.
 pub(crate) fn write(folder: &Path, wanted: &Forms) -> anyhow::Result<Vec<PathBuf>> {
     if wanted.and_maintained_in(folder).is_empty() {
         return Ok(Vec::new());
@@ -62,13 +63,13 @@ pub(crate) fn write(folder: &Path, wanted: &Forms) -> anyhow::Result<Vec<PathBuf
     written.with_context(|| format!("the PKCS #12 or DER files in '{}' are not up to date", folder.display()))
 }
 
-/// Updates the forms beside a connection's PEM files.
+/// Updates the PKCS #12 and DER files beside a connection's PEM files.
 pub(crate) fn update(options: &ConnectOptions) -> anyhow::Result<()> {
     let Some(folder) = folder_of(options) else { return Ok(()) };
     write(folder, &Forms::default()).map(drop)
 }
 
-/// Works as [`update`], for a command that does not need the forms itself.
+/// Like [`update`], but only warns on failure. For commands that do not need the files themselves.
 pub(crate) fn update_or_warn(options: &ConnectOptions) {
     if let Err(error) = update(options) {
         complain("warning", &format!("{error:#}"));
@@ -83,7 +84,7 @@ pub(crate) fn warn_of_unmaintained(options: &ConnectOptions) {
     }
 }
 
-/// Updates the forms after each change of the PEM files, whichever task or process has renewed them.
+/// Updates the PKCS #12 and DER files whenever the PEM files change, including after a renewal by another process.
 pub(crate) async fn keep_updated(options: &ConnectOptions) {
     let Some(folder) = folder_of(options) else { return };
     let mut seen = None;
@@ -99,8 +100,12 @@ pub(crate) async fn keep_updated(options: &ConnectOptions) {
 
 /// Returns the folder of a connection's certificate, if it has the layout that `join` and `enrol` write.
 fn folder_of(options: &ConnectOptions) -> Option<&Path> {
-    let certificate = spare::file_of(options).filter(|file| file.ends_with(CERTIFICATE))?;
-    certificate.parent().filter(|folder| folder.join(KEY).exists() && folder.join(ROOT).exists())
+    let certificate = spare::file_of(options)?;
+    if !certificate.ends_with(CERTIFICATE) {
+        return None;
+    }
+    let folder = certificate.parent()?;
+    if folder.join(KEY).exists() && folder.join(ROOT).exists() { Some(folder) } else { None }
 }
 
 fn modified(file: &Path) -> Option<SystemTime> {

@@ -1,7 +1,7 @@
 //! HTTP proxy settings of a saved connection (*context*) or of `glocal join`: their flags, their defaults from the
-//! environment, and the keys that save them.
+//! environment, and their saved form.
 //!
-//! No saved URL has a password, so no command can print one.
+//! A saved URL never contains a password, so no command can print one.
 
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,7 @@ impl std::fmt::Debug for ProxyArgs {
     }
 }
 
-/// The keys of a proxy in a context or in a broker's configuration.
+/// Proxy settings as stored in a context or in a broker's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ProxyKeys {
     pub(crate) proxy: Option<String>,
@@ -52,27 +52,28 @@ pub(crate) struct ProxyKeys {
 }
 
 impl ProxyArgs {
-    /// Returns true if `--proxy` is given, and differs from this proxy.
+    /// Returns true if `--proxy` is given, and differs from the `known` proxy.
     pub(crate) fn contradicts(&self, known: Option<&Proxy>) -> bool {
         let Some(url) = &self.proxy else { return false };
-        let given = Proxy::parse(url).ok().filter(|_| !is_none(url));
+        let given = if is_none(url) { None } else { Proxy::parse(url).ok() };
         given.as_ref().map(Proxy::to_string) != known.map(Proxy::to_string)
     }
 
-    /// Returns true if `--no-proxy` names an exception that this proxy lacks.
+    /// Returns true if `--no-proxy` names an exception that the `known` proxy lacks.
     pub(crate) fn has_other_exceptions(&self, known: Option<&Proxy>) -> bool {
         let Some((given, known)) = self.no_proxy.as_ref().zip(known) else { return false };
         let is_known = |entry: &str| known.exceptions().split(',').any(|known| known.trim() == entry);
         given.split(',').map(str::trim).any(|entry| !entry.is_empty() && !is_known(entry))
     }
 
-    /// Returns true if the flags give a password. A pipe cannot be read again to compare it.
+    /// Returns true if the flags give a password. Its value is not compared, because the file may be a pipe, which can
+    /// be read only once.
     pub(crate) fn has_password(&self) -> bool {
         let in_url = self.proxy.as_deref().is_some_and(|url| Proxy::parse(url).is_ok_and(|proxy| proxy.has_password()));
         in_url || self.proxy_password_file.is_some()
     }
 
-    /// Returns the keys for `glocal context add`, which ignores the environment.
+    /// Returns the settings for `glocal context add`, which ignores the environment.
     pub(crate) fn keys(&self) -> anyhow::Result<ProxyKeys> {
         self.check_exceptions()?;
         let keys = ProxyKeys {
@@ -84,8 +85,8 @@ impl ProxyArgs {
         Ok(ProxyKeys { proxy: proxy.as_ref().map(Proxy::to_string), ..keys })
     }
 
-    /// Returns the proxy for a join at this controller, and says which it is. Without flags and variables, it is the
-    /// `saved` one.
+    /// Returns the proxy for a join at `controller`, and prints where the setting came from. If neither flags nor
+    /// environment variables select a proxy, the `saved` proxy is used.
     pub(crate) fn for_join(
         &self,
         controller: &HostPort,
@@ -93,8 +94,15 @@ impl ProxyArgs {
     ) -> anyhow::Result<Option<Proxy>> {
         let chosen = self.choose(controller, &|name| std::env::var(name).ok())?;
         let has_flags = self.proxy.is_some() || self.no_proxy.is_some();
-        let of_broker = || Some(("the configuration of this machine's broker", saved().filter(|_| !has_flags)?));
-        let Some((source, proxy)) = chosen.or_else(of_broker) else { return Ok(None) };
+        let (source, proxy) = if let Some(chosen) = chosen {
+            chosen
+        } else if let Some(proxy) = saved()
+            && !has_flags
+        {
+            ("the configuration of this machine's broker", proxy)
+        } else {
+            return Ok(None);
+        };
         let proxy = proxy.load_password().hint("the file must have the password in one line; the token is not used")?;
         let exceptions = proxy.exceptions();
         let except = if exceptions.is_empty() { String::new() } else { format!(", except for {exceptions}") };
@@ -102,7 +110,7 @@ impl ProxyArgs {
         Ok(Some(proxy))
     }
 
-    /// Returns the proxy with the flag or variable that names it.
+    /// Returns the name of the flag or environment variable that selects a proxy, and the proxy.
     fn choose(
         &self,
         controller: &HostPort,
@@ -114,13 +122,16 @@ impl ProxyArgs {
         let is_excepted = Proxy::is_exception(exceptions, controller.host(), controller.port());
         let is_local = loopback(controller.host()).is_some();
         let found = match &self.proxy {
-            Some(url) => (!is_none(url)).then(|| ("--proxy", url.clone())),
+            Some(url) if is_none(url) => None,
+            Some(url) => Some(("--proxy", url.clone())),
             None if is_local || is_excepted => None,
             None => variable(environment, ["https_proxy", "HTTPS_PROXY"]),
         };
         let Some((source, url)) = found else {
-            let is_idle = self.proxy_password_file.is_some();
-            return if is_idle { Err(usage("--proxy-password-file needs a proxy", "pass --proxy")) } else { Ok(None) };
+            if self.proxy_password_file.is_some() {
+                return Err(usage("--proxy-password-file needs a proxy", "pass --proxy"));
+            }
+            return Ok(None);
         };
 
         let refuse = |error| usage(format!("{source}: {error}"), "pass --proxy http://HOST:PORT, or --proxy none");
@@ -128,7 +139,7 @@ impl ProxyArgs {
         if let Some(file) = &self.proxy_password_file {
             proxy = proxy.password_file(file).map_err(refuse)?;
         }
-        // A variable must not undo the flag.
+        // Ignore an inherited `NO_PROXY` that covers the controller, because it would override an explicit `--proxy`.
         if self.no_proxy.is_some() || !is_excepted {
             proxy = proxy.except(exceptions);
         }
@@ -147,18 +158,19 @@ impl ProxyArgs {
 
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Returns the first of these variables that is not empty. Lower case comes first, as in curl.
+/// Returns the name and value of the first variable in `names` that is not empty. Callers list the lower-case name
+/// first, as curl does.
 fn variable(environment: Environment<'_>, names: [&'static str; 2]) -> Option<(&'static str, String)> {
     names.into_iter().find_map(|name| Some((name, environment(name).filter(|value| !value.trim().is_empty())?)))
 }
 
-/// Returns true for the value of a flag that asks for no proxy.
+/// Returns true if this value of `--proxy` disables the proxy.
 pub(crate) fn is_none(url: &str) -> bool {
     url.is_empty() || url.eq_ignore_ascii_case(NONE)
 }
 
 impl ProxyKeys {
-    /// Returns the keys of a proxy whose password, if it has one, is in this file.
+    /// Returns the settings for `proxy`. Its password, if it has one, is stored in `password_file`.
     pub(crate) fn of(proxy: &Proxy, password_file: Option<PathBuf>) -> Self {
         let no_proxy = Some(proxy.exceptions().to_owned()).filter(|hosts| !hosts.is_empty());
         Self { proxy: Some(proxy.to_string()), proxy_password_file: password_file, no_proxy }

@@ -1,5 +1,5 @@
-//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`.
-//! They go to the socket of this machine's broker, or to any broker over a client connection.
+//! Sends *inquiries*, diagnostic requests about a tenant, for commands such as `glocal sessions` and `glocal trace`. An
+//! inquiry is sent to the socket of this machine's broker, or to any broker over a client connection.
 
 mod inquirer;
 
@@ -25,7 +25,7 @@ use crate::shared::terminal::units::seconds;
 
 pub(crate) use inquirer::{Inquirer, TenantInquiries};
 
-/// Version of the releases that take no inquiries. Their refusals have no code.
+/// Version of the release that does not support inquiries. Its refusals have no code.
 const WITHOUT_INQUIRIES: &str = "0.1.0";
 
 /// Flags that say whom a command asks, and about which tenant.
@@ -52,22 +52,22 @@ fn tenant(text: &str) -> Result<String, String> {
         .map_err(|error| format!("{error}; 'glocal fabric tenants' lists the ids"))
 }
 
-/// Way to the brokers.
+/// Channel over which a command sends its inquiries.
 pub(crate) enum InquiryRoute {
-    /// The socket of this machine's broker, which answers about all of its tenants.
+    /// The socket of this machine's broker, which reports on all of its tenants.
     Socket(Socket),
     /// A session, which reaches all brokers of a tenant.
     Session(Inquirer),
 }
 
-/// Way that a command takes if no flag chooses one, and both are there.
+/// Route that a command uses if both are available and no flag selects one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Prefer {
     Socket,
     Context,
 }
 
-/// Broker that has not answered.
+/// A broker that has not responded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Silent {
     pub(crate) node: String,
@@ -75,7 +75,7 @@ pub(crate) struct Silent {
 }
 
 impl Common {
-    /// Opens the way that the flags name. With `reconnect`, a session survives a restart of its broker.
+    /// Opens the route that the flags select. With `reconnect`, a session survives a restart of its broker.
     pub(crate) async fn open(&self, prefer: Prefer, reconnect: bool) -> anyhow::Result<InquiryRoute> {
         if self.uses_socket(prefer)? {
             return Ok(InquiryRoute::Socket(Socket { broker: self.broker.clone(), timeout: self.timeout }));
@@ -114,7 +114,7 @@ impl Common {
         }
     }
 
-    /// Returns the flags with which a further command takes the same way, each with a space before it.
+    /// Returns the flags that make another command use the same route, each preceded by a space.
     pub(crate) fn flags(&self) -> String {
         if !self.broker.is_named() {
             return self.connect.flags();
@@ -134,14 +134,14 @@ impl Common {
     }
 }
 
-/// Returns false if there is no socket, or only one that a crashed broker has left.
+/// Returns false if the socket is missing, or is a stale one from a crashed broker.
 fn is_served(socket: &Path) -> bool {
     let is_dead = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
     socket.exists() && !glocal_os::socket::connect(socket).is_err_and(is_dead)
 }
 
 impl InquiryRoute {
-    /// Ends the session, if there is one.
+    /// Closes the session, if there is one.
     pub(crate) async fn close(self) {
         if let Self::Session(inquirer) = self {
             inquirer.close().await;
@@ -157,7 +157,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// Asks about one tenant, or about all.
+    /// Sends an inquiry about one tenant, or about all tenants if `tenant` is `None`.
     pub(crate) async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         tenant: Option<&str>,
@@ -169,7 +169,7 @@ impl Socket {
             Err(error) if socket.is_too_old(&error) => {
                 Err(with_hint(anyhow::anyhow!("the broker is of an older release"), "restart it with this release"))
             }
-            answer => answer,
+            result => result,
         })
         .await?
     }
@@ -179,7 +179,7 @@ impl Socket {
         Ok(self.status()?.node)
     }
 
-    /// Returns true if the broker has refused a question because its release does not know it.
+    /// Returns true if the broker refused an inquiry because its release does not support it.
     fn is_too_old(&self, error: &anyhow::Error) -> bool {
         let Some(Refused(refusal)) = error.downcast_ref::<Refused>() else { return false };
         match refusal.code {
@@ -197,7 +197,7 @@ impl Socket {
     }
 }
 
-/// Warns of the brokers that have not answered.
+/// Prints a warning for each broker that has not responded.
 pub(crate) fn warn_of(silent: &[Silent]) {
     for Silent { node, reason } in silent {
         complain("warning", &format!("no answer from {node}: {reason}"));

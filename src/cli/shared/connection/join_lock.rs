@@ -1,11 +1,11 @@
-//! A file lock that lets only one `glocal join` at a time work in a directory. Two would take each other's key, or the
-//! same name.
+//! A file lock that lets only one `glocal join` at a time work in a directory. Concurrent joins could use each other's
+//! key, or choose the same context name.
 
 use std::fs::{File, TryLockError};
 
 use crate::shared::terminal::output::complain;
 
-/// The right to join. The system ends it when the file is closed.
+/// Guard of the exclusive lock. The operating system releases the lock when the file is closed.
 pub(crate) struct JoinLock {
     _lock: File,
 }

@@ -1,9 +1,9 @@
 //! Stores the keys and certificates that `glocal join` gets for clients, in `keys/<context>/` beside the saved
 //! connections (*contexts*).
 //!
-//! A key is first made in a hidden folder that is named after its token. The folder gets its context's name when it is
-//! complete. So an interrupted join finds its key again, and a repeated one finds its result. Only the holder of the
-//! [`JoinLock`] makes and stores a key.
+//! A key is first created in a hidden folder that is named after its token. When the folder is complete, it is renamed
+//! after its context. An interrupted join therefore finds its key again, and a repeated join finds its result. Only the
+//! holder of the [`JoinLock`] creates and stores a key.
 
 use std::path::{Path, PathBuf};
 
@@ -28,6 +28,7 @@ use crate::shared::terminal::output::note;
 
 pub(crate) use glocal_enroll::folder::{CERTIFICATE, KEY, ROOT};
 
+/// File in a client's folder that holds its [`JoinedWith`] record.
 const ORIGIN: &str = "origin.json";
 /// Folder for the files of clients that have joined again.
 const REPLACED: &str = ".replaced";
@@ -51,7 +52,7 @@ struct JoinedWith {
     no_proxy: Option<String>,
 }
 
-/// The brokers of a new client, and the proxy on the way to them.
+/// The brokers of a new client, and the proxy through which it reaches them.
 pub(crate) struct BrokerAccess {
     pub(crate) brokers: Brokers,
     pub(crate) proxy: Option<Proxy>,
@@ -69,11 +70,11 @@ pub(crate) struct Stored {
     pub(crate) proxy: ProxyKeys,
 }
 
-/// Returns the key in a file. Makes and syncs one if the file is missing.
+/// Returns the key in `file`. Creates and syncs a new key if the file is missing.
 pub(crate) fn key_in(file: &Path) -> anyhow::Result<String> {
     let make = || {
         make_directory(file.parent().unwrap_or(file), SECRET_DIRECTORY)?;
-        // The key of an interrupted command stays.
+        // An existing file is kept, because it holds the key of an interrupted command.
         match glocal_files::create(file, glocal_enroll::new_key()?.as_bytes(), SECRET) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => Err(error.into()),
             _ => anyhow::Ok(std::fs::read_to_string(file)?),
@@ -88,15 +89,15 @@ impl Keys {
         Ok(Self { dir: std::path::absolute(contexts.dir.join("keys"))?, contexts })
     }
 
-    /// Returns the client that has joined with a token. With a `wanted` name, only that context counts: a token may
-    /// have several uses.
+    /// Returns the client that has joined with `token`. If `wanted` is given, only the context of that name matches,
+    /// because a token may have several uses.
     pub(crate) fn find(&self, token: &str, wanted: Option<&str>) -> anyhow::Result<Option<Stored>> {
         for entry in std::fs::read_dir(&self.dir).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            let Some(origin) = origin(&entry.path()).filter(|origin| origin.token == token && !name.starts_with('.'))
-            else {
+            let Some(origin) = origin(&entry.path()) else { continue };
+            if origin.token != token || name.starts_with('.') {
                 continue;
-            };
+            }
             if wanted.is_some_and(|wanted| wanted != name) {
                 continue;
             }
@@ -125,13 +126,13 @@ impl Keys {
         self.as_owner(|| key_in(&self.unfinished(token).join(KEY)))
     }
 
-    /// Deletes the key for a token that will give no certificate.
+    /// Deletes the key of a token for which no certificate will be issued.
     pub(crate) fn discard(&self, token: &str) {
         // A key without a certificate does no harm.
         let _ = std::fs::remove_dir_all(self.unfinished(token));
     }
 
-    /// Refuses a name that the context of another client has, or whose files one uses. `agent` is
+    /// Refuses a context name if that context, or the folder of that name, is in use for another client. `agent` is
     /// `<tenant>/<region>/<name>`.
     pub(crate) fn check_name(&self, name: &str, root: &str, agent: &str) -> anyhow::Result<()> {
         let Some(other) = self.obstacle(name, root, agent) else { return Ok(()) };
@@ -156,12 +157,12 @@ impl Keys {
         name: Option<&str>,
         root: &str,
         chain: &Chain,
-        way: &BrokerAccess,
+        access: &BrokerAccess,
     ) -> anyhow::Result<Stored> {
-        let password = way.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
+        let password = access.proxy.as_ref().map(Proxy::reveal_password).transpose()?.flatten();
         let ProxyKeys { proxy, no_proxy, .. } =
-            way.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
-        let origin = JoinedWith { token: token.to_owned(), brokers: way.brokers.clone(), proxy, no_proxy };
+            access.proxy.as_ref().map(|proxy| ProxyKeys::of(proxy, None)).unwrap_or_default();
+        let origin = JoinedWith { token: token.to_owned(), brokers: access.brokers.clone(), proxy, no_proxy };
         self.as_owner(|| {
             if let Some(password) = &password {
                 keep_password(&self.unfinished(token), password)?;
@@ -170,15 +171,14 @@ impl Keys {
         })
     }
 
-    /// Gives a context the brokers that the controller names now, unless its user has chosen others. Returns true if
-    /// they are new.
+    /// Updates a context with the controller's current list of brokers, unless the user has edited the context's list.
+    /// Returns true if the list has changed.
     pub(crate) fn update_brokers(&self, name: &str, brokers: Brokers) -> anyhow::Result<bool> {
         let dir = self.dir.join(name);
         let saved = self.contexts.load(name)?;
-        let Some(known) = origin(&dir).filter(|known| saved.server == urls(&known.brokers.servers)) else {
-            return Ok(false);
-        };
-        if known.brokers == brokers || brokers.servers.is_empty() {
+        let Some(known) = origin(&dir) else { return Ok(false) };
+        let is_edited = saved.server != urls(&known.brokers.servers);
+        if is_edited || known.brokers == brokers || brokers.servers.is_empty() {
             return Ok(false);
         }
         self.as_owner(|| {
@@ -188,12 +188,12 @@ impl Keys {
         })
     }
 
-    /// Returns true if a join has made the certificate of a context.
+    /// Returns true if `certificate` is the file that `glocal join` stored for the context `name`.
     pub(crate) fn has_files_of(&self, name: &str, certificate: &Path) -> bool {
         certificate == self.dir.join(name).join(CERTIFICATE)
     }
 
-    /// Gives a context a new key, certificate and root. The caller must have the [`JoinLock`].
+    /// Replaces a context's key, certificate and root. The caller must hold the [`JoinLock`].
     pub(crate) fn replace(&self, name: &str, key: &str, chain: &Chain, root: &str) -> anyhow::Result<()> {
         self.as_owner(|| {
             let (old, new) = (self.dir.join(name), self.replacement(name));
@@ -212,7 +212,7 @@ impl Keys {
         self.complete_replacement(name)
     }
 
-    /// Does the last step of [`Self::replace`], if that is missing.
+    /// Performs the final rename of [`Self::replace`], unless it has already happened.
     pub(crate) fn complete_replacement(&self, name: &str) -> anyhow::Result<()> {
         let (dir, new) = (self.dir.join(name), self.replacement(name));
         if dir.exists() || !new.exists() {
@@ -225,7 +225,7 @@ impl Keys {
         self.dir.join(format!(".rekey-{name}"))
     }
 
-    /// With sudo, the contexts may be in the home directory of another user.
+    /// Runs `work` as the owner of the keys' folder. With sudo, the folder may be in another user's home directory.
     fn as_owner<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         owner::as_owner(self.dir.ancestors().find(|dir| dir.exists()).unwrap_or(&self.dir), work)
     }
@@ -244,8 +244,8 @@ impl Keys {
 
         let name = name.map_or_else(|| self.free_name(root, chain), str::to_owned);
         let dir = self.dir.join(&name);
-        // The same client joins again, for example after a revocation, or the context was removed. Programs keep their
-        // paths.
+        // The folder exists if the same client joins again, for example after a revocation, or if its context was
+        // removed. Reuse the folder's name, so that the paths in applications stay valid.
         if dir.exists() {
             Forms::default().and_maintained_in(&dir).write_in(&unfinished)?;
             let kept = self.set_aside(&name).with_context(|| format!("cannot replace '{}'", dir.display()))?;
@@ -257,8 +257,8 @@ impl Keys {
         Ok(stored)
     }
 
-    /// Moves the files of a context away, and returns their new folder. Only their key opens the messages that are
-    /// sealed for it.
+    /// Moves the files of a context aside, and returns their new folder. They are kept because only the old key can
+    /// decrypt the messages that were sealed for it.
     fn set_aside(&self, name: &str) -> std::io::Result<PathBuf> {
         let replaced = self.dir.join(REPLACED);
         make_directory(&replaced, SECRET_DIRECTORY)?;
@@ -278,14 +278,14 @@ impl Keys {
         name
     }
 
-    /// Returns true if a join may choose this name by itself. Programs may still use the files of a removed context, so
-    /// these must be of a client with the same name.
+    /// Returns true if a join may choose this name automatically. Applications may still use the files of a removed
+    /// context, so existing files must belong to the same client identity.
     fn is_free_for(&self, name: &str, root: &str, agent: &str) -> bool {
         let dir = self.dir.join(name);
         (!dir.exists() || is_of_agent(&dir, agent)) && self.obstacle(name, root, agent).is_none()
     }
 
-    /// Returns a context that would change its client or its fabric if this client got the name.
+    /// Returns the name of a context that would switch to another client or fabric if `agent` were stored as `name`.
     fn obstacle(&self, name: &str, root: &str, agent: &str) -> Option<String> {
         let dir = self.dir.join(name);
         let has_these_files =
@@ -293,7 +293,7 @@ impl Keys {
         if self.contexts.exists(name) && !has_these_files(name) {
             return Some(name.to_owned());
         }
-        // While the root is replaced, one of the two files may have a further one.
+        // During a rekey, either file may contain an additional root, so one shared root is enough.
         let mut known = read_certificates(&dir.join(ROOT)).unwrap_or_default().into_iter();
         let is_same_fabric = known.any(|known| root.contains(&glocal_fabric::pki::to_pem(&known)));
         if !dir.exists() || (is_same_fabric && is_of_agent(&dir, agent)) {
@@ -306,7 +306,8 @@ impl Keys {
     fn stored(&self, name: String, origin: JoinedWith) -> anyhow::Result<Stored> {
         let dir = self.dir.join(&name);
         let JoinedWith { brokers, proxy, no_proxy, .. } = origin;
-        let proxy_password_file = Some(dir.join(PASSWORD_FILE)).filter(|file| proxy.is_some() && file.exists());
+        let password_file = dir.join(PASSWORD_FILE);
+        let proxy_password_file = if proxy.is_some() && password_file.exists() { Some(password_file) } else { None };
         Ok(Stored {
             name,
             root: dir.join(ROOT),

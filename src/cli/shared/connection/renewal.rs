@@ -11,14 +11,14 @@ use super::retry::when_ready;
 use super::{forms, spare};
 use crate::shared::terminal::output::complain;
 
-/// Longest delay of a command for a renewal, while its certificate still works. A call takes four round trips, which is
-/// 2.4 s by satellite, and a lost packet adds a second or two.
+/// Maximum time that a renewal may delay a command while the certificate is still valid. A call takes four round trips,
+/// which is 2.4 s by satellite, and a lost packet adds a second or two.
 pub(crate) const EARLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same if it has expired. A controller waits up to a minute after its start.
+/// Maximum time for renewing an expired certificate. A controller may need up to a minute after its start to be ready.
 const LATE_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Works as [`before_use`]. If the certificate has expired and no file can be written, the result has a new one in
-/// memory.
+/// Like [`before_use`], but also handles an expired certificate in a read-only file. The returned options then hold the
+/// renewed certificate in memory.
 pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
     let has_expired = Chain::of(&options).is_ok_and(|chain| now() > chain.ends() && chain.controller().is_some());
     let is_read_only = has_expired && spare::file_of(&options).is_some_and(|file| check_writable(file).is_err());
@@ -42,19 +42,19 @@ pub(crate) async fn usable(mut options: ConnectOptions) -> ConnectOptions {
     options
 }
 
-/// Renews a command's certificate if it is due. A failure is only a warning, because the connection shows whether it
-/// matters.
+/// Renews a command's certificate if it is due. A failure is only a warning, because the old certificate may still be
+/// accepted.
 pub(crate) async fn before_use(options: &ConnectOptions) {
     let Ok(chain) = Chain::of(options) else { return };
-    let (patience, verb) =
+    let (timeout, verb) =
         if now() > chain.ends() { (LATE_TIMEOUT, "expired at") } else { (EARLY_TIMEOUT, "is valid until") };
-    let failure = match tokio::time::timeout(patience, when_ready(|| renew_if_due(options))).await {
+    let failure = match tokio::time::timeout(timeout, when_ready(|| renew_if_due(options))).await {
         Ok(Ok(renewal)) => {
             let is_renewed = matches!(renewal, Renewal::Renewed(_));
             if is_renewed {
                 forms::update_or_warn(options);
             }
-            // A renewal keeps the controller's address. This also asks whether it has a new one.
+            // A renewal keeps the controller's old address, so also check whether the controller has moved.
             if is_renewed || has_several_roots(options) {
                 after_rekey(options).await;
             }
@@ -81,13 +81,13 @@ pub(crate) async fn after_rekey(options: &ConnectOptions) -> bool {
     }
 }
 
-/// Renews a certificate, and updates its other forms, for as long as the future runs.
+/// Keeps a certificate renewed, and its PKCS #12 and DER files updated, until the future is dropped.
 pub(crate) async fn keep_renewed(options: ConnectOptions) {
     tokio::join!(glocal_enroll::keep_renewed(options.clone()), forms::keep_updated(&options));
 }
 
-/// Returns true while a client has the old and the new root of a rekey. It must drop the old one soon after the rekey
-/// has finished.
+/// Returns true while a client trusts both the old and the new root of a rekey. The client must drop the old root soon
+/// after the rekey has finished.
 fn has_several_roots(options: &ConnectOptions) -> bool {
     let roots = options.root_certificates().unwrap_or_default();
     let has_cross_signed_ca = Chain::of(options).is_ok_and(|chain| chain.certificates().len() > 2);

@@ -7,26 +7,26 @@ use glocal_enroll::{EnrollError, retry};
 use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::output::complain;
 
-/// Repeats a call while the controller is out of reach, and says so.
+/// Retries a call while the controller is unreachable, and prints the reason.
 pub(crate) async fn patiently<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
     retry::patiently(call, tell).await.map_err(advised)
 }
 
-/// Repeats a call while the controller answers that it is not ready. One that is out of reach is an error at once.
+/// Retries a call while the controller responds that it is not ready. Fails at once if the controller is unreachable.
 pub(crate) async fn when_ready<T, F: Future<Output = Result<T, EnrollError>>>(
     call: impl Fn() -> F,
 ) -> anyhow::Result<T> {
     retry::when_ready(call, tell).await.map_err(advised)
 }
 
-/// Shows why a call is repeated.
+/// Prints the reason for a retry.
 pub(crate) fn tell(reason: &str) {
     complain("note", reason);
 }
 
-/// Adds the next step to an error of a call to the controller.
+/// Adds a hint to the error of a call to the controller.
 pub(crate) fn advised(error: EnrollError) -> anyhow::Error {
     let hint = match &error {
         _ if error.obstacle().is_some_and(DialError::is_of_proxy) => {

@@ -1,7 +1,7 @@
 //! Keeps writable copies of read-only client certificates, in `renewed/` beside the saved connections (*contexts*).
 //! Commands renew and use the copy.
 //!
-//! A copy is named after the fingerprint of its original, so a new certificate in the original's place ends its use.
+//! A copy is named after the fingerprint of its original, so it is no longer used once the original is replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -14,8 +14,8 @@ use glocal_fabric::apply::now;
 use super::context_store::Store;
 use crate::shared::machine::owner::as_owner;
 
-/// Returns the options with the copy of their certificate, if it has or needs one. `may_renew` is true if the command
-/// may renew a certificate that is not due yet.
+/// Returns the options with the writable copy of their certificate, if one exists or is needed. `may_renew` is true if
+/// the command may renew a certificate that is not due yet.
 pub(crate) fn select(mut options: ConnectOptions, may_renew: bool) -> ConnectOptions {
     if let Some(copy) = copy_for(&options, may_renew)
         && let Some(identity) = &mut options.identity
@@ -33,9 +33,10 @@ pub(crate) fn file_of(options: &ConnectOptions) -> Option<&Path> {
     }
 }
 
-/// Returns `None` also if no copy can be made. The renewal then names the original's error.
+/// Returns the path of the certificate's writable copy, and creates the copy if a renewal needs it. Returns `None` if
+/// no copy is needed or possible. In the latter case, the renewal reports the error for the original file.
 fn copy_for(options: &ConnectOptions, may_renew: bool) -> Option<PathBuf> {
-    // A pipe can be read only once.
+    // Skip anything but a regular file, because a pipe can be read only once.
     let original = file_of(options).filter(|path| path.is_file())?;
     let chain = Chain::of(options).ok().filter(|chain| chain.controller().is_some())?;
     let fingerprint = glocal_pki::sha256(chain.certificates().first()?);

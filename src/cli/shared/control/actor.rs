@@ -33,7 +33,7 @@ pub(crate) enum Actor {
 }
 
 impl Common {
-    /// Returns the operator on the controller's machine, unless flags name a client.
+    /// Returns the actor: the operator on the controller's machine, unless the flags select a client.
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
         Actor::choose(&self.change, &self.connect)
     }
@@ -54,7 +54,7 @@ impl ActorArgs {
         self.installation.installation()
     }
 
-    /// Works as [`Common::actor`].
+    /// Returns the actor, as [`Common::actor`] does.
     pub(crate) fn actor(&self) -> anyhow::Result<Actor> {
         Actor::choose(&ChangeArgs::at(self.installation.clone()), &self.connect)
     }
@@ -67,7 +67,7 @@ impl Actor {
         }
         match change.control() {
             Ok(control) => Ok(Self::Operator(Box::new(control))),
-            // Without a context, the missing controller is the more likely mistake.
+            // If there is no context either, report the missing controller, which is the more likely mistake.
             Err(error) => connect.options().map(|options| Self::Administrator(Box::new(options))).map_err(|_| error),
         }
     }

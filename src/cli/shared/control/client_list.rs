@@ -1,4 +1,4 @@
-//! Asks the controller for the clients that it has enrolled.
+//! Queries the controller for the clients that it has enrolled.
 
 use glocal_enroll::Chain;
 use glocal_enroll::api::{self, ClientInfo};
@@ -9,12 +9,15 @@ use super::controller::tenant_id;
 use crate::shared::terminal::failure::usage;
 use crate::shared::terminal::output::complain;
 
-/// Returns the clients that an actor may see, perhaps of only one tenant.
+/// Returns the clients that `actor` may see, optionally only those of one tenant.
 pub(crate) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<ClientInfo>> {
     match actor {
         Actor::Administrator(options) => {
             let own = Chain::of(options).map(|chain| chain.name().tenant.clone());
-            if let Some((tenant, own)) = tenant.zip(own.ok()).filter(|(tenant, own)| *tenant != own.as_str()) {
+            if let Some(tenant) = tenant
+                && let Ok(own) = own
+                && tenant != own.as_str()
+            {
                 let text = format!("this context is of '{own}', and cannot list the clients of '{tenant}'");
                 return Err(usage(text, "the operator sees all tenants, on the controller's machine"));
             }
@@ -29,8 +32,8 @@ pub(crate) fn list(actor: &Actor, tenant: Option<&str>) -> anyhow::Result<Vec<Cl
     }
 }
 
-/// Warns of clients that are not confined to subjects of their own by their tenant's *rules for fleets*, which have
-/// placeholders such as `{agent}`. `advice` is for those without a rule.
+/// Warns about clients that their tenant's *rules for fleets*, which have placeholders such as `{agent}`, do not
+/// confine to private subjects. `advice` is appended to the warning about clients that no rule covers.
 pub(crate) fn warn_of_confinement<'c>(clients: impl Iterator<Item = &'c ClientInfo> + Clone, advice: &str) {
     let unconfined = |client: &ClientInfo| Some(format!("{} ({})", client.name, client.unconfined.as_ref()?));
     let free = some(clients.clone().filter_map(unconfined));

@@ -54,7 +54,7 @@ impl AdministratorArgs {
     }
 }
 
-/// Returns the error with the ways to avoid the hazards, and with the flags that accept them.
+/// Returns the error for unaccepted hazards. Its hint gives a remedy, and the flags that accept the hazards.
 pub(crate) fn refused(hazards: &Hazards) -> anyhow::Error {
     let flag = |hazard: &Hazard| match hazard {
         Hazard::Opens(tenant) => format!("--open-tenant {tenant}"),

@@ -1,5 +1,5 @@
-//! Shared code of the commands that change a running fabric. They run on the machine of the *controller*, the broker
-//! that manages the fabric, sign the change there, and wait for the brokers to get it.
+//! Shared code of the commands that change a running fabric. These commands run on the machine of the *controller*, the
+//! broker that manages the fabric. They sign the change there, and wait for the brokers to fetch it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -34,8 +34,12 @@ mod spread;
 
 pub(crate) use spread::Rollout;
 
+/// Time after which a command explains that it is waiting for the controller. Shorter waits need no note.
+const SETTLING_NOTE_DELAY: Duration = Duration::from_secs(2);
+
 /// Longest wait for the brokers, without `--wait`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between checks of whether the controller or the brokers have a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Flags of all commands that change a running fabric.
@@ -71,7 +75,7 @@ impl WaitArgs {
         Err(usage("--wait has no effect, because this command sends no change to the brokers", "leave it out"))
     }
 
-    /// Fails if the flag is given, and brokers lack a change.
+    /// Fails if `--wait` is given and some brokers lack the change.
     pub(crate) fn require(self, version: u64, lacking: &[String], hint: &str) -> anyhow::Result<()> {
         if self.wait.is_none() || lacking.is_empty() {
             return Ok(());
@@ -104,7 +108,7 @@ impl ChangeArgs {
         Ok(control)
     }
 
-    /// Works as [`Self::control`] without a check of the root's key. A repeated rekey command still passes the old
+    /// Like [`Self::control`], but does not check the root's key, because a repeated rekey command still passes the old
     /// root's key.
     pub(crate) fn control_of_rekey(&self) -> anyhow::Result<Control> {
         let control = self.control_at(self.installation.installation()?)?;
@@ -136,7 +140,7 @@ impl ChangeArgs {
 }
 
 impl Control {
-    /// Returns the controller for changes with these accepted hazards.
+    /// Sets the hazards that the user has accepted for subsequent changes.
     pub(crate) fn with(self, consent: Consent) -> Self {
         Self { consent, ..self }
     }
@@ -161,17 +165,18 @@ impl Control {
         Ok(())
     }
 
-    /// Waits until no other change is running, and until a controller that has just started knows the newest bundle.
+    /// Locks the controller's directory against other changes. If the controller has just started, first waits until it
+    /// has the newest bundle.
     pub(crate) fn turn(&self) -> anyhow::Result<DirectoryLock<'_>> {
         let is_settling = || {
             socket::ask(&self.installation.socket(), &Request::Status(None)).is_ok_and(|status: Status| status.settling)
         };
         let began = Instant::now();
-        let mut has_told = false;
+        let mut has_printed_note = false;
         while is_settling() {
-            if !has_told && began.elapsed() > Duration::from_secs(2) {
+            if !has_printed_note && began.elapsed() > SETTLING_NOTE_DELAY {
                 complain("note", "the controller has just started, and waits up to a minute for a neighbour's bundle");
-                has_told = true;
+                has_printed_note = true;
             }
             std::thread::sleep(POLL_INTERVAL * 4);
         }
@@ -188,15 +193,15 @@ impl Control {
         turn.apply(Change { plan: Some(text), ..self.change() }).map_err(advised)
     }
 
-    /// Runs a decision about tokens or certificates with the newest files.
+    /// Calls `decision` with an issuer of tokens and certificates that uses the current plan and bundle.
     pub(crate) fn decide<T>(&self, decision: impl FnOnce(Issuer<'_>) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let plan = self.directory.applied()?;
         let bundle = self.directory.bundle()?;
         decision(Issuer { directory: &self.directory, plan: &plan, bundle: &bundle, now: now() })
     }
 
-    /// Works as [`Self::spread`], and prints the result. `done` says what has changed; `details` are further fields of
-    /// JSON.
+    /// Calls [`Self::spread`], and prints the result. `done` holds the lines that describe the change, and `details`
+    /// holds additional JSON fields.
     pub(crate) fn conclude(
         &self,
         changed: &Changed,
@@ -207,7 +212,7 @@ impl Control {
         self.spread(changed)?.print(changed, done, details, json)
     }
 
-    /// Makes the controller take a change, if it runs.
+    /// Makes the controller load the changed bundle, if the controller is running.
     pub(crate) fn await_controller_with(&self, changed: &Changed) -> anyhow::Result<()> {
         if self.installation.is_running() { self.await_controller(changed.applied.bundle_version) } else { Ok(()) }
     }
@@ -215,7 +220,7 @@ impl Control {
     fn await_controller(&self, version: u64) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT * 3;
         loop {
-            // A busy controller may miss the time limit of its socket, and still take the bundle.
+            // Retry after an error, because a busy controller may miss the socket's timeout and still load the bundle.
             let report = socket::ask::<ReloadReport>(&self.installation.socket(), &Request::Reload).ok();
             let in_force = report.as_ref().map(|report| report.bundle.1);
             if in_force >= Some(version) {
@@ -254,7 +259,7 @@ impl Control {
     }
 }
 
-/// Adds the next step to an error of a change.
+/// Adds a hint to the error of a change.
 pub(crate) fn advised(error: ChangeError) -> anyhow::Error {
     match error {
         ChangeError::Apply(ApplyError::NeedsRootKey(_)) => {
@@ -282,7 +287,7 @@ pub(crate) fn tenant_id(plan: &Plan, name: &str) -> anyhow::Result<TenantId> {
     Err(with_hint(error, "'glocal fabric tenants' lists all"))
 }
 
-/// Works as [`tenant_id`] for a list.
+/// Resolves each name with [`tenant_id`], and removes duplicates.
 pub(crate) fn tenant_ids(plan: &Plan, names: &[String]) -> anyhow::Result<Vec<TenantId>> {
     let mut seen = BTreeSet::new();
     let mut ids = names.iter().map(|name| tenant_id(plan, name.trim())).collect::<anyhow::Result<Vec<_>>>()?;

@@ -1,4 +1,5 @@
-//! Sends an administrator's signed requests about the tenant's rules.
+//! Sends an administrator's signed requests about the tenant's rules to the re-signer. Requests use the controller's
+//! port if it is reachable, and a client session otherwise.
 
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ enum ResignerRoute {
     Port(Controller),
 }
 
+/// An administrator's connection to the re-signer, with the identity that signs the requests.
 pub(crate) struct AdminSession {
     way: ResignerRoute,
     pub(crate) tenant: TenantId,
@@ -45,7 +47,7 @@ impl AdminSession {
         if let Ok(controller) = Controller::of(&options) {
             renewal::before_use(&options).await;
             let tenant = Chain::of(&options)?.name().tenant.clone();
-            // A controller that is out of reach may still be at the end of an edge.
+            // If the controller's port is unreachable, a client session may still reach it through the mesh.
             let probe = controller.get::<serde_json::Value>(api::BROKERS).await;
             if !matches!(probe, Err(EnrollError::Unreachable { .. })) {
                 return Ok(Self { way: ResignerRoute::Port(Controller::of(&options)?), tenant, identity, timeout });
@@ -78,7 +80,7 @@ impl AdminSession {
         tokio::time::timeout(self.timeout, controller.get(&format!("{}?version=0", api::REACH))).await.ok()?.ok()
     }
 
-    /// Returns the effects of `confine_sites`, if the controller can be asked.
+    /// Returns the effects of `confine_sites`, or `None` if the controller cannot be queried.
     pub(crate) async fn confinement_effects(&self) -> Option<ConfinementEffects> {
         let ResignerRoute::Port(controller) = &self.way else { return None };
         tokio::time::timeout(self.timeout, controller.get(api::CONFINEMENT)).await.ok()?.ok()
@@ -87,8 +89,8 @@ impl AdminSession {
     /// Fails if the re-signer has a release that would sign `confine_sites` without checking that any broker enforces
     /// it.
     pub(crate) async fn check_confinement(&self, part: TenantPart) -> anyhow::Result<()> {
-        let answer = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
-        if answer.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
+        let response = self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await?;
+        if response.is_err_and(|refusal| refusal == TenantRefusal::Outdated.to_string()) {
             let error = anyhow::anyhow!(
                 "the broker that signs the rules has a release before 0.9.0, which ignores confine_sites"
             );
@@ -97,19 +99,21 @@ impl AdminSession {
         Ok(())
     }
 
-    /// Asks all brokers of the tenant if they know rules for fleets. On its own port, the controller checks that by
-    /// itself.
+    /// Fails unless all brokers of the tenant confirm that they support rules for fleets. For requests on its own port,
+    /// the controller performs this check itself.
     pub(crate) async fn check_releases(&self) -> anyhow::Result<()> {
         let ResignerRoute::Session(client) = &self.way else { return Ok(()) };
-        let mut desk = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
-        let Reach { brokers, cuts, .. } = desk.ask(None, Question::Brokers).await?;
-        let answers =
-            desk.ask_all::<Reach>(brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect()).await;
-        let knows =
-            |answer: &Result<Reach, String>| answer.as_ref().is_ok_and(|reach| reach.extensions.contains(&FLEETS));
-        let old = brokers.iter().zip(&answers).filter(|(_, answer)| !knows(answer)).map(|(node, _)| node);
-        let away = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
-        let Some(broker) = old.chain(away).next() else { return Ok(()) };
+        let mut inquiries = Inquirer::new(client.clone(), self.timeout).desk(None).await?;
+        let Reach { brokers, cuts, .. } = inquiries.ask(None, Question::Brokers).await?;
+        let questions = brokers.iter().map(|node| (node.clone(), Question::Brokers)).collect();
+        let responses = inquiries.ask_all::<Reach>(questions).await;
+
+        let supports_fleets =
+            |response: &Result<Reach, String>| response.as_ref().is_ok_and(|reach| reach.extensions.contains(&FLEETS));
+        let outdated =
+            brokers.iter().zip(&responses).filter(|(_, response)| !supports_fleets(response)).map(|(node, _)| node);
+        let unreachable = cuts.iter().filter(|cut| cut.is_down).flat_map(|cut| &cut.behind);
+        let Some(broker) = outdated.chain(unreachable).next() else { return Ok(()) };
         let error = anyhow::anyhow!("{} has not confirmed that it knows rules for fleets", escape(broker.as_bytes()));
         Err(with_hint(
             error,
@@ -126,8 +130,8 @@ impl AdminSession {
     pub(crate) async fn check(&self, part: TenantPart) -> anyhow::Result<()> {
         match self.exchange(Some(TenantChange { base: TenantChange::CHECK_ONLY, part })).await? {
             Ok(_) => {}
-            // A refusal crosses the wire as a text. Releases before 0.9.0 answer with this one, because no section has
-            // that base.
+            // A refusal is transmitted as text. Releases before 0.9.0 respond with `Outdated`, because they compare
+            // `CHECK_ONLY` with the section's digest.
             Err(refusal) if refusal == TenantRefusal::Outdated.to_string() => {
                 complain(
                     "note",
@@ -139,12 +143,12 @@ impl AdminSession {
         Ok(())
     }
 
-    /// Returns the re-signer's answer, or its refusal.
+    /// Signs and sends a request. Returns the re-signer's response, or the text of its refusal.
     async fn exchange(&self, change: Option<TenantChange>) -> anyhow::Result<Result<TenantAnswer, String>> {
         let is_change = change.as_ref().is_some_and(|change| !change.is_check());
         let mut signed = SignedRequest::new(self.identity.chain()?, &TenantRequest { at: now(), change })?;
         signed.signature = self.identity.sign(&signed.signed_bytes())?;
-        let answer = match &self.way {
+        let response = match &self.way {
             ResignerRoute::Session(client) => {
                 let publish = Publish { class: Some(Class::Ctrl), ..Publish::new(TENANT_REQUESTS, signed.encode()?) };
                 let reply =
@@ -157,11 +161,11 @@ impl AdminSession {
                     Err(_) | Ok(Err(EnrollError::NoAnswer { .. })) => {
                         return Err(advised(RequestError::Timeout, is_change));
                     }
-                    Ok(answer) => decode_answer(&answer?)?,
+                    Ok(body) => decode_answer(&body?)?,
                 }
             }
         };
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -1,8 +1,8 @@
-//! Names the schedules that revoked clients have left. They belong to their streams and keep publishing, under the name
-//! that a new device may get.
+//! Lists the schedules that revoked clients have left behind. A schedule belongs to its stream, so it keeps publishing
+//! under the revoked client's identity, which a new device may reuse.
 //!
-//! Only a client of the tenant can list them. So the operator needs a saved context of that tenant, and gets a general
-//! hint without one.
+//! Only a client of the tenant can list schedules. The operator therefore needs a saved context of that tenant, and
+//! gets only a general hint without one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,22 +24,22 @@ use crate::shared::streams::{at_sites, schedule_list};
 use crate::shared::terminal::output::{complain, escape};
 use crate::shared::terminal::runtime::block_on;
 
-/// Longest wait for each store. The revocation is in force already.
+/// Timeout for each store. It is short because the revocation is already in force.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of schedules that get a line each.
+/// Maximum number of schedules that are listed individually.
 const NAMED_MAX: usize = 10;
 
-/// Result of the search.
+/// Schedules of revoked clients, and the stores that could not be searched for them.
 #[derive(Debug, Default)]
 pub(crate) struct LeftSchedules {
-    /// Schedules as `glocal stream schedules --json` has them, with their store and the command that cancels them. It
-    /// is `None` if no store could be asked.
+    /// Schedules in the format of `glocal stream schedules --json`, each with its store and the command that cancels
+    /// it. `None` if no store could be queried.
     schedules: Option<Vec<Value>>,
     unchecked_stores: Vec<String>,
 }
 
 impl LeftSchedules {
-    /// Asks the home and the sites for the schedules of these clients.
+    /// Queries the home and the sites for the schedules of `clients`.
     pub(crate) fn of(actor: &Actor, tenant: &TenantId, clients: &[NodeId]) -> Self {
         let Some((options, flag)) = reader(actor, tenant) else { return Self::default() };
         let authors = BTreeSet::from_iter(clients.iter().map(NodeId::to_string));
@@ -57,7 +57,7 @@ impl LeftSchedules {
         document.insert("schedules_unchecked_at".to_owned(), json!(self.unchecked_stores));
     }
 
-    /// Warns of each schedule, and of the stores that have not told.
+    /// Warns about each schedule, and lists the stores that could not be checked.
     pub(crate) fn warn(&self) {
         let schedules = self.schedules.as_deref().unwrap_or_default();
         for schedule in schedules.iter().take(NAMED_MAX) {
@@ -69,7 +69,8 @@ impl LeftSchedules {
                 &format!("{author} has left the schedule '{pattern}' for {target} at {store}; '{cancel}' cancels it"),
             );
         }
-        if let Some(more) = schedules.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
+        if schedules.len() > NAMED_MAX {
+            let more = schedules.len() - NAMED_MAX;
             complain("warning", &format!("{more} more remain; 'glocal stream schedules' lists those of one store"));
         }
         if !self.unchecked_stores.is_empty() {
@@ -88,8 +89,11 @@ fn reader(actor: &Actor, tenant: &TenantId) -> Option<(ConnectOptions, String)> 
     names.find_map(|name| {
         let options = saved_options(&name, store.load(&name).ok()?).ok()?;
         let chain = Chain::of(&options).ok()?;
-        // The broker would report an ended certificate as a critical problem.
-        (chain.name().tenant == *tenant && chain.ends() > now()).then(|| (options, format!(" --context {name}")))
+        // Skip an expired certificate, because the broker would report its use as a critical problem.
+        if chain.name().tenant != *tenant || chain.ends() <= now() {
+            return None;
+        }
+        Some((options, format!(" --context {name}")))
     })
 }
 
@@ -111,7 +115,7 @@ async fn planned_sites(options: &ConnectOptions) -> Option<BTreeSet<String>> {
     Some(reach.sites.into_keys().collect())
 }
 
-/// Searches the home, `sites`, and the sites from which the home copies.
+/// Searches the home, `sites`, and the sites from which the home replicates.
 async fn search_stores(
     home: &Home,
     mut sites: BTreeSet<String>,
@@ -129,10 +133,10 @@ async fn search_stores(
 
     let sites = Vec::from_iter(sites.iter().filter_map(|site| home.at_site(site)));
     let stores = Vec::from_iter(std::iter::once(home).chain(&sites));
-    let answers = join_all(stores.iter().map(|store| search_store(store, authors, flag))).await;
+    let results = join_all(stores.iter().map(|store| search_store(store, authors, flag))).await;
     let (mut schedules, mut unchecked_stores) = (Vec::new(), Vec::new());
-    for (store, answer) in stores.into_iter().zip(answers) {
-        match answer {
+    for (store, result) in stores.into_iter().zip(results) {
+        match result {
             Some(found) => schedules.extend(found),
             None => unchecked_stores.push(store_name(store)),
         }
@@ -140,7 +144,8 @@ async fn search_stores(
     Some(LeftSchedules { schedules: Some(schedules), unchecked_stores })
 }
 
-/// Returns `None` if the store has not answered, or is of a release that names no authors.
+/// Returns the schedules of `authors` in one store. Returns `None` if the store does not respond, or if its release
+/// does not report authors.
 async fn search_store(store: &Home, authors: &BTreeSet<String>, flag: &str) -> Option<Vec<Value>> {
     let all = tokio::time::timeout(TIMEOUT, schedule_list::list(store, None, ">")).await.ok()?.ok()?;
     let mut found = Vec::new();

@@ -67,6 +67,7 @@ pub(crate) fn add_broker(id: &NodeId, args: &BrokerArgs, change: &ChangeArgs, js
     show_new(&control.installation.as_owner(|| create_for_broker(&control, id, args, 1))?, json)
 }
 
+/// Adds the broker to the plan, waits for the change to reach the other brokers, and creates the broker's token.
 pub(crate) fn create_for_broker(
     control: &Control,
     id: &NodeId,
@@ -81,8 +82,8 @@ pub(crate) fn create_for_broker(
     let before = control.directory.applied()?;
     let changed = control.edit(|draft| {
         let plan = draft.before();
-        let is_closed = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
-        if let Some(host) = args.hosts.iter().find(|host| is_closed && loopback(host).is_none()) {
+        let is_loopback_only = plan.controller().is_some_and(|controller| controller.listen.is_loopback());
+        if is_loopback_only && let Some(host) = args.hosts.iter().find(|host| loopback(host).is_none()) {
             let error = anyhow::anyhow!("the controller listens on loopback, so a broker at {host} could not reach it");
             return Err(error).hint("docs/start/join.md says how to open the fabric to other machines");
         }
@@ -112,7 +113,7 @@ pub(crate) fn create_for_broker(
     }
     spread.require("then run the same command again, or run it now without --wait").with_context(no_token)?;
     tell_place(&before, &changed.plan, id);
-    // A site is made to work through a cut.
+    // A site needs no warning about partitions, because it keeps working during an outage.
     if !args.as_site.is_site {
         tell_splits(&changed.plan, id);
     }
@@ -137,13 +138,14 @@ pub(crate) fn create_for_broker(
     created.with_context(no_token)
 }
 
-/// Refuses a second broker without a host and a port. The plan would refuse each of its ports, and name no flag.
+/// Refuses a second broker on the default loopback ports. The plan's validation would also refuse it, but with one
+/// error per port and without naming the flags to use.
 fn check_default_port(plan: &Plan) -> anyhow::Result<()> {
-    let is_in_the_way = |node: &&NodePlan| {
+    let conflicts = |node: &&NodePlan| {
         let is_on_loopback = node.listen.is_loopback() && node.hosts.iter().all(|host| loopback(host).is_some());
         is_on_loopback && node.ports.get(Listener::Native) == Some(PORT_DEFAULT)
     };
-    let Some(other) = plan.nodes.iter().find(is_in_the_way) else { return Ok(()) };
+    let Some(other) = plan.nodes.iter().find(conflicts) else { return Ok(()) };
     Err(usage(
         format!("without --host, the new broker would listen on loopback, where {} has the default ports", other.id),
         "for another machine, pass its name or address as --host; for the same one, pass --port and --nats-port",

@@ -49,7 +49,7 @@ impl PortArgs {
         }
     }
 
-    /// Returns the flags that name another port than the broker has.
+    /// Returns the flags whose port differs from the broker's port in the plan.
     pub(crate) fn differing(self, node: &NodePlan) -> impl Iterator<Item = &'static str> {
         let given = [
             (Listener::Single, self.single_port),

@@ -1,5 +1,5 @@
-//! Asks the *controller*, the broker that manages the fabric, which of a tenant's brokers have received a change. The
-//! commands of tenants' administrators wait with it.
+//! Queries the *controller*, the broker that manages the fabric, for the brokers of a tenant that have received a
+//! change. Administrators' commands use this module to wait for their changes.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use crate::shared::terminal::failure::with_hint;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The way to a controller that reports which brokers have a change.
+/// Connection to a controller that reports which brokers have a change.
 pub(crate) struct Reporter {
     controller: Controller,
     wait: WaitArgs,
@@ -24,7 +24,8 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Returns `None` if the fabric has no such controller, or if it does not answer. With `--wait`, that is an error.
+    /// Connects to the controller. Returns `None` if the fabric has no controller that reports on its brokers, or if
+    /// the controller does not respond. With `--wait`, both cases are errors.
     pub(crate) async fn open(options: &ConnectOptions, wait: WaitArgs) -> anyhow::Result<Option<Self>> {
         let opened = async {
             let controller = Controller::of(options)?;
@@ -41,8 +42,8 @@ impl Reporter {
         }
     }
 
-    /// Waits for the tenant's brokers, and returns those that have not confirmed a version. Returns `None` if the
-    /// controller does not say, as after an administrator has revoked itself.
+    /// Waits for the tenant's brokers, and returns those that have not confirmed `version`. Returns `None` if the query
+    /// fails, for example after an administrator has revoked itself.
     pub(crate) async fn pending(&self, version: u64) -> Option<Vec<String>> {
         let deadline = Instant::now() + self.wait.wait.unwrap_or(TIMEOUT);
         loop {
@@ -56,7 +57,7 @@ impl Reporter {
     }
 }
 
-/// Returns the tenant's administrators that are not revoked. Returns none if no controller names them.
+/// Returns the tenant's administrators that are not revoked. The list is empty if no controller responds.
 pub(crate) async fn administrators(options: &ConnectOptions) -> Vec<NodeId> {
     let Ok(controller) = Controller::of(options) else { return Vec::new() };
     let names = ask(&controller, 0).await.map(|reach| reach.administrators).unwrap_or_default();
@@ -67,7 +68,7 @@ async fn ask(controller: &Controller, version: u64) -> Result<Reach, EnrollError
     controller.get(&format!("{}?version={version}", api::REACH)).await
 }
 
-/// Fails if `--wait` is given, and brokers are `pending` or the controller has not said which.
+/// Fails if `--wait` is given, and `pending` lists brokers or is unknown.
 pub(crate) fn require(wait: WaitArgs, version: u64, pending: Option<&[String]>) -> anyhow::Result<()> {
     let unknown = ["the controller".to_owned()];
     wait.require(version, pending.unwrap_or(&unknown), "the change stays in force; ask the operator about the brokers")

@@ -21,8 +21,11 @@ use super::safeguard;
 use crate::shared::terminal::output::complain;
 use crate::shared::terminal::runtime::block_on;
 
-/// Maximum time for each answer to a revocation.
+/// Timeout for each request of a revocation.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which a command checks whether the second of its revocation has passed.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Adds revocations to the administrator's own tenant. Returns the version of the bundle that has them.
 pub(crate) fn revoke_as_administrator(
@@ -32,9 +35,9 @@ pub(crate) fn revoke_as_administrator(
     revocations: impl FnOnce() -> Vec<Revocation>,
 ) -> anyhow::Result<u64> {
     block_on(async {
-        let desk = AdminSession::open(options.clone(), REVOKE_TIMEOUT).await?;
-        anyhow::ensure!(desk.tenant == *tenant, "you can revoke only clients of '{}'", desk.tenant);
-        let TenantAnswer { digest: base, part: held, .. } = desk.ask(None).await?;
+        let session = AdminSession::open(options.clone(), REVOKE_TIMEOUT).await?;
+        anyhow::ensure!(session.tenant == *tenant, "you can revoke only clients of '{}'", session.tenant);
+        let TenantAnswer { digest: base, part: held, .. } = session.ask(None).await?;
         let revoked_at = now();
         let added = revocations();
         let mut part = held.clone();
@@ -44,19 +47,20 @@ pub(crate) fn revoke_as_administrator(
             let text = "from now on, only 'glocal tenant apply' changes this tenant's rules; those in the operator's plan have no effect";
             complain("note", text);
         }
-        let answer = desk.ask(Some(TenantChange { base, part })).await;
-        desk.close().await;
-        // A revocation covers the whole of its second, and would also hit the token that is made next.
+        let response = session.ask(Some(TenantChange { base, part })).await;
+        session.close().await;
+
+        // A revocation covers the whole current second. Wait for the next, so that it does not cover a new token.
         while now().0 <= revoked_at.0 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(CLOCK_POLL_INTERVAL).await;
         }
-        let answer = answer?;
-        warn_of_later_ends(tenant, &added, &answer);
-        Ok(answer.version)
+        let response = response?;
+        warn_of_later_ends(tenant, &added, &response);
+        Ok(response.version)
     })
 }
 
-/// Names the clients whose revocation the controller has extended, because it knows a certificate that begins later.
+/// Warns about each client whose revocation the controller has extended to cover a certificate with a later start.
 fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAnswer) {
     let parts = |revocation: &Revocation| match revocation {
         Revocation::IssuedBefore { region, agent: Some(agent), before } => {
@@ -64,15 +68,15 @@ fn warn_of_later_ends(tenant: &TenantId, added: &[Revocation], answer: &TenantAn
         }
         _ => None,
     };
-    let asked: BTreeMap<_, _> = added.iter().filter_map(parts).collect();
+    let requested: BTreeMap<_, _> = added.iter().filter_map(parts).collect();
     for (name, end) in answer.revocations().filter_map(parts) {
-        if asked.get(&name).is_some_and(|asked| end > *asked) {
+        if requested.get(&name).is_some_and(|requested_end| end > *requested_end) {
             warn_of_wait(&name, end);
         }
     }
 }
 
-/// Warns that the revocation of a name reaches into the future.
+/// Warns that the revocation of a client identity extends into the future.
 pub(crate) fn warn_of_wait(name: &str, end: UnixTime) {
     let text = format!("a certificate of {name} is newer than this clock, so the name gets no new one until {end}");
     complain("warning", &text);
@@ -81,7 +85,7 @@ pub(crate) fn warn_of_wait(name: &str, end: UnixTime) {
 /// Result of a revocation.
 pub(crate) struct Revoked {
     pub(crate) version: u64,
-    /// Brokers of the tenant that have not confirmed it, if that is known.
+    /// Brokers of the tenant that have not confirmed the revocation, or `None` if they are unknown.
     pub(crate) open: Option<Vec<String>>,
 }
 
@@ -117,7 +121,7 @@ pub(crate) fn revoke(
     }
 }
 
-/// Returns the revocation of all certificates of a name, up to the end of this second.
+/// Returns a revocation of all certificates of a client that were issued up to the end of the current second.
 pub(crate) fn all_of(place: &NodeId) -> Revocation {
     Revocation::IssuedBefore {
         region: place.region().clone(),
@@ -126,7 +130,7 @@ pub(crate) fn all_of(place: &NodeId) -> Revocation {
     }
 }
 
-/// Works as [`all_of`], and also covers the known certificates that begin later than the clock shows.
+/// Like [`all_of`], but also covers known certificates whose validity starts in the future.
 pub(crate) fn revocations_of(control: &Control, holders: &[Holder]) -> anyhow::Result<Vec<Revocation>> {
     let revocations: Vec<_> =
         control.decide(|issuer| Ok(holders.iter().map(|holder| issuer.revocation_of(holder)).collect()))?;

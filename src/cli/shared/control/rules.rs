@@ -6,7 +6,7 @@ use glocal_core::name::Label;
 use glocal_fabric::inspect::date;
 use serde_json::{Value, json};
 
-/// Reminder that stored work outlives its author.
+/// Reminder that a client's schedules keep running after the client is revoked.
 pub(crate) const SCHEDULES_STAY: &str = "schedules of revoked clients stay, and keep publishing; 'glocal stream schedules' lists them, with a context of their tenant";
 
 /// Returns the grants as JSON.

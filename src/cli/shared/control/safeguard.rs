@@ -11,10 +11,12 @@ use glocal_fabric::safeguard::{Consent, Protection};
 use super::consent::refused;
 use super::reach;
 
-/// Refuses the hazards of an administrator's request that replaces the `held` part of its tenant by the `next` one.
+/// Refuses a request that replaces the tenant's `held` part by `next`, if it has hazards that `consent` does not
+/// accept.
 ///
-/// The sender can act, so only a request that revokes the sender can take the last administrator. The controller then
-/// names the others. Without its answer, the sender counts as the only one.
+/// The sender is a working administrator, so the tenant can lose its last one only if the request revokes the sender.
+/// In that case the controller is queried for the others. If it does not respond, the sender is assumed to be the only
+/// one.
 pub(crate) async fn check_request(
     options: &ConnectOptions,
     tenant: &TenantId,
@@ -33,7 +35,7 @@ pub(crate) async fn check_request(
     consent.check(hazards).map_err(|hazards| refused(&hazards))
 }
 
-/// Returns the sender's name if these revocations cover its certificate.
+/// Returns the sender's identity if `revocations` cover its certificate.
 fn revoked_sender(options: &ConnectOptions, revocations: &[&Revocation]) -> Option<NodeId> {
     let chain = Chain::of(options).ok()?;
     let leaf = chain.name();
@@ -41,7 +43,10 @@ fn revoked_sender(options: &ConnectOptions, revocations: &[&Revocation]) -> Opti
         Revocation::Serial { serial, .. } => *serial == leaf.serial,
         Revocation::IssuedBefore { .. } => revocation.covers(leaf, KeyId([0; 32])),
     };
-    revocations.iter().any(covers).then_some(NodeId::new(leaf.region.clone()?, leaf.agent.clone()?))
+    if !revocations.iter().any(covers) {
+        return None;
+    }
+    Some(NodeId::new(leaf.region.clone()?, leaf.agent.clone()?))
 }
 
 fn names(revocation: &Revocation, place: &NodeId) -> bool {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::shared::terminal::failure::usage;
 
-/// Returns the `given` name of a site, or else its present name, or else the name of its broker's region.
+/// Returns the name for a site: the `given` name, else its current name, else the name of its broker's region.
 pub(crate) fn name_of(
     tenant: Option<&TenantPlan>,
     broker: &NodeId,
@@ -23,13 +23,13 @@ pub(crate) fn name_of(
     }
 }
 
-/// Returns the broker and the quotas of a site, in words.
+/// Returns the broker and the quotas of a site as text.
 pub(crate) fn describe(Site { terms, .. }: &Site) -> String {
     let size = show_size(terms.stream_bytes);
     format!("on {}, at most {size}, {} streams, {} consumers", terms.home, terms.streams_max, terms.consumers_max)
 }
 
-/// Returns the same as JSON.
+/// Returns the name, the broker and the quotas of a site as JSON.
 pub(crate) fn document(Site { name, terms }: &Site) -> Value {
     json!({
         "name": name.as_str(),

@@ -11,7 +11,7 @@ use super::actor::{Actor, call};
 use super::controller::with_tenant_id;
 use crate::shared::terminal::output::{self, complain, counted, note};
 
-/// Makes a token for clients.
+/// Creates a token for clients.
 pub(crate) fn create_for_agent(actor: &Actor, request: NewToken) -> anyhow::Result<CreatedToken> {
     match actor {
         Actor::Administrator(options) => call(options, async |controller| controller.post(api::TOKENS, &request).await),
@@ -62,7 +62,7 @@ pub(crate) fn list(actor: &Actor) -> anyhow::Result<Vec<TokenInfo>> {
     }
 }
 
-/// Ends the token with this id.
+/// Deletes the token with this id.
 pub(crate) fn end(actor: &Actor, id: &str) -> anyhow::Result<TokenInfo> {
     match actor {
         Actor::Administrator(options) => {

@@ -64,7 +64,7 @@ impl DirArgs {
         Ok(installation)
     }
 
-    /// Works as [`Self::installation`], but also returns a directory with an unfinished restore.
+    /// Like [`Self::installation`], but also accepts a directory with an unfinished restore.
     pub(crate) fn installation_to_restore(&self) -> anyhow::Result<Installation> {
         let dir = self.dir.clone().or_else(default_directory);
         let dir = dir.ok_or_else(|| usage("no directory for the broker: HOME is not set", "pass --dir"))?;
@@ -79,8 +79,8 @@ impl DirArgs {
     }
 }
 
-/// Refuses a directory that `glocal restore` has not completed. A broker there would confirm messages without its
-/// streams, and `init` would make a new fabric.
+/// Refuses a directory that `glocal restore` has not completed. A broker there would acknowledge messages while its
+/// streams are missing, and `init` would create a new fabric.
 pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
     if !dir.join(RESTORING).exists() {
         return Ok(());
@@ -89,10 +89,10 @@ pub(crate) fn refuse_unfinished_restore(dir: &Path) -> anyhow::Result<()> {
         .hint("repeat 'glocal restore' to finish it, or delete the directory")
 }
 
-/// Returns the flag that names the controller in this directory, or `None` if it has none.
+/// Returns the flag that selects the controller in `dir`, or `None` if `dir` has no controller.
 pub(crate) fn controller_flag(dir: &Path) -> Option<String> {
     let installation = Installation { dir: std::path::absolute(dir).ok()?, is_service: false };
-    installation.directory().exists().then(|| installation.flag())
+    if installation.directory().exists() { Some(installation.flag()) } else { None }
 }
 
 impl Installation {
@@ -132,7 +132,7 @@ impl Installation {
         }
     }
 
-    /// Makes the directory, for the user that will run the broker.
+    /// Creates the directory, owned by the user that will run the broker.
     pub(crate) fn create(&self) -> anyhow::Result<()> {
         let dir = &self.dir;
         make_directory(dir, SECRET_DIRECTORY)
@@ -160,7 +160,7 @@ impl Installation {
 
     /// Returns the broker's `state_dir`. The files of `glocal fabric apply` keep it apart from the configuration.
     pub(crate) fn state_dir(&self) -> anyhow::Result<PathBuf> {
-        // The service overrides the key.
+        // The service overrides the `state_dir` setting.
         if self.is_service {
             return Ok(self.dir.clone());
         }
@@ -173,7 +173,7 @@ impl Installation {
         toml::Value::String(path.display().to_string()).to_string()
     }
 
-    /// Writes the first configuration. An existing one belongs to the operator, and stays.
+    /// Writes the initial configuration. An existing file belongs to the operator, and is never overwritten.
     pub(crate) fn write_config(
         &self,
         node: &NodeId,
@@ -189,7 +189,7 @@ impl Installation {
         let write = || {
             make_directory(file.parent().unwrap_or(&self.dir), PUBLIC_DIRECTORY)?;
             let mut draft = Draft::begin(&file, PUBLIC)?;
-            // The service must be able to read it, whatever the mask of this process is.
+            // Set the mode explicitly, so that the service can read the file regardless of this process's umask.
             draft.set_mode(PUBLIC)?;
             draft.write_all(text.as_bytes())?;
             draft.create()
@@ -223,15 +223,16 @@ impl Installation {
         Ok(text)
     }
 
-    /// Starts the service, or else the broker: in the background if `detaches`, and otherwise in place of this process.
-    /// `has_new_files` restarts a service that is running.
+    /// Starts the service if there is one. Otherwise starts the broker in the background if `detaches` is true, or in
+    /// place of this process. If `has_new_files` is true, a running service is restarted.
     pub(crate) fn start(&self, has_new_files: bool, detaches: bool) -> anyhow::Result<ExitCode> {
         if self.is_service {
             let hint = "'journalctl -u glocal' shows the reason";
             succeed(Command::new("systemctl").args(["enable", "--quiet", "glocal"])).hint(hint)?;
             succeed(Command::new("systemctl").args([if has_new_files { "restart" } else { "start" }, "glocal"]))
                 .hint(hint)?;
-            // systemd counts a waiting broker as started, so that it delays neither the boot nor an upgrade.
+            // A broker that waits for its controller reports itself as started to systemd, so that it delays neither
+            // the boot nor an upgrade. Check for that state here.
             self.refuse_waiting()?;
             note("The service 'glocal' is running. 'glocal status' shows its state.");
             return Ok(ExitCode::SUCCESS);
@@ -254,7 +255,7 @@ impl Installation {
         Err(broker.exec()).context("cannot start the broker")
     }
 
-    /// Fails with the reason if the broker waits before its start.
+    /// Fails with the reason if the broker is still waiting for its controller.
     fn refuse_waiting(&self) -> anyhow::Result<()> {
         let Some(reason) = super::socket::reason_to_wait(&self.socket()) else { return Ok(()) };
         let error = anyhow::anyhow!("the broker in '{}' serves no clients: {reason}", self.dir.display());
@@ -270,7 +271,7 @@ impl Installation {
         if self.is_service { succeed(Command::new("systemctl").args(["stop", "glocal"])) } else { Ok(()) }
     }
 
-    /// Tells how to start the broker later.
+    /// Prints the command that starts the broker.
     pub(crate) fn tell_start(&self) {
         let command = if self.is_service {
             "systemctl start glocal".to_owned()
@@ -281,8 +282,8 @@ impl Installation {
     }
 }
 
-/// Returns the first listener whose port another program has, with that port. The broker's start reports all other
-/// errors.
+/// Returns the first listener whose port is already in use, with that port. Other bind errors are left for the broker
+/// to report at startup.
 pub(crate) fn taken_port(address: IpAddr, ports: Ports) -> Option<(Listener, u16)> {
     ports.fixed().find(|&(listener, port)| {
         let error = match listener.transport() {

@@ -6,6 +6,9 @@ use anyhow::Context as _;
 
 use crate::shared::terminal::failure::WithHint as _;
 
+/// Number of directories that are searched for a fabric's layout: that of the given file, and three above it.
+const SEARCH_DEPTH: usize = 4;
+
 /// File of a fabric that commands find by themselves, near a file that the user has named.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Nearby {
@@ -37,11 +40,15 @@ impl Nearby {
     pub(crate) fn near(self, file: &Path) -> Option<PathBuf> {
         // A relative path has no ancestors above the working directory.
         let file = std::path::absolute(file).ok()?;
-        let own = file.parent()?;
-        let beside = own.join(self.name);
+        let parent = file.parent()?;
+        let beside = parent.join(self.name);
         if beside.is_file() {
             return Some(beside);
         }
-        own.ancestors().take(4).map(|directory| directory.join(self.in_fabric)).find(|path| path.is_file())
+        parent
+            .ancestors()
+            .take(SEARCH_DEPTH)
+            .map(|directory| directory.join(self.in_fabric))
+            .find(|path| path.is_file())
     }
 }

@@ -1,4 +1,5 @@
-//! Work as the owner of another user's directory, with the errors of commands.
+//! Runs file operations as the owner of a directory, so that a command run by root creates files that the owner can
+//! use. This wraps `glocal_os::owner` with the error type of commands.
 
 use std::path::Path;
 

@@ -69,17 +69,17 @@ pub(crate) fn optional(number: Option<impl ToString>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
-/// Returns the cell for a duration in microseconds, in milliseconds.
+/// Converts a duration in microseconds to a table cell in milliseconds.
 pub(crate) fn millis(micros: u64) -> String {
     format!("{:.2}", micros as f64 / 1000.0)
 }
 
-/// Writes lines that contain texts of a broker. No text can begin another line.
+/// Writes lines that contain text from a broker. The text is escaped, so it cannot inject a line break.
 pub(crate) fn print_lines(out: &mut Out, lines: impl IntoIterator<Item = String>) -> anyhow::Result<()> {
     out.lines(lines.into_iter().map(|line| escape(line.as_bytes())))
 }
 
-/// Returns the transport of an edge that is up. A broker of 0.5.0 names none, and has only UDP.
+/// Returns the cell for an edge's transport. Release 0.5.0 supports only UDP, and does not report a transport.
 pub(crate) fn transport(bridge: &glocal_protocol::edges::Bridge) -> String {
     let transport = bridge.transport.as_deref().unwrap_or(if bridge.state == "up" { "udp" } else { "-" });
     if bridge.metered { format!("{transport}, metered") } else { transport.to_owned() }

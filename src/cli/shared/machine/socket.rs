@@ -1,5 +1,5 @@
-//! Client of the operators' Unix socket, through which commands reach a broker on this machine.
-//! [`glocal_protocol`] has its requests and reports.
+//! Client of the operators' Unix socket, through which commands reach a broker on this machine. [`glocal_protocol`]
+//! defines the requests and reports.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::state_dir::{SERVICE_DIRECTORY, default_directory, is_service_closed, sudo_or};
 use crate::shared::terminal::failure::{WithHint, outcome_unknown, usage, with_hint};
 
-/// Maximum time for a broker's answer, unless a command has its own.
+/// Default timeout for a broker's response.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Advice after a failed connection to the socket.
@@ -44,12 +44,14 @@ impl Broker {
 
     /// Returns the path of the operators' socket.
     pub(crate) fn socket(self) -> anyhow::Result<PathBuf> {
-        let default = || default_directory().filter(|directory| directory.is_dir());
-        let socket = self.socket.or_else(|| Some(self.state_dir.or_else(default)?.join(glocal_config::SOCKET)));
-        socket.ok_or_else(no_broker)
+        if let Some(socket) = self.socket {
+            return Ok(socket);
+        }
+        let directory = self.state_dir.or_else(|| default_directory().filter(|directory| directory.is_dir()));
+        Ok(directory.ok_or_else(no_broker)?.join(glocal_config::SOCKET))
     }
 
-    /// Returns the broker's answer to a request. A refusal is the error [`Refused`].
+    /// Sends a request, and returns the broker's response. A refusal is returned as the error [`Refused`].
     pub(crate) fn ask<T: DeserializeOwned>(self, request: &Request, deadline: Duration) -> anyhow::Result<Received<T>> {
         let socket = self.socket()?;
         let exchanged = exchange(&socket, request, deadline);
@@ -59,8 +61,8 @@ impl Broker {
             let hint = "the broker is busy or frozen, and may still carry out the request; try 'glocal status' later";
             return Err(outcome_unknown(&socket.display().to_string(), cause, hint));
         }
-        let answer = exchanged.map_err(|error| not_reached(&socket, &error))?;
-        Received::read(answer)
+        let response = exchanged.map_err(|error| not_reached(&socket, &error))?;
+        Received::read(response)
     }
 }
 
@@ -85,12 +87,12 @@ pub(crate) fn not_reached(socket: &Path, error: &io::Error) -> anyhow::Error {
 /// Report of a broker.
 pub(crate) struct Received<T> {
     pub(crate) report: T,
-    /// The same as the broker has sent it, for `--json`. A broker of another release has other fields than the struct.
+    /// The report as the broker sent it, for `--json`. A broker of another release may send fields that `T` lacks.
     pub(crate) json: Value,
 }
 
 impl<T: DeserializeOwned> Received<T> {
-    /// Reads an answer. A refusal is the error [`Refused`].
+    /// Parses a response. A refusal is returned as the error [`Refused`].
     pub(crate) fn read(json: Value) -> anyhow::Result<Self> {
         if let Ok(refusal) = Refusal::deserialize(&json) {
             let is_waiting = refusal.code == Some(RefusalCode::Waiting);
@@ -121,11 +123,11 @@ pub(crate) fn ask<T: DeserializeOwned>(socket: &Path, request: &Request) -> anyh
     Ok(Received::read(exchange(socket, request, DEADLINE)?)?.report)
 }
 
-/// Returns the reason if the broker with this socket waits before its start.
+/// Returns the reason if the broker at `socket` is still waiting for its controller, and `None` otherwise.
 pub(crate) fn reason_to_wait(socket: &Path) -> Option<String> {
-    let answer = exchange(socket, &Request::Status(None), DEADLINE).ok()?;
-    let refusal = Refusal::deserialize(answer).ok()?;
-    (refusal.code == Some(RefusalCode::Waiting)).then_some(refusal.error)
+    let response = exchange(socket, &Request::Status(None), DEADLINE).ok()?;
+    let refusal = Refusal::deserialize(response).ok()?;
+    if refusal.code == Some(RefusalCode::Waiting) { Some(refusal.error) } else { None }
 }
 
 #[cfg(test)]

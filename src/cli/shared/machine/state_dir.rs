@@ -1,4 +1,5 @@
-//! The default directory of this machine's broker, and the advice for a user who may not read that of the service.
+//! Finds the default directory of this machine's broker, and advises sudo if the user cannot read the service's
+//! directory.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -9,14 +10,20 @@ use rustix::process::geteuid;
 /// Returns the directory of the broker if no flag names one.
 pub(crate) fn default_directory() -> Option<PathBuf> {
     let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    var("GLOCAL_DIR")
-        .or_else(|| geteuid().is_root().then(|| SERVICE_DIRECTORY.into()))
-        .or_else(|| Some(var("XDG_DATA_HOME")?.join("glocal")))
-        .or_else(|| Some(var("HOME")?.join(".local/share/glocal")))
+    if let Some(directory) = var("GLOCAL_DIR") {
+        return Some(directory);
+    }
+    if geteuid().is_root() {
+        return Some(SERVICE_DIRECTORY.into());
+    }
+    if let Some(data_home) = var("XDG_DATA_HOME") {
+        return Some(data_home.join("glocal"));
+    }
+    Some(var("HOME")?.join(".local/share/glocal"))
 }
 
-/// Returns true if the package's directory exists, and this user may not read it. The user then cannot tell whether the
-/// service has a broker.
+/// Returns true if the service's directory exists, but this user may not read it. The command then cannot check whether
+/// the service has a broker.
 pub(crate) fn is_service_closed() -> bool {
     std::fs::read_dir(SERVICE_DIRECTORY).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }

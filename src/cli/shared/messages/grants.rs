@@ -4,20 +4,23 @@ use glocal_client::{Client, Denied};
 use glocal_core::deny::Deny;
 use glocal_core::text::shell_word;
 
-/// Returns the tenant of a qualified subject, if that is not the client's own.
+/// Returns the tenant of a qualified subject, unless it is the client's own tenant.
 pub(crate) fn owner<'s>(client: &Client, subject: &'s str) -> Option<&'s str> {
     let tenant = subject.strip_prefix("T.")?.split('.').next()?;
-    (tenant != client.whoami().tenant).then_some(tenant)
+    if tenant == client.whoami().tenant { None } else { Some(tenant) }
 }
 
-/// Returns the next step after the refusal of a request to `subject`, if that is a qualified name.
+/// Returns a hint for a refused request to `subject`, if `subject` is a qualified name.
 pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
+    if !subject.starts_with("T.") {
+        return None;
+    }
     let reason = Deny::ALL.iter().find(|reason| reason.code() == denied.code)?;
     let hint = match reason {
         Deny::UnknownClass => {
             "a qualified name is T.<tenant>.<class>.<name>; the classes are live, tele, ctrl and bulk"
         }
-        // The name itself has passed, and the reply subject was refused.
+        // The request's subject was allowed, but its reply subject was refused.
         Deny::CrossTenant if denied.subject != subject => {
             "the grant for this subject does not allow responses; ask its owner for one with access = \"request\""
         }
@@ -31,10 +34,10 @@ pub(crate) fn after_refusal(subject: &str, denied: &Denied) -> Option<String> {
         Deny::SealedElsewhere => "connect to a broker that is a member of the sealed tenant",
         _ => return None,
     };
-    subject.starts_with("T.").then(|| hint.to_owned())
+    Some(hint.to_owned())
 }
 
-/// Returns the next step after a request to another tenant has had no answer.
+/// Returns a hint for a request to another tenant that got no response.
 pub(crate) fn after_silence(owner: &str, subject: &str) -> String {
     let trace = shell_word(subject);
     format!(

@@ -70,12 +70,12 @@ pub(crate) struct Received {
     pub(crate) opened: Option<Opened>,
     /// True if the signer is of another tenant.
     is_foreign: bool,
-    /// Topic of its subject, if the user has asked for topics.
+    /// MQTT topic of the message's subject, if the user has requested topics.
     pub(crate) topic: Option<String>,
 }
 
 impl Received {
-    /// Returns a message as it has arrived.
+    /// Wraps a message without decrypting it.
     pub(crate) const fn clear(message: Message) -> Self {
         Self { message, opened: None, is_foreign: false, topic: None }
     }
@@ -86,7 +86,7 @@ impl Received {
         Self { message, opened: Some(opened), is_foreign, topic: None }
     }
 
-    /// Opens a message if there is a sealer. Warns and returns `None` if it is refused.
+    /// Decrypts a message if a sealer is given. Prints a warning and returns `None` if the sealer refuses the message.
     pub(crate) fn accept(message: Message, sealer: Option<&Sealer>) -> Option<Self> {
         let Some(sealer) = sealer else { return Some(Self::clear(message)) };
         match sealer.open(message.subject(), message.payload()) {
@@ -98,13 +98,12 @@ impl Received {
         }
     }
 
-    /// Returns the clear payload.
+    /// Returns the payload, decrypted if the message was opened.
     pub(crate) fn payload(&self) -> &[u8] {
         self.opened.as_ref().map_or(self.message.payload(), Opened::payload)
     }
 
-    /// Works as [`Message::sender`]. For a sealed message it returns the signer, because a broker can put any sender on
-    /// it.
+    /// Like [`Message::sender`], but returns the signer of a sealed message, because a broker could forge the sender.
     pub(crate) fn sender(&self) -> Option<&str> {
         match self.opened.as_ref().map(Opened::sender) {
             None => self.message.sender(),
@@ -146,21 +145,21 @@ fn members(received: &Received) -> Value {
     object(message.subject(), &message.headers(), received.payload(), facts.into_iter().chain(signed))
 }
 
-/// Returns a message and further facts as an object, without the members that it does not have.
+/// Returns a message and additional `facts` as a JSON object. Null members are omitted.
 pub(crate) fn object(
     subject: &str,
     headers: &Headers,
     payload: &[u8],
     facts: impl IntoIterator<Item = (&'static str, Value)>,
 ) -> Value {
-    let text = std::str::from_utf8(payload);
-    let pairs = || headers.iter().map(|(name, value)| [name, value]).collect::<Vec<_>>();
-    let content = [
-        ("subject", subject.into()),
-        ("payload", text.ok().into()),
-        ("payload_base64", text.is_err().then(|| BASE64_STANDARD.encode(payload)).into()),
-        ("headers", (!headers.is_empty()).then(|| json!(pairs())).into()),
-    ];
+    let (text, base64) = match std::str::from_utf8(payload) {
+        Ok(text) => (Value::from(text), Value::Null),
+        Err(_) => (Value::Null, Value::from(BASE64_STANDARD.encode(payload))),
+    };
+    let pairs: Vec<_> = headers.iter().map(|(name, value)| [name, value]).collect();
+    let header_list = if headers.is_empty() { Value::Null } else { json!(pairs) };
+    let content =
+        [("subject", Value::from(subject)), ("payload", text), ("payload_base64", base64), ("headers", header_list)];
     facts.into_iter().chain(content).filter(|(_, value)| !value.is_null()).collect()
 }
 

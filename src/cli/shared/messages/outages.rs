@@ -1,4 +1,5 @@
-//! Error messages for publishes and requests that could not reach a broker because of a network partition (*cut*).
+//! Error messages for publishes and requests that could not reach a broker because of a network partition, which the
+//! client library calls a *cut*.
 
 use anyhow::anyhow;
 use glocal_client::{Client, Denied, Unreached, UnreachedTotals};
@@ -9,26 +10,30 @@ use crate::shared::terminal::output::counted;
 
 const HINT: &str = "try again when the edge is up; at a broker, 'glocal edges' shows why it is down";
 
-/// Returns true if a publish has failed in a cut. The broker has not refused it, and takes further ones.
+/// Returns true if a publish failed because of a partition. This is not a policy refusal, and the broker accepts
+/// further messages.
 pub(crate) fn is_cut(denied: &Denied) -> bool {
     denied.code == Deny::Unreachable.code()
 }
 
-/// Returns the error of a request without responders, if a cut has caused it. `about` names the missing responder.
+/// Returns the error for a request without responders, if a partition caused it. `about` names the missing responder.
 pub(crate) fn unanswered(client: &Client, about: &str) -> Option<anyhow::Error> {
     let cut = client.take_cut_of_last_request()?;
     Some(with_hint(anyhow!("{about}: {}", cut.cause()), HINT))
 }
 
-/// Returns the line of `pub --ack` about a message that has missed a broker, without its subject.
+/// Returns the line that `pub --ack` prints for a message that did not reach every broker, without its subject.
 pub(crate) fn outcome(unreached: &Unreached, success: &str) -> String {
     let word = if unreached.is_failure() { "failed" } else { success };
     format!("{word} unreachable={}", unreached.brokers)
 }
 
-/// Returns an error if one of `sent` messages has failed.
+/// Returns an error if any of the `sent` messages has failed.
 pub(crate) fn check(totals: &UnreachedTotals, sent: u64) -> anyhow::Result<()> {
-    let Some(last) = totals.last.as_ref().filter(|_| totals.failed > 0) else { return Ok(()) };
+    if totals.failed == 0 {
+        return Ok(());
+    }
+    let Some(last) = &totals.last else { return Ok(()) };
     let error = match sent {
         1 => anyhow!("{last}"),
         _ => anyhow!("{} of {} failed: {last}", totals.failed, counted(sent, "message")),

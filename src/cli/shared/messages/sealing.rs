@@ -41,7 +41,7 @@ impl ToArgs {
             book: AddressBook::new(options.clone()),
         };
         for recipient in &self.to {
-            // The form alone decides, so that a file in the working directory cannot take the place of a name.
+            // Decide by syntax alone, so that a file in the working directory cannot override a client identity.
             if NodeId::parse(recipient).is_ok() {
                 sealing.names.push(recipient.clone());
             } else {
@@ -49,7 +49,7 @@ impl ToArgs {
                 sealing.from_files.extend(read.hint("--to takes <region>/<name>, or a client's certificate file")?);
             }
         }
-        // A wrong name fails before the command waits for its input.
+        // Resolve the recipients now, so that an unknown one fails before the command waits for its input.
         sealing.recipients().await?;
         Ok(Some(sealing))
     }
@@ -105,11 +105,11 @@ fn unknown_recipient(name: &str, error: EnrollError) -> anyhow::Error {
 
 /// Fails if an envelope does not fit into a message.
 pub(crate) fn check_size(client: &Client, payload: &[u8], envelope: &[u8]) -> anyhow::Result<()> {
-    let most = client.whoami().max_payload as usize;
+    let payload_max = client.whoami().max_payload as usize;
     let added = envelope.len().saturating_sub(payload.len());
     anyhow::ensure!(
-        envelope.len() <= most,
-        "with its seal of {added} bytes, the payload is larger than the fabric's {most} bytes per message"
+        envelope.len() <= payload_max,
+        "with its seal of {added} bytes, the payload is larger than the fabric's {payload_max} bytes per message"
     );
     Ok(())
 }
@@ -129,11 +129,14 @@ pub(crate) struct OpenArgs {
 impl OpenArgs {
     /// Reads the files. Returns `None` without the flag.
     pub(crate) fn opener(&self, options: &ConnectOptions) -> anyhow::Result<Option<Sealer>> {
-        self.open.then(|| opener(options, &self.signed_by)).transpose()
+        if !self.open {
+            return Ok(None);
+        }
+        opener(options, &self.signed_by).map(Some)
     }
 }
 
-/// Returns a sealer that accepts the senders in these files. Without any, it accepts the own tenant.
+/// Returns a sealer that accepts the senders in these files. If there are none, it accepts the client's own tenant.
 pub(crate) fn opener(options: &ConnectOptions, senders: &[PathBuf]) -> anyhow::Result<Sealer> {
     let sealer = Sealer::new(options)?;
     require_opening_key(&sealer)?;
@@ -144,7 +147,7 @@ pub(crate) fn opener(options: &ConnectOptions, senders: &[PathBuf]) -> anyhow::R
     Ok(sealer.accepting(&files)?)
 }
 
-/// Fails if nothing can be sealed for the own key.
+/// Fails if the client's key is of a type that cannot decrypt sealed messages.
 pub(crate) fn require_opening_key(sealer: &Sealer) -> anyhow::Result<()> {
     if sealer.can_open() {
         return Ok(());
@@ -157,7 +160,7 @@ pub(crate) fn warn_refused(sealer: &Sealer, about: &str, error: &OpenError) {
     complain("warning", &format!("{about} is refused: {error} ({} refused so far)", sealer.refused()));
 }
 
-/// Returns the error for a message that ends the command.
+/// Returns the error for a refused message that makes the command fail.
 pub(crate) fn refused(about: &str, error: &OpenError) -> anyhow::Error {
     let refusal = anyhow!("{about} is refused: {error}");
     match error {

@@ -1,4 +1,5 @@
-//! Shows the names that hold most in the stores of MQTT sessions, and proposes the commands that end their sessions.
+//! Shows the *holders*: the client identities and peer stores that use the most space in the stores of MQTT sessions.
+//! The module also suggests the commands that delete their sessions.
 
 use glocal_core::text::shell_word;
 use glocal_engine::inquiry::usage::{Holder, NOTABLE_PERCENT, Report, Sort, StoreUsage, Stored, is_client};
@@ -42,30 +43,41 @@ fn store_cells(row: &StoreUsage) -> Vec<String> {
     [row.tenant.clone(), row.node.clone()].into_iter().chain(limits).collect()
 }
 
-/// Returns the commands against the first stored session and the first holder, if these hold much and are not the
-/// asker.
+/// Suggests commands that delete the top stored session and the top holder's sessions, if these are large. No command
+/// is suggested against the user's own identity.
 pub(crate) fn advice(survey: &Survey, common: &Common) -> Vec<String> {
     let command = |tenant: &str, agent: &str, node: &str, which: &str| {
         let is_own = survey.own.as_ref().is_some_and(|own| own.is_named(tenant, agent));
         let (client, node) = (shell_word(format!("{tenant}/{agent}")), shell_word(node));
-        (!is_own).then(|| format!("glocal disconnect --stored {client} {which} --at {node}{}", common.flags()))
+        if is_own {
+            return None;
+        }
+        Some(format!("glocal disconnect --stored {client} {which} --at {node}{}", common.flags()))
     };
     let of_session = |row: &Stored| {
-        // With the equals sign, an id that begins with a hyphen is no flag.
+        // The equals sign prevents an id that begins with a hyphen from being parsed as a flag.
         let which = format!("--client-id={}", shell_word(row.client_id.as_ref()?));
         command(&row.tenant, row.agent.as_ref().or(row.uid.as_ref())?, &row.node, &which)
     };
-    let is_long = |row: &&Stored| survey.sort == Sort::Backlog && row.backlog_bytes >= notable(Sort::Backlog);
-    let session = survey.report.stored.first().filter(is_long).and_then(of_session);
-    let holder = survey.report.holders.first().filter(|row| has_large_sessions(row));
-    let holder = holder.and_then(|row| command(&row.tenant, &row.name, &row.node, "--all"));
-
-    let session = session.map(|command| format!("to end the first stored session:  {command}"));
-    let holder = holder.map(|command| format!("to end all of the first holder:   {command}"));
-    session.into_iter().chain(holder).collect()
+    let mut lines = Vec::new();
+    if survey.sort == Sort::Backlog
+        && let Some(row) = survey.report.stored.first()
+        && row.backlog_bytes >= notable(Sort::Backlog)
+        && let Some(command) = of_session(row)
+    {
+        lines.push(format!("to end the first stored session:  {command}"));
+    }
+    if let Some(row) = survey.report.holders.first()
+        && has_large_sessions(row)
+        && let Some(command) = command(&row.tenant, &row.name, &row.node, "--all")
+    {
+        lines.push(format!("to end all of the first holder:   {command}"));
+    }
+    lines
 }
 
-/// Returns true if a client holds much, and mainly with its sessions. Their end leaves its retained messages.
+/// Returns true if a client uses a notable share of a limit, mainly for its sessions. Deleting the sessions would not
+/// free its retained messages.
 fn has_large_sessions(row: &Holder) -> bool {
     is_client(&row.name)
         && u64::from(row.percent) >= NOTABLE_PERCENT

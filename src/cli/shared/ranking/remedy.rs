@@ -1,7 +1,7 @@
 //! Decides for which rows `glocal sessions` and `glocal top` suggest a command that disconnects or revokes a client.
 //!
-//! People on call copy these commands, and a revocation cannot be taken back. So there is none against the asker, and
-//! none against a row that only comes first because everybody is quiet.
+//! People on call copy these commands, and a revocation cannot be undone. No command is therefore suggested against the
+//! user's own identity, or against a row that ranks first only because all load is low.
 
 use glocal_client::Session;
 use glocal_engine::inquiry::usage::{Report, Row, Sort};
@@ -26,12 +26,12 @@ impl OwnSession {
         }
     }
 
-    /// Returns true if the row is that of the asker, or of one of its sessions.
+    /// Returns true if the row belongs to the command's own client identity, or to one of its sessions.
     pub(crate) fn is_agent(&self, row: &Row) -> bool {
         row.tenant == self.tenant && row.agent == self.agent
     }
 
-    /// Returns true if the asker has this name.
+    /// Returns true if the command's own client identity is `agent` in `tenant`.
     pub(crate) fn is_named(&self, tenant: &str, agent: &str) -> bool {
         self.tenant == tenant && self.agent.as_deref() == Some(agent)
     }
@@ -43,8 +43,11 @@ impl OwnSession {
     /// Moves the command's own session to the end of the list. Its client moves, too, unless the client's other
     /// sessions cause a notable load.
     pub(crate) fn step_back(&self, report: &mut Report, sort: Sort) {
-        let asking = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
-        report.agents.sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(asking) < notable(sort));
+        let own_load = report.sessions.iter().find(|row| self.is_session(row)).map_or(0, |row| figure(row, sort));
+        // The sorts are stable, so they only move the rows whose key is true to the end.
+        report
+            .agents
+            .sort_by_key(|row| self.is_agent(row) && figure(row, sort).saturating_sub(own_load) < notable(sort));
         report.sessions.sort_by_key(|row| self.is_session(row));
     }
 }
@@ -53,8 +56,10 @@ impl OwnSession {
 pub(crate) fn objection(row: &Row, sort: Sort, own: Option<&OwnSession>) -> Option<&'static str> {
     if figure(row, sort) < notable(sort) {
         Some("its figure in this order is small")
+    } else if own.is_some_and(|own| own.is_agent(row)) {
+        Some("it has your own name")
     } else {
-        own.is_some_and(|own| own.is_agent(row)).then_some("it has your own name")
+        None
     }
 }
 
@@ -62,7 +67,9 @@ fn figure(row: &Row, sort: Sort) -> u64 {
     sort.key(&row.figures).0
 }
 
-/// Returns the smallest figure that can trouble others. `docs/operate/on-call.md` lists them.
+/// Returns the smallest value of a column that can affect other clients. The units are those of the column: messages,
+/// bytes, drops or microseconds of CPU time per second, bytes of memory or backlog, and subscriptions.
+/// `docs/operate/on-call.md` lists the thresholds.
 pub(crate) const fn notable(sort: Sort) -> u64 {
     match sort {
         Sort::Messages | Sort::Received => 20,

@@ -1,4 +1,4 @@
-//! Collects and merges the session reports of all brokers that can be asked, for `glocal sessions` and `glocal top`.
+//! Collects and merges the session reports of all reachable brokers, for `glocal sessions` and `glocal top`.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +11,20 @@ use serde::Serialize;
 use super::remedy::OwnSession;
 use crate::shared::connection::inquire::{Inquirer, InquiryRoute, Silent, TenantInquiries};
 
-/// Joined reports.
+/// The merged reports of several brokers.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Survey {
     #[serde(flatten)]
     pub(crate) report: Report,
-    /// Brokers that have answered; empty for the local socket.
+    /// Brokers that have responded; empty for the local socket.
     pub(crate) brokers: Vec<String>,
     pub(crate) silent: Vec<Silent>,
-    /// Number of tenants about which a superuser has not asked.
+    /// Number of further tenants that a superuser's survey has skipped.
     pub(crate) more_tenants: usize,
-    /// Order of the lists.
+    /// Sort order of the lists.
     #[serde(skip)]
     pub(crate) sort: Sort,
-    /// Session that has asked; `None` for the local socket.
+    /// The command's own session; `None` for the local socket.
     #[serde(skip)]
     pub(crate) own: Option<OwnSession>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Surveyor {
     desks: BTreeMap<String, TenantInquiries>,
 }
 
-/// Answers of the brokers of one tenant, by broker.
+/// The response of each broker of one tenant, with the broker's name.
 type Answers = Vec<(String, Result<Report, String>)>;
 
 impl Surveyor {
@@ -44,6 +44,8 @@ impl Surveyor {
         Self { way, tenant, desks: BTreeMap::new() }
     }
 
+    /// Queries the brokers, and merges their reports. Without `--tenant`, a superuser's survey also covers other
+    /// tenants.
     pub(crate) async fn survey(&mut self, query: Query) -> anyhow::Result<Survey> {
         let inquirer = match &self.way {
             InquiryRoute::Session(inquirer) => inquirer,
@@ -61,16 +63,18 @@ impl Surveyor {
             open(&mut self.desks, inquirer, tenant).await?;
         }
 
-        let known = |desk: &TenantInquiries| (desk.tenant == first).then(|| reach.clone());
         let entry = inquirer.client.whoami().node.clone();
         // One more row is requested, because the command's own session may occupy one.
         let longer = Query { limit: query.limit + 1, ..query };
-        let asked = self.desks.values_mut().map(|desk| {
-            let known = known(desk);
-            ask_brokers(desk, &entry, known, longer)
+        let requests = self.desks.values_mut().map(|inquiries| {
+            // The brokers of the first tenant were already queried above.
+            let known = if inquiries.tenant == first { Some(reach.clone()) } else { None };
+            ask_brokers(inquiries, &entry, known, longer)
         });
-        let mut survey = joined(join_all(asked).await.concat(), longer);
-        if let Some(Silent { node, reason }) = survey.silent.first().filter(|_| survey.brokers.is_empty()) {
+        let mut survey = joined(join_all(requests).await.concat(), longer);
+        if survey.brokers.is_empty()
+            && let Some(Silent { node, reason }) = survey.silent.first()
+        {
             anyhow::bail!("no broker has answered; {node}: {reason}");
         }
         let own = OwnSession::of(&inquirer.client.whoami());
@@ -99,7 +103,8 @@ async fn open<'d>(
     })
 }
 
-/// Asks all brokers of a tenant for their reports. `entry` is the broker of the session, which names the others.
+/// Requests the reports of all brokers of a tenant. `entry` is the session's broker, which lists the others unless
+/// `known` already does.
 async fn ask_brokers(desk: &mut TenantInquiries, entry: &str, known: Option<Reach>, query: Query) -> Answers {
     let reach = match known {
         Some(reach) => Ok(reach),
@@ -110,11 +115,11 @@ async fn ask_brokers(desk: &mut TenantInquiries, entry: &str, known: Option<Reac
         Err(error) => return vec![(entry.to_owned(), Err(format!("about '{}': {error}", desk.tenant)))],
     };
     let questions = brokers.iter().map(|node| (node.clone(), Question::Usage(query))).collect();
-    let mut answers: Answers = brokers.into_iter().zip(desk.ask_all(questions).await).collect();
-    for cut in cuts {
-        answers.extend(cut.behind.into_iter().map(|node| (node, Err(cut.text.clone()))));
+    let mut responses: Answers = brokers.into_iter().zip(desk.ask_all(questions).await).collect();
+    for outage in cuts {
+        responses.extend(outage.behind.into_iter().map(|node| (node, Err(outage.text.clone()))));
     }
-    answers
+    responses
 }
 
 fn joined(answers: Answers, query: Query) -> Survey {

@@ -13,6 +13,12 @@ use crate::shared::terminal::output::counted;
 /// Number of leading columns that are shown even if the terminal is too narrow.
 const NAME_COLUMNS: usize = 2;
 
+/// Spaces between two columns.
+const COLUMN_GAP: u16 = 2;
+
+/// Microseconds of CPU time per second that equal one percent of a core.
+const CPU_US_PER_PERCENT: f64 = 10_000.0;
+
 /// One of the three lists of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum List {
@@ -59,7 +65,7 @@ impl List {
             rates.refused.to_string(),
             show_size(rates.bytes),
             rates.received.to_string(),
-            format!("{:.1}%", rates.cpu_us as f64 / 10_000.0),
+            format!("{:.1}%", rates.cpu_us as f64 / CPU_US_PER_PERCENT),
             show_size(figures.memory_bytes),
             figures.subscriptions.to_string(),
             show_size(figures.backlog_bytes),
@@ -96,7 +102,7 @@ pub(crate) fn stored_cells(row: &Stored) -> Vec<String> {
     [name, agent, row.node.clone(), state].into_iter().chain(figures).collect()
 }
 
-/// Returns the title of the column that an order sorts by.
+/// Returns the title of the column for a sort order.
 pub(crate) const fn title(sort: Sort) -> &'static str {
     match sort {
         Sort::Messages => "MSGS/S",
@@ -110,8 +116,8 @@ pub(crate) const fn title(sort: Sort) -> &'static str {
     }
 }
 
-/// Returns the columns that fit into `width`, with their widths. The names and the `sorted` column always stay, and the
-/// filters get the rest.
+/// Returns the indices and widths of the columns that fit into `width`. The name columns and the `sorted` column are
+/// always included, and the filters get the remaining width.
 pub(crate) fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &str, width: u16) -> Vec<(usize, u16)> {
     let needed = |column: usize, title: &str| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| Line::from(cell.as_str()).width());
@@ -120,14 +126,14 @@ pub(crate) fn fitting_columns(header: &[&str], rows: &[Vec<String>], sorted: &st
     let mut order: Vec<_> = header.iter().copied().enumerate().collect();
     order.sort_by_key(|(column, title)| *column >= NAME_COLUMNS && *title != sorted);
 
-    let mut left = width;
+    let mut remaining = width;
     let mut columns = Vec::new();
     for (column, title) in order {
-        let wanted = if title == "FILTERS" { needed(column, title).min(left) } else { needed(column, title) };
+        let wanted = if title == "FILTERS" { needed(column, title).min(remaining) } else { needed(column, title) };
         let must_stay = column < NAME_COLUMNS || title == sorted;
-        if must_stay || (wanted <= left && usize::from(wanted) >= title.len()) {
+        if must_stay || (wanted <= remaining && usize::from(wanted) >= title.len()) {
             columns.push((column, wanted));
-            left = left.saturating_sub(wanted.saturating_add(2));
+            remaining = remaining.saturating_sub(wanted.saturating_add(COLUMN_GAP));
         }
     }
     columns.sort_unstable();
@@ -153,7 +159,7 @@ pub(crate) fn summary(survey: &Survey) -> String {
     }
 }
 
-/// Returns the line about the rows that the lists lack, if there are any.
+/// Returns the line that counts the omitted rows, if there are any.
 pub(crate) fn omitted(report: &Report) -> Option<String> {
     let Lengths { tenants, agents, sessions, stored, holders, stores } = report.omitted();
     let lists = [
@@ -166,21 +172,28 @@ pub(crate) fn omitted(report: &Report) -> Option<String> {
     ];
     let parts =
         Vec::from_iter(lists.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)));
-    (!parts.is_empty()).then(|| format!("not shown: {}; --limit shows more", parts.join(", ")))
+    if parts.is_empty() {
+        return None;
+    }
+    Some(format!("not shown: {}; --limit shows more", parts.join(", ")))
 }
 
 pub(crate) fn revoke_command(row: &Row, common: &Common, own: Option<&OwnSession>) -> Option<String> {
-    let agent = row.agent.as_ref().filter(|_| !own.is_some_and(|own| own.is_agent(row)))?;
-    let place = match own {
+    if own.is_some_and(|own| own.is_agent(row)) {
+        return None;
+    }
+    let agent = row.agent.as_ref()?;
+    let flags = match own {
         None => common.controller_flag(),
-        // Only its own administrators revoke the clients of a tenant, so a superuser needs the operator.
-        Some(own) => (own.tenant == row.tenant).then(|| common.flags()),
+        Some(own) if own.tenant == row.tenant => Some(common.flags()),
+        // Only a tenant's own administrators can revoke its clients, so a superuser needs the operator.
+        Some(_) => None,
     };
-    let place = place.unwrap_or_else(|| "  # on the controller's machine".to_owned());
-    Some(format!("glocal revoke --agent {}{place}", shell_word(format!("{}/{agent}", row.tenant))))
+    let suffix = flags.unwrap_or_else(|| "  # on the controller's machine".to_owned());
+    Some(format!("glocal revoke --agent {}{suffix}", shell_word(format!("{}/{agent}", row.tenant))))
 }
 
-/// Returns the way to keep out the client of a session whose certificate has no name.
+/// Returns advice on revoking a session's certificate by its serial number, for certificates without a client name.
 pub(crate) fn advice_for_nameless(row: &Row) -> Option<[String; 2]> {
     let serial = shell_word(row.session.as_ref()?.serial.as_ref()?);
     let tenant = shell_word(&row.tenant);

@@ -19,8 +19,9 @@ use crate::shared::terminal::units::seconds;
 /// Longest wait for the sites without `--wait`.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time in which a site answers again after a repeated definition.
+/// Time allowed for a site to respond again after the home has resent a definition.
 const SECOND_ANSWER: Duration = Duration::from_secs(1);
+/// State of a site that has the latest settings.
 const CURRENT: &str = "current";
 
 /// Flags of `stream create`, `kv create` and `object create`.
@@ -55,15 +56,16 @@ impl Args {
         if self.at_sites || self.no_at_sites { Some(self.at_sites) } else { None }
     }
 
-    /// Refuses the flag before any change, if the store would ignore it.
+    /// Fails if `--at-sites` is given and the store would ignore it. Call this before making any change.
     pub(crate) async fn check(self, home: &Home) -> anyhow::Result<()> {
         if self.at_sites { check_store(home, &home.ask("usage", "USAGE", Value::Null).await?) } else { Ok(()) }
     }
 
-    /// Waits for the sites of a marked stream, and names those that lack its settings.
+    /// Waits for the sites of a marked stream, and warns about those that lack its settings.
     pub(crate) async fn conclude(self, home: &Home, stream: &str, may_update: bool) -> anyhow::Result<()> {
-        let info = home.info_if_told(stream).await.filter(|info| is_marked(&info.config) && home.site().is_none());
-        if info.is_none() {
+        let info = home.info_if_told(stream).await;
+        let is_at_sites = home.site().is_none() && info.is_some_and(|info| is_marked(&info.config));
+        if !is_at_sites {
             anyhow::ensure!(self.wait.is_none(), "--wait has no effect, because {stream} is not at every site");
             return Ok(());
         }
@@ -72,7 +74,7 @@ impl Args {
     }
 }
 
-/// Fails unless the store that has sent this `usage` knows the mark.
+/// Fails unless the store that sent this `usage` supports the mark.
 pub(crate) fn check_store(home: &Home, usage: &Value) -> anyhow::Result<()> {
     if usage.get("at_sites") == Some(&Value::Bool(true)) {
         return Ok(());
@@ -101,9 +103,10 @@ fn states(info: &StreamInfo) -> Vec<SiteState> {
     states.into_iter().flatten().map(|state| SiteState { stream: info.config.name.clone(), ..state }).collect()
 }
 
-/// Waits until the sites have answered, and returns those that lack the settings of these streams. With `insists`, the
-/// settings count as the latest ones. This client then also becomes their author if a site has refused them, or if the
-/// former one has lost its rights.
+/// Waits until the sites have responded, and returns those that lack the settings of `streams`.
+///
+/// If `insists` is true, an empty update first makes the home's settings the latest ones. This client then also becomes
+/// their author if a site has refused them, or if the previous author has lost its permissions.
 pub(crate) async fn await_sites(
     home: &Home,
     streams: &[String],
@@ -113,23 +116,28 @@ pub(crate) async fn await_sites(
     let ends_at = Instant::now() + wait.unwrap_or(TIMEOUT);
     let mut lacking = Vec::new();
     for stream in streams {
-        // This update changes no setting. A client that may not send it only waits.
+        // This update changes no setting. A client without permission to send it only waits.
         let has_insisted = insists && patch(home, stream, json!({})).await.is_ok();
         let began = Instant::now();
-        let mut has_told = false;
+        let mut has_printed_note = false;
         loop {
             let info = home.repeat(stream, || home.streams.stream_info(stream)).await?;
-            let mut open = states(&info);
-            open.retain(|site| site.state != CURRENT);
-            let has_objection = open.iter().any(|site| ["conflict", "refused"].contains(&site.state.as_str()));
-            let may_answer = open.iter().any(|site| site.cause.is_none() || wait.is_some());
-            let may_relent = has_objection && has_insisted && began.elapsed() < SECOND_ANSWER;
-            if !(may_answer || may_relent) || Instant::now() >= ends_at {
-                lacking.extend(open);
+            let mut pending = states(&info);
+            pending.retain(|site| site.state != CURRENT);
+
+            let has_refusal = pending.iter().any(|site| ["conflict", "refused"].contains(&site.state.as_str()));
+            // A site without a cause has not responded yet. With `--wait`, sites with a cause are awaited too.
+            let may_respond = pending.iter().any(|site| site.cause.is_none() || wait.is_some());
+            // A refusal may predate the update above, so allow the site time to accept the resent settings.
+            let may_accept = has_refusal && has_insisted && began.elapsed() < SECOND_ANSWER;
+            if !(may_respond || may_accept) || Instant::now() >= ends_at {
+                lacking.extend(pending);
                 break;
             }
-            if began.elapsed() > TIMEOUT && !std::mem::replace(&mut has_told, true) {
-                let sites = Vec::from_iter(open.iter().map(|site| site.site.as_str())).join(", ");
+
+            if !has_printed_note && began.elapsed() > TIMEOUT {
+                has_printed_note = true;
+                let sites = Vec::from_iter(pending.iter().map(|site| site.site.as_str())).join(", ");
                 complain("note", &format!("the change is made; waiting until these sites have {stream}: {sites}"));
             }
             sleep(POLL_INTERVAL).await;
@@ -138,7 +146,7 @@ pub(crate) async fn await_sites(
     Ok(lacking)
 }
 
-/// Names the sites that lack settings. With `is_required`, that is an error.
+/// Warns about each site that lacks settings. If `is_required` is true, any such site is also an error.
 pub(crate) fn tell(lacking: &[SiteState], is_required: bool) -> anyhow::Result<()> {
     for SiteState { stream, site, state, cause } in lacking {
         let cause = cause.as_deref().unwrap_or("it has not answered yet");
@@ -156,22 +164,22 @@ pub(crate) fn tell(lacking: &[SiteState], is_required: bool) -> anyhow::Result<(
     Err(with_hint(anyhow!("the change is made, but not every site has it"), "run the same command to wait again"))
 }
 
-/// Warns that the deletion of the home's stream or bucket has not reached the sites.
+/// Warns that deleting the home's stream or bucket does not delete those of the same name at the sites.
 pub(crate) fn warn_of_namesakes(home: &Home, deleted: Option<&StreamInfo>) {
     if home.site().is_none() && deleted.is_some_and(|info| is_marked(&info.config)) {
         complain("warning", "the sites keep theirs, with its contents; delete each with --site");
     }
 }
 
-/// Prints a table with the state at each site, if the stream is at every site. A site is `current` only if its settings
-/// and its data are.
+/// Prints a table with the state at each site, if the stream is at every site. A site is shown as `current` only if
+/// both its settings and its data are up to date.
 pub(crate) fn print(out: &mut Out, info: &StreamInfo, all: &SiteData) -> anyhow::Result<()> {
     let row = |SiteState { stream, site, state, cause }| {
         let data = all.at(&site, &stream);
         let lag = data.and_then(|data| data.lag).map_or_else(|| "unknown".to_owned(), |lag| lag.to_string());
-        let (state, cause) = match data.filter(|_| state == CURRENT) {
-            Some(data) => (data.state.clone(), data.cause.clone()),
-            None => (state, cause),
+        let (state, cause) = match data {
+            Some(data) if state == CURRENT => (data.state.clone(), data.cause.clone()),
+            _ => (state, cause),
         };
         [site, state, lag, cause.unwrap_or_else(|| "-".to_owned())].map(|text| escape(text.as_bytes())).to_vec()
     };

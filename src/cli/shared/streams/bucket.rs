@@ -78,15 +78,15 @@ pub(crate) struct Buckets<'h> {
 }
 
 impl Buckets<'_> {
-    /// Creates a bucket, or compares the existing one with the given settings. `config` has those of
-    /// [`bucket_settings::Bucket`].
+    /// Creates a bucket. If it exists, compares it with `config`, and updates it if `--update` is given. `config` holds
+    /// the settings of [`bucket_settings::Bucket`].
     pub(crate) async fn create(self, settings: Settings, config: BucketConfig) -> anyhow::Result<ExitCode> {
         let Settings { bucket, update, mirror, sites } = settings;
         sites.check(self.home).await?;
         self.check_mark(&bucket, sites.mark(), update, mirror.is_some()).await?;
         let streams = &self.home.streams;
         let about = self.home.placed(&format!("bucket {bucket}"));
-        let (result, line) = match streams.bucket_info(self.kind, &bucket).await {
+        let (result, mut line) = match streams.bucket_info(self.kind, &bucket).await {
             Err(BucketError::NoBucket(_)) => match &mirror {
                 None => (streams.create_bucket(self.kind, &bucket, &config).await, format!("created {about}")),
                 Some(origin) => {
@@ -115,7 +115,6 @@ impl Buckets<'_> {
             },
         };
         let info = result.map_err(|error| self.advised(&bucket, error))?;
-        let mut line = line;
         if let Some(is_marked) = sites.mark() {
             at_sites::mark_stream(self.home, &info.stream, is_marked).await?;
             line.push_str(if is_marked { ", at every site" } else { ", and goes to no further site" });
@@ -126,7 +125,7 @@ impl Buckets<'_> {
             copies::warn_of_origins(self.home, &info.stream).await;
         }
         if info.lacks_origin_settings && config.ttl.is_none() {
-            let history = info.config.history.map(|most| format!("keeps up to {most} revisions of a key, and "));
+            let history = info.config.history.map(|limit| format!("keeps up to {limit} revisions of a key, and "));
             let warning = format!(
                 "the origin has not told its settings, so the mirror {}has no time to live. It repeats the origin's deletions, but \
                  nothing expires in a cut; --update changes the settings",
@@ -137,8 +136,8 @@ impl Buckets<'_> {
         Ok(code)
     }
 
-    /// Refuses a mark before any change, if the bucket cannot have it, or if it changes an existing one without
-    /// `--update`.
+    /// Refuses `--at-sites` before any change, if the bucket cannot have the mark, or if the mark would change an
+    /// existing bucket without `--update`.
     async fn check_mark(
         self,
         bucket: &str,
@@ -150,13 +149,18 @@ impl Buckets<'_> {
             return Ok(());
         }
         let old = self.home.streams.bucket_info(self.kind, bucket).await.ok();
-        if (is_mirror || old.as_ref().is_some_and(|old| old.origin.is_some())) != self.home.site().is_some() {
+        // At the home, the mark needs an ordinary bucket. At a site, it needs a mirror.
+        let will_be_mirror = is_mirror || old.as_ref().is_some_and(|old| old.origin.is_some());
+        if will_be_mirror != self.home.site().is_some() {
             return Err(usage(
                 "--at-sites is for a bucket of the home, or for its mirror at a site",
                 "leave out --site and --mirror",
             ));
         }
-        let Some(old) = old.filter(|_| !may_update) else { return Ok(()) };
+        if may_update {
+            return Ok(());
+        }
+        let Some(old) = old else { return Ok(()) };
         if self.home.info_if_told(&old.stream).await.is_some_and(|info| site_mark::is_marked(&info.config)) {
             return Ok(());
         }
@@ -218,7 +222,7 @@ impl Buckets<'_> {
         })
     }
 
-    /// Warns after a list if it has come from a mirror that gets no changes now.
+    /// Warns if the bucket is a mirror whose replication is interrupted, so that its contents may be stale.
     pub(crate) async fn warn_of_stale_mirror(self, bucket: &str) {
         let Ok(BucketInfo { mirror: Some(mirror), .. }) = self.home.streams.bucket_info(self.kind, bucket).await else {
             return;
@@ -230,7 +234,7 @@ impl Buckets<'_> {
         output::complain("warning", &text);
     }
 
-    /// Deletes a bucket. On a terminal, it asks first.
+    /// Deletes a bucket. On a terminal, asks for confirmation first.
     pub(crate) async fn delete(self, bucket: &str, is_confirmed: bool) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("bucket {bucket} with all its contents"), is_confirmed)?;
         let info =
@@ -242,7 +246,7 @@ impl Buckets<'_> {
         self.home.say(&json!({ "bucket": bucket }), &format!("deleted bucket {}", self.home.placed(bucket)))
     }
 
-    /// Removes the delete markers (tombstones) of a bucket. On a terminal, it asks first.
+    /// Removes the delete markers (tombstones) of a bucket. On a terminal, asks for confirmation first.
     pub(crate) async fn compact(self, Compaction { bucket, older_than, yes }: Compaction) -> anyhow::Result<ExitCode> {
         confirm(self.home, &format!("the markers of {bucket}, and the history behind them"), yes)?;
         let streams = &self.home.streams;
@@ -257,7 +261,7 @@ impl Buckets<'_> {
         self.home.say(&json!({ "bucket": bucket, "markers": markers }), &line)
     }
 
-    /// Adds the next step to an error about a bucket or its contents.
+    /// Adds a hint to an error about a bucket or its contents.
     pub(crate) fn advised(self, bucket: &str, error: BucketError) -> anyhow::Error {
         let hint = self.advice(bucket, &error);
         self.home.set_in_vain(matches!(error, BucketError::NoBucket(_)));
@@ -363,7 +367,7 @@ fn members(info: &BucketInfo) -> Value {
     }))
 }
 
-/// Returns a duration in nanoseconds, as the home counts.
+/// Converts a duration to nanoseconds, the unit of the stream API. The result saturates.
 pub(crate) fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,15 +1,15 @@
-//! Asks on a terminal before a deletion.
+//! Asks the user for confirmation before a deletion, if the command runs on a terminal.
 
 use super::home::Home;
 use crate::shared::terminal::input::{agrees, is_interactive};
 
-/// Asks on a terminal before `object` is deleted in the store of the command.
+/// Asks for confirmation before `object` is deleted in the command's store. Fails if the user declines.
 pub(crate) fn confirm(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
     confirm_named(home, &home.placed(object), is_confirmed)
 }
 
-/// Works as [`confirm`] for an object whose text names its store. A deletion through a mirror takes effect at the
-/// origin.
+/// Like [`confirm`], but `object` already names its store. This is needed for a deletion through a mirror, which takes
+/// effect at the origin.
 pub(crate) fn confirm_named(home: &Home, object: &str, is_confirmed: bool) -> anyhow::Result<()> {
     if is_confirmed || !is_interactive() {
         return Ok(());

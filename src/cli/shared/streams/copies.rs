@@ -1,4 +1,5 @@
-//! Parses the flags for sources and mirrors, with which a stream copies another one, and shows their state.
+//! Shows the replication state of a stream's sources and mirrors, and warns about their problems. Like [`CopyInfo`],
+//! this module calls a source or a mirror a *copy*.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,18 +15,20 @@ use super::site_data::{Data, SiteData};
 use crate::shared::terminal::fields;
 use crate::shared::terminal::output::{Out, complain, escape, further_table};
 
-/// Longest wait for the first answer of a new copy's origin.
+/// Maximum wait for the first response from the origin of a new source or mirror.
 const FIRST_CONTACT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Waits a moment for the origins of a stream, and warns of each that is not being copied.
+/// Waits briefly for the origins of a stream, and warns about each origin that is not being replicated.
 pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
     let ends_at = Instant::now() + FIRST_CONTACT;
     let is_undecided = |copy: &CopyInfo| copy.cause.is_none() && copy.last_contact.is_none();
     let mut latest = None;
     // The stream exists already, so the command succeeds even if this request fails.
     while let Ok(Ok(info)) = timeout_at(ends_at, home.streams.stream_info(stream)).await {
-        if !latest.insert(info).copies().any(is_undecided) {
+        let has_undecided = info.copies().any(is_undecided);
+        latest = Some(info);
+        if !has_undecided {
             break;
         }
         sleep(POLL_INTERVAL).await;
@@ -54,10 +57,12 @@ pub(crate) async fn warn_of_origins(home: &Home, stream: &str) {
     }
 }
 
-/// Warns of the consumers that ended copies may have left at origins that are out of reach.
+/// Warns about the consumers that removed sources or mirrors may have left at unreachable origins.
 pub(crate) fn warn_of_consumers<'c>(ended: impl IntoIterator<Item = &'c CopyInfo>) {
-    let is_away = |copy: &&CopyInfo| matches!(copy.cause_kind, Some(ErrorKind::Unavailable | ErrorKind::NotEnabled));
-    for copy in ended.into_iter().filter(is_away) {
+    for copy in ended {
+        if !matches!(copy.cause_kind, Some(ErrorKind::Unavailable | ErrorKind::NotEnabled)) {
+            continue;
+        }
         let Some(consumer) = &copy.consumer else { continue };
         let warning = format!(
             "{} is out of reach, so the copy's consumer may stay there, and keep the messages of a work queue; when the link is \
@@ -69,7 +74,7 @@ pub(crate) fn warn_of_consumers<'c>(ended: impl IntoIterator<Item = &'c CopyInfo
     }
 }
 
-/// Warns of the consequences of an update for the sources that it has ended.
+/// Warns about the sources that an update has removed, or has restarted with another filter.
 pub(crate) fn warn_of_ended(old: &StreamInfo, new: &StreamInfo) {
     let consumers: BTreeSet<_> = new.sources.iter().map(|copy| (copy.origin(), &copy.consumer)).collect();
     let ended: Vec<_> =
@@ -83,13 +88,13 @@ pub(crate) fn warn_of_ended(old: &StreamInfo, new: &StreamInfo) {
     }
 }
 
-/// Returns the command that deletes a consumer at the origin of a copy.
+/// Returns the command that deletes a consumer at the origin of a source or mirror.
 fn consumer_deletion(copy: &CopyInfo, consumer: &str) -> String {
     let site = copy.site.as_ref().map(|site| format!(" --site {}", shell_word(site))).unwrap_or_default();
     format!("glocal stream delete {} --consumer {}{site}", shell_word(&copy.name), shell_word(consumer))
 }
 
-/// Prints a table with the copies of one stream or bucket, if it has any.
+/// Prints a table with the sources and the mirror of one stream or bucket, if it has any.
 pub(crate) fn print<'c>(
     out: &mut Out,
     copies: impl IntoIterator<Item = &'c CopyInfo>,
@@ -99,7 +104,7 @@ pub(crate) fn print<'c>(
     further_table(out, &HEADER, &copies.into_iter().map(row).collect::<Vec<_>>())
 }
 
-/// Prints a table with the copies of several streams, if they have any.
+/// Prints a table with the sources and mirrors of several streams, if they have any.
 pub(crate) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result<()> {
     let rows = streams.iter().flat_map(|info| {
         info.copies().map(|copy| [vec![escape(info.config.name.as_bytes())], row(copy, None)].concat())
@@ -107,7 +112,7 @@ pub(crate) fn print_all(out: &mut Out, streams: &[StreamInfo]) -> anyhow::Result
     further_table(out, &[&["STREAM"][..], &HEADER[..]].concat(), &rows.collect::<Vec<_>>())
 }
 
-/// Returns a copy as a JSON object, with the names that the information about a stream has.
+/// Returns a source or mirror as a JSON object, with the same field names as in a stream's information.
 pub(crate) fn members(copy: &CopyInfo) -> Value {
     let nanos = |since: Duration| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX);
     fields::without_nulls(json!({
@@ -128,10 +133,11 @@ pub(crate) fn members(copy: &CopyInfo) -> Value {
 
 const HEADER: [&str; 7] = ["ORIGIN", "STATE", "LAG", "CONTACT", "MISSED", "RESTARTS", "CAUSE"];
 
-/// `origin` is the state that the origin has told.
+/// Returns the table row for a source or mirror. `origin` is the state that the origin has reported, which takes
+/// precedence over the local state.
 fn row(copy: &CopyInfo, origin: Option<&Data>) -> Vec<String> {
     let (state, cause) = origin.map_or((&copy.state, &copy.cause), |data| (&data.state, &data.cause));
-    // In a cut, the origin may have more than at the last contact.
+    // During an outage the lag is only a lower limit, because the origin may have stored more since the last contact.
     let lag = match (state.as_str(), copy.lag) {
         ("unreachable" | "unknown", 0) => "unknown".to_owned(),
         ("unreachable" | "unknown", lag) => format!("{lag}+"),

@@ -5,7 +5,7 @@ use glocal_protocol::streams::{Exported, Finding};
 
 use crate::shared::terminal::output::{self, complain, counted};
 
-/// Prints a warning for each damaged or missing row that an export has met.
+/// Prints a warning for each damaged or missing row that an export has found.
 pub(crate) fn warn_of_damage(Exported { damaged, findings, .. }: &Exported) {
     for finding in findings {
         complain("warning", &describe(finding));
@@ -16,7 +16,7 @@ pub(crate) fn warn_of_damage(Exported { damaged, findings, .. }: &Exported) {
     }
 }
 
-/// Returns one line about a damaged row, with the next step.
+/// Returns one line that describes a damaged or missing row, and the remedy.
 pub(crate) fn describe(finding: &Finding) -> String {
     let Finding { tenant, kind, stream, .. } = finding;
     let sequence = finding.sequence.unwrap_or(0);

@@ -11,7 +11,7 @@ use glocal_wire::mqtt::names::{TopicError, filters_of, space_warning, topic_warn
 
 use crate::shared::terminal::output::complain;
 
-/// The flags of a table. Without `ALL`, those of its special rows are left out.
+/// The flags for the settings table `S`. If `ALL` is false, the rows that are marked as special get no flags.
 #[derive(Debug)]
 pub(crate) struct Flags<S, const ALL: bool = true>(pub(crate) S);
 
@@ -51,7 +51,7 @@ impl<S: Settings, const ALL: bool> clap::FromArgMatches for Flags<S, ALL> {
     }
 }
 
-/// Returns the flag of a row, and the flag that ends its setting in an update.
+/// Returns the flag of a row, and the flag that turns its setting off in an update, if there is one.
 fn args_of<S: Settings>(row: &Row<S>) -> Vec<Arg> {
     let Some(flag) = row.flag else { return Vec::new() };
     let mut arg = with_parser(&row.form, plain_arg(flag));
@@ -70,7 +70,7 @@ fn plain_arg(Flag { name, help, short, heading, conflicts, .. }: Flag) -> Arg {
     }
 }
 
-/// Adds the parser of a form to a flag.
+/// Adds the value parser for the setting's type (`form`) to a flag.
 fn with_parser<S>(form: &Form<S>, flag: Arg) -> Arg {
     let list = |flag: Arg| flag.action(ArgAction::Append);
     match form {

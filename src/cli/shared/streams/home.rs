@@ -1,5 +1,5 @@
 //! Sends the JetStream requests of commands to the tenant's *home*, the broker that stores its streams, or to a *site*,
-//! a further store. It adds advice to their errors.
+//! an additional store. The module also adds hints to the errors of these requests.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -23,18 +23,21 @@ use crate::shared::terminal::units::seconds;
 
 mod outage;
 
-/// Hint for a request that no home answers.
+/// Hint for a request to which no home responds.
 pub(crate) const NO_HOME: &str = "the tenant's table in the plan needs home = \"<region>/<broker>\"; that broker must be up, and \
                                   the edges to it must allow the tenant";
 
-/// Hint for a request that no site answers.
+/// Hint for a request to which no site responds.
 pub(crate) const NO_SITE: &str = "the broker of the site must be up, and the edges to it must allow the tenant; 'glocal fabric tenants' lists the sites";
 
-/// Longest wait for an answer that only improves a warning.
+/// Timeout for a request whose response only improves a warning.
 const OPTIONAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wait for a response after which a terminal shows a spinner.
 const LONG_WAIT: Duration = Duration::from_secs(3);
+
+/// Interval at which the spinner is redrawn.
+const SPINNER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Longest time without progress for a command without `--timeout`.
 const STALL: Duration = Duration::from_secs(15);
@@ -62,8 +65,8 @@ pub(crate) struct Remote<A: clap::Args> {
 }
 
 impl<A: clap::Args> Remote<A> {
-    /// Lets the command survive an outage of its broker or the home, if its arguments ask for that. Its requests must
-    /// be safe to repeat.
+    /// Lets the command wait out an outage of its broker or the home, if `is_wanted` returns true for its arguments.
+    /// The command's requests must be idempotent.
     pub(crate) fn reconnecting(self, is_wanted: impl FnOnce(&A) -> bool) -> Self {
         Self { reconnects: is_wanted(&self.args), ..self }
     }
@@ -75,11 +78,15 @@ impl<A: clap::Args> Remote<A> {
     ) -> anyhow::Result<ExitCode> {
         block_on(async move {
             let client = self.connect.connect(self.reconnects).await?;
-            let outage = self.reconnects.then(Outage::default);
+            let outage = if self.reconnects { Some(Outage::default()) } else { None };
             let timeout = self.timeout.unwrap_or(STALL);
-            let streams = client.streams(timeout);
-            let streams = if self.timeout.is_none() { streams.patient() } else { streams };
-            let streams = self.site.map(|site| streams.at_site(&site)).transpose()?.unwrap_or(streams);
+            let mut streams = client.streams(timeout);
+            if self.timeout.is_none() {
+                streams = streams.patient();
+            }
+            if let Some(site) = self.site {
+                streams = streams.at_site(&site)?;
+            }
             let home = Home { streams, client, json: self.json, timeout, outage, is_in_vain: Cell::new(false) };
             let result = match command(&home, *self.args).await {
                 Err(error) => Err(home.with_site_in_hint(error).await),
@@ -91,16 +98,17 @@ impl<A: clap::Args> Remote<A> {
     }
 }
 
-/// Connection of a command. In its methods, `about` names the object of a request for error messages.
+/// A command's connection to one store: the home, or the site that `--site` selects. In its methods, `about` names the
+/// object of a request for error messages.
 pub(crate) struct Home {
     pub(crate) client: Client,
     pub(crate) streams: Streams,
     pub(crate) json: bool,
-    /// Longest wait for an answer.
+    /// Timeout for each response.
     pub(crate) timeout: Duration,
-    /// `None` if the command fails in an outage.
+    /// State of the current outage. `None` if the command fails instead of waiting out an outage.
     outage: Option<Outage>,
-    /// True if the store was away, or lacked the stream. Another store may be the one that the user means.
+    /// True if the store was unreachable or lacked the stream, so the user may have meant another store.
     is_in_vain: Cell<bool>,
 }
 
@@ -120,7 +128,7 @@ impl Home {
         self.site().map_or_else(|| "the home".to_owned(), |site| format!("the site {site}"))
     }
 
-    /// Returns the name of an object with its site, if that is not the home.
+    /// Returns the name of an object, followed by its site if the command uses one.
     pub(crate) fn placed(&self, object: &str) -> String {
         self.site().map_or_else(|| object.to_owned(), |site| format!("{object} at site {site}"))
     }
@@ -130,19 +138,19 @@ impl Home {
         self.site().map(|site| format!(" --site {site}")).unwrap_or_default()
     }
 
-    /// Records whether `--site` may help against the command's error.
+    /// Records whether the command's error could be avoided by selecting another store with `--site`.
     pub(crate) fn set_in_vain(&self, is_in_vain: bool) {
         self.is_in_vain.set(is_in_vain);
     }
 
-    /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag, too.
-    /// If it has named no store and its own broker is a site, the hint proposes that site.
+    /// Adds `--site` to the hint of an error. If the command uses a site, the commands in the hint need the flag too.
+    /// If the user has selected no store and the connected broker is a site, the hint suggests that site.
     async fn with_site_in_hint(&self, error: anyhow::Error) -> anyhow::Error {
         if let Some(site) = self.site() {
             let names_command = |hint: &str| {
                 ["glocal stream ", "glocal kv ", "glocal object "].iter().any(|command| hint.contains(command))
             };
-            // The operator's check takes the broker's directory instead.
+            // `glocal stream check` selects a store by the broker's directory, and has no `--site`.
             let needs_site = |hint: &str| names_command(hint) && !hint.contains("glocal stream check");
             return rehint(error, |hint| {
                 hint.map(|hint| if needs_site(&hint) { format!("{hint} (with --site {site})") } else { hint })
@@ -152,12 +160,15 @@ impl Home {
             return error;
         }
         let Some(site) = site_of_broker(&self.client).await else { return error };
-        let own = format!("this broker is the site {site}, and --site {site} uses its own streams and buckets");
-        rehint(error, |hint| Some(hint.map_or_else(|| own.clone(), |hint| format!("{own}; for the home: {hint}"))))
+        let suggestion = format!("this broker is the site {site}, and --site {site} uses its own streams and buckets");
+        rehint(error, |hint| match hint {
+            Some(hint) => Some(format!("{suggestion}; for the home: {hint}")),
+            None => Some(suggestion),
+        })
     }
 
-    /// Awaits the transfer of single messages, with a spinner if it takes long. Relays forward whole messages, so their
-    /// progress is unknown.
+    /// Awaits the transfer of single messages, and shows a spinner if it takes long. A progress bar is not possible,
+    /// because relays forward only whole messages.
     pub(crate) async fn with_spinner<T>(&self, transfer: impl Future<Output = T>) -> T {
         let mut transfer = Box::pin(transfer);
         if let Ok(result) = tokio::time::timeout(LONG_WAIT, &mut transfer).await {
@@ -165,7 +176,7 @@ impl Home {
         }
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         spinner.set_message(format!("waiting for {}", self.store()));
-        spinner.enable_steady_tick(Duration::from_millis(250));
+        spinner.enable_steady_tick(SPINNER_INTERVAL);
         transfer.await
     }
 
@@ -174,7 +185,7 @@ impl Home {
         self.repeat(about, || self.streams.api(request, body.clone())).await
     }
 
-    /// Returns the answer to a request, or `None` for an error of the kind `missing`.
+    /// Converts an error of the kind `missing` to `None`, and adds a hint to any other error.
     pub(crate) fn found<T>(
         &self,
         about: &str,
@@ -199,49 +210,50 @@ impl Home {
     {
         loop {
             match request().await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.note_answer();
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(error) => self.outlast(about, error).await?,
             }
         }
     }
 
-    /// Pauses if an error may pass and the command waits for that. Otherwise returns the error.
+    /// Pauses before a retry if the error is an outage and the command waits out outages. Otherwise returns the error
+    /// with a hint.
     pub(crate) async fn outlast(&self, about: &str, error: StreamError) -> anyhow::Result<()> {
         if self.waits_out(&error).await { Ok(()) } else { Err(self.advised(about, error)) }
     }
 
-    /// Pauses and returns true if an error may pass, and the command waits for that.
+    /// Pauses before a retry and returns true if the error is an outage and the command waits out outages.
     pub(crate) async fn waits_out(&self, error: &StreamError) -> bool {
         let Some(outage) = &self.outage else { return false };
         outage.outlasts(self, error).await
     }
 
-    /// Tells the user of an outage that the library waits for.
+    /// Reports an outage to the user while the client library retries by itself.
     pub(crate) fn note_outage(&self) {
         if let Some(outage) = &self.outage {
             outage.note(self);
         }
     }
 
-    /// Records that the home has answered.
+    /// Records that the store has responded, which ends any outage.
     pub(crate) fn note_answer(&self) {
         if let Some(outage) = &self.outage {
             outage.end(self);
         }
     }
 
-    /// Returns the information about a stream for a warning. The command must work without it, also for a client that
-    /// may not ask.
+    /// Returns a stream's information, or `None` on any error or timeout. Use this only for warnings, because the
+    /// client may lack the permission for the request.
     pub(crate) async fn info_if_told(&self, stream: &str) -> Option<StreamInfo> {
         let info = tokio::time::timeout(OPTIONAL_ANSWER_TIMEOUT, self.streams.stream_info(stream)).await;
         info.ok()?.ok()
     }
 
-    /// Returns a site that serves MQTT, and has no stream for one of these subjects. Returns `None` if that is not
-    /// known in time.
+    /// Returns a site that serves MQTT and has no stream for one of `subjects`. Returns `None` if there is no such
+    /// site, or if the search times out.
     pub(crate) async fn site_without_stream(&self, subjects: &[String]) -> Option<String> {
         let search = async {
             for site in sites_with_devices(&self.client).await {
@@ -257,8 +269,8 @@ impl Home {
         tokio::time::timeout(OPTIONAL_ANSWER_TIMEOUT, search).await.ok()?
     }
 
-    /// Returns the same connection for the site of its broker. Returns `None` if the user has named a store, or the
-    /// broker is no site.
+    /// Returns a connection to the site at the connected broker. Returns `None` if the user has selected a store, or if
+    /// the broker is not a site.
     pub(crate) async fn at_own_site(&self) -> Option<Self> {
         if self.streams.site_name().is_some() {
             return None;
@@ -266,7 +278,7 @@ impl Home {
         self.at_site(&site_of_broker(&self.client).await?)
     }
 
-    /// Returns the same connection for a site. Returns `None` if no site can have this name.
+    /// Returns a connection to `site` over the same client. Returns `None` if `site` is not a valid name.
     pub(crate) fn at_site(&self, site: &str) -> Option<Self> {
         let streams = self.streams.at_site(site).ok()?;
         Some(Self { streams, ..Self::new(self.client.clone(), self.timeout, self.json) })
@@ -277,17 +289,17 @@ impl Home {
         self.repeat(subject, || self.streams.stream_of(subject)).await
     }
 
-    /// Prints the home's answer as JSON, or one line about it.
+    /// Prints the store's response if `--json` is given, and `line` otherwise.
     pub(crate) fn say(&self, answer: &Value, line: &str) -> anyhow::Result<ExitCode> {
         output::print(self.json, answer, |out| out.line(&escape(line.as_bytes())))
     }
 
-    /// Adds the object of the request and the next step to an error.
+    /// Adds the object of the request and a hint to an error.
     pub(crate) fn advised(&self, about: &str, error: StreamError) -> anyhow::Error {
         self.set_in_vain(error.is_outage() || error.kind() == Some(ErrorKind::StreamNotFound));
         if matches!(error, StreamError::Request(RequestError::NoResponders(_))) {
-            if let Some(cut) = outages::unanswered(&self.client, &self.silence()) {
-                return cut;
+            if let Some(outage) = outages::unanswered(&self.client, &self.silence()) {
+                return outage;
             }
             if self.site().is_some() {
                 return with_hint(anyhow!(self.silence()), NO_SITE);
@@ -314,19 +326,19 @@ impl Home {
         }
     }
 
-    /// Returns the next step after an error, where there is one.
+    /// Returns the hint for an error, with the name of this command's store, if there is a hint.
     pub(crate) fn advice(&self, error: &StreamError) -> Option<String> {
         advice(error).map(|hint| hint.replace("the home", &self.store()))
     }
 
-    /// Returns the sentence for a store that is away.
+    /// Returns the error text for a store that does not respond.
     pub(crate) fn silence(&self) -> String {
         let store = if self.site().is_some() { self.store() } else { "the home of the streams".to_owned() };
         format!("{store} does not answer")
     }
 }
 
-/// Returns the next step after an error of the own tenant's store, where there is one.
+/// Returns the hint for an error from a store of the client's own tenant, if there is a hint.
 pub(crate) fn advice(error: &StreamError) -> Option<&'static str> {
     match error {
         StreamError::Request(RequestError::Denied(denied)) if denied.code == Deny::Congested.code() => {
@@ -392,12 +404,12 @@ const fn advice_for(kind: ErrorKind) -> Option<&'static str> {
     })
 }
 
-/// Returns true if the home has met a damaged row.
+/// Returns true if the store has encountered a damaged row.
 pub(crate) fn is_damage(error: &StreamError) -> bool {
     error.kind() == Some(ErrorKind::Damaged)
 }
 
-/// Returns the part of an answer at a JSON pointer, or null.
+/// Returns the part of a response at a JSON pointer, or null.
 pub(crate) fn at<'v>(value: &'v Value, pointer: &str) -> &'v Value {
     value.pointer(pointer).unwrap_or(&Value::Null)
 }
@@ -412,7 +424,7 @@ pub(crate) fn site(text: &str) -> Result<String, String> {
     SiteName::parse_store(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// Fails if a store would ignore the setting. `usage` is its response to `USAGE`.
+/// Fails if a store would ignore the `quarantine` setting. `usage` is the store's response to `USAGE`.
 pub(crate) fn check_quarantine_support(home: &Home, usage: &Value) -> anyhow::Result<()> {
     if usage.get("quarantined_bytes").is_some() {
         return Ok(());

@@ -7,15 +7,17 @@ use serde_json::{Value, json};
 use super::home::{Home, at};
 use crate::shared::terminal::output::{Out, complain, escape, note};
 
-/// Warns of the streams that no list has, because they are closed.
+/// Warns about the streams that lists omit because they are closed for a migration or an import.
 pub(crate) async fn warn_of_closed(home: &Home) -> anyhow::Result<()> {
-    closed_line(home).await?.iter().for_each(|line| complain("warning", &format!("left out, and {line}")));
+    if let Some(line) = closed_line(home).await? {
+        complain("warning", &format!("left out, and {line}"));
+    }
     Ok(())
 }
 
 /// Returns the line that names the closed streams, if there are any.
 pub(crate) async fn closed_line(home: &Home) -> anyhow::Result<Option<String>> {
-    // Each page has the names, also an empty one behind the end.
+    // Every page lists the closed streams, so request an empty page beyond the end.
     let page = home.ask("streams", "STREAM.LIST", json!({ "offset": u32::MAX })).await?;
     let Some(names) = at(&page, "/missing").as_array() else { return Ok(None) };
     let names = escape(Vec::from_iter(names.iter().filter_map(Value::as_str)).join(", ").as_bytes());

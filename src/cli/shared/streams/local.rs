@@ -9,23 +9,30 @@ use glocal_core::inquiry::inquiry_name;
 use glocal_core::name::NodeId;
 use glocal_engine::inquiry::{OwnSite, Question};
 
-/// Longest wait for the answer. It only improves a hint.
+/// Timeout for each inquiry. It is short because the result only improves a hint.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the name of the site at the client's broker. Returns `None` if that broker is not a site, or does not say.
+/// Returns the name of the site at the client's broker. Returns `None` if the broker is not a site, or does not
+/// respond.
 pub(crate) async fn site_of_broker(client: &Client) -> Option<String> {
     ask(client, &client.whoami().node).await?.site
 }
 
-/// Returns the first sites of the tenant that serve MQTT, and answer in time.
+/// Returns the tenant's sites that serve MQTT and respond in time. Only the first sites, which the client's broker
+/// lists, are queried.
 pub(crate) async fn sites_with_devices(client: &Client) -> Vec<String> {
     let brokers = ask(client, &client.whoami().node).await.unwrap_or_default().site_brokers;
-    let answers = join_all(brokers.iter().map(|broker| ask(client, broker))).await;
-    answers.into_iter().flatten().filter(|answer| answer.serves_mqtt).filter_map(|answer| answer.site).collect()
+    let responses = join_all(brokers.iter().map(|broker| ask(client, broker))).await;
+    responses
+        .into_iter()
+        .flatten()
+        .filter(|response| response.serves_mqtt)
+        .filter_map(|response| response.site)
+        .collect()
 }
 
 async fn ask(client: &Client, broker: &str) -> Option<OwnSite> {
-    let question = Publish::new(inquiry_name(&NodeId::parse(broker).ok()?), serde_json::to_vec(&Question::Site).ok()?);
-    let answer = client.request_with(Publish { class: Some(Class::Ctrl), ..question }, TIMEOUT).await.ok()?;
-    serde_json::from_slice(answer.payload()).ok()
+    let request = Publish::new(inquiry_name(&NodeId::parse(broker).ok()?), serde_json::to_vec(&Question::Site).ok()?);
+    let response = client.request_with(Publish { class: Some(Class::Ctrl), ..request }, TIMEOUT).await.ok()?;
+    serde_json::from_slice(response.payload()).ok()
 }

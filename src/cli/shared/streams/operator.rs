@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::shared::machine::socket::{self, Broker, Received};
 
-/// Sends a command that needs no key, and returns its answer.
+/// Sends a command that needs no key, and returns the broker's response.
 pub(crate) fn ask<T: DeserializeOwned>(
     broker: Broker,
     action: Action,
@@ -47,7 +47,7 @@ pub(crate) fn send_command(broker: Broker, command: Command) -> anyhow::Result<U
     Ok(socket)
 }
 
-/// Error: the broker has refused a command, or has failed in it.
+/// Error: the broker has refused a command, or the command has failed at the broker.
 #[derive(Debug)]
 pub(crate) struct Declined(pub(crate) Refusal);
 
@@ -59,7 +59,8 @@ impl std::fmt::Display for Declined {
 
 impl std::error::Error for Declined {}
 
-/// Returns the broker's answer, and writes the pieces of an export to `out`. `progress` gets the rows of a check.
+/// Reads until the broker's final response, and returns it. The data of an export is written to `out`, and `progress`
+/// is called with the row count of a running check.
 pub(crate) fn receive<T: DeserializeOwned>(
     socket: UnixStream,
     out: &mut impl Write,
@@ -68,18 +69,18 @@ pub(crate) fn receive<T: DeserializeOwned>(
     let mut socket = BufReader::with_capacity(2 * STORE_STEP_BYTES, socket);
     loop {
         let mut line = Vec::new();
-        let answer = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
-        let answer: Value = answer
+        let parsed = socket.read_until(b'\n', &mut line).ok().and_then(|_| serde_json::from_slice(&line).ok());
+        let response: Value = parsed
             .context("the broker did not answer, so the outcome is unknown; read its log, and repeat the command")?;
-        if let Ok(refusal) = Refusal::deserialize(&answer) {
+        if let Ok(refusal) = Refusal::deserialize(&response) {
             return Err(Declined(refusal).into());
         }
-        match Interim::deserialize(&answer) {
+        match Interim::deserialize(&response) {
             Ok(Interim::Progress { progress: rows }) => progress(rows),
             Ok(Interim::Piece { bytes }) => {
                 io::copy(&mut (&mut socket).take(bytes), out).context("the export cannot be written")?;
             }
-            Err(_) => return Received::read(answer),
+            Err(_) => return Received::read(response),
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::home::{Home, at};
 use crate::shared::terminal::failure::with_hint;
 
-/// Returns the schedules of one stream of a store, or of all, whose subjects match a filter.
+/// Returns the schedules whose subjects match `filter`, in `stream`, or in all streams of the store if it is `None`.
 pub(crate) async fn list(home: &Home, stream: Option<String>, filter: &str) -> anyhow::Result<Vec<Value>> {
     let streams = match stream {
         Some(stream) => vec![stream],
@@ -34,7 +34,7 @@ async fn schedules_of(home: &Home, stream: &str, filter: &str) -> anyhow::Result
     while let Some(seq) = from {
         let page = home.streams.api(&request, json!({ "seq": seq, "filter": filter })).await;
         let page = page.map_err(|error| match error.kind() {
-            // The filter is malformed, or the home does not know the request.
+            // The filter is malformed, or the home's release does not support the request.
             Some(ErrorKind::BadRequest) => {
                 with_hint(anyhow!("{stream}: {error}"), "check --subject; the home needs release 0.6.0 for this list")
             }

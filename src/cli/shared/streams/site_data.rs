@@ -1,7 +1,8 @@
-//! Asks the sites how far their data is from the home's, for `stream info`, `kv info` and `object info`.
+//! Queries the sites for their replication state, for `stream info`, `kv info` and `object info`.
 //!
-//! The home knows only that a site has the settings, and what it has copied from it. Only the site knows that it
-//! refuses messages, or what its mirror has. A site that does not tell is shown as unknown, and never as current.
+//! The home tracks only whether a site has the settings, and which messages it has replicated from the site. Only the
+//! site can report that it refuses messages, or how far its mirror has got. A site that does not respond is shown as
+//! unknown, and never as current.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,21 +14,21 @@ use serde_json::{Value, json};
 
 use super::home::{Home, at, number};
 
-/// Longest wait for a site. It allows for a link by satellite.
+/// Timeout for each site. It is long enough for a satellite link.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const CURRENT: &str = "current";
 
 /// State of the messages of one stream at one site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Data {
-    /// The state of a copy, `refusing` or `unknown`.
+    /// The state of the source or mirror, or `refusing`, or `unknown`.
     pub(crate) state: String,
-    /// Number of messages that the copy lacks, if that is known.
+    /// Number of messages that have not been replicated yet, if it is known.
     pub(crate) lag: Option<u64>,
     pub(crate) cause: Option<String>,
 }
 
-/// The data of each origin of a stream in another store, and of each of its mirrors at the sites.
+/// Replication state of a stream's origins in other stores and of its mirrors at the sites, by site and stream name.
 #[derive(Debug, Default)]
 pub(crate) struct SiteData(BTreeMap<(String, String), Data>);
 
@@ -35,14 +36,15 @@ impl Data {
     fn of_copy(copy: &CopyInfo) -> Self {
         let is_known =
             copy.last_contact.is_some() && !matches!(copy.state.as_str(), "unreachable" | "connecting" | "missing");
-        Self { state: copy.state.clone(), lag: is_known.then_some(copy.lag), cause: copy.cause.clone() }
+        let lag = if is_known { Some(copy.lag) } else { None };
+        Self { state: copy.state.clone(), lag, cause: copy.cause.clone() }
     }
 
     fn unknown(cause: impl Into<String>) -> Self {
         Self { state: "unknown".to_owned(), lag: None, cause: Some(cause.into()) }
     }
 
-    /// Returns the data of a site that has not answered.
+    /// Returns the state of a site whose query has failed.
     fn of_failure(error: &StreamError) -> Self {
         match error {
             StreamError::Request(RequestError::NoResponders(_)) => {
@@ -53,14 +55,14 @@ impl Data {
         }
     }
 
-    /// Returns the keys that it adds to an object of JSON.
+    /// Returns the state as a JSON object.
     pub(crate) fn members(&self) -> Value {
         json!({ "state": self.state, "lag": self.lag, "cause": self.cause })
     }
 }
 
 impl SiteData {
-    /// Asks all sites at once.
+    /// Queries all sites concurrently.
     pub(crate) async fn of(home: &Home, info: &StreamInfo) -> Self {
         let name = &info.config.name;
         let origins = info.sources.iter().filter_map(|copy| {
@@ -82,13 +84,16 @@ impl SiteData {
         self.0.get(&(site.to_owned(), stream.to_owned()))
     }
 
-    /// Returns the list `sites` or `sources` of a stream's information. Each entry that was asked gets the key `data`.
+    /// Returns the list `sites` or `sources` of a stream's information. Each entry that was queried gets a `data`
+    /// field.
     pub(crate) fn added_to(&self, info: &StreamInfo, list: &str) -> Option<Value> {
         let mut entries = info.json().get(list)?.clone();
         for entry in entries.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
             let text = |key| entry.get(key).and_then(Value::as_str);
             let data = text("site").and_then(|site| self.at(site, text("name").unwrap_or(&info.config.name)));
-            entry.extend(data.map(|data| ("data".to_owned(), data.members())));
+            if let Some(data) = data {
+                entry.insert("data".to_owned(), data.members());
+            }
         }
         Some(entries)
     }
@@ -108,7 +113,7 @@ async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
         return known;
     }
     match ask(home, site, &copy.name).await {
-        Ok(answer) => match at(&answer, "/state/glocal_refusal").as_str() {
+        Ok(response) => match at(&response, "/state/glocal_refusal").as_str() {
             Some(reason) => {
                 let also =
                     known.cause.map(|cause| format!("; the copy is {}: {cause}", known.state)).unwrap_or_default();
@@ -117,7 +122,7 @@ async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
             }
             None => known,
         },
-        // A fault of the copy says more than the silence.
+        // A known replication fault is more informative than the failed query.
         Err(_) if known.cause.is_some() => known,
         Err(error) => Data::of_failure(&error),
     }
@@ -125,19 +130,20 @@ async fn of_origin(home: &Home, site: &str, copy: &CopyInfo) -> Data {
 
 async fn of_mirror(home: &Home, site: &str, origin: &StreamInfo) -> Data {
     let name = &origin.config.name;
-    let answer = match ask(home, site, name).await {
-        Ok(answer) => answer,
+    let response = match ask(home, site, name).await {
+        Ok(response) => response,
         Err(error) => return Data::of_failure(&error),
     };
-    let Ok(mirror) = CopyInfo::deserialize(at(&answer, "/mirror")) else {
+    let Ok(mirror) = CopyInfo::deserialize(at(&response, "/mirror")) else {
         return Data::unknown("its stream is no mirror of this one, and is not collected");
     };
-    // The mirror's own lag is that of its last contact.
-    let mut lag = origin.state.last_seq.saturating_sub(number(&answer, "/state/last_seq"));
-    if let Some(consumer) = mirror.consumer.as_deref().filter(|_| lag > 0)
+    // The lag that the mirror reports dates from its last contact, so compute the current lag from the sequences.
+    let mut lag = origin.state.last_seq.saturating_sub(number(&response, "/state/last_seq"));
+    if lag > 0
+        && let Some(consumer) = mirror.consumer.as_deref()
         && let Ok(consumer) = home.streams.consumer_info(name, consumer).await
     {
-        // The origin may have deleted some of these messages before they were copied.
+        // The origin may have deleted some of these messages before they were replicated.
         lag = lag.min(consumer.num_pending + consumer.num_ack_pending);
     }
     let lag = lag.max(mirror.lag);

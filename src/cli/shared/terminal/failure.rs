@@ -7,6 +7,12 @@ use std::process::ExitCode;
 
 use glocal_client::RequestError;
 
+/// Exit code of a command that was refused or has failed.
+const EXIT_FAILURE: u8 = 1;
+
+/// Exit code for wrong usage.
+const EXIT_USAGE: u8 = 2;
+
 /// An error with a hint for the user and an exit code.
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -25,7 +31,7 @@ impl Error for Failure {}
 
 /// Returns an error for wrong usage that was found after parsing; exit code 2.
 pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> anyhow::Error {
-    Failure { message: message.into(), hint: Some(hint.into()), code: 2 }.into()
+    Failure { message: message.into(), hint: Some(hint.into()), code: EXIT_USAGE }.into()
 }
 
 /// Parses the path of a new file or directory. Shells replace `~` only at the start of a word, so not in
@@ -57,7 +63,7 @@ pub(crate) fn with_hint(error: anyhow::Error, hint: impl Into<String>) -> anyhow
     if error.is::<Failure>() || error.is::<super::output::PipeClosed>() {
         return error;
     }
-    Failure { message: format!("{error:#}"), hint: Some(hint.into()), code: 1 }.into()
+    Failure { message: format!("{error:#}"), hint: Some(hint.into()), code: EXIT_FAILURE }.into()
 }
 
 /// Returns the hint of an error, if it has one.
@@ -67,10 +73,10 @@ pub(crate) fn hint_of(error: &anyhow::Error) -> Option<&str> {
 
 /// Returns true for an error of [`usage`].
 pub(crate) fn is_usage(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Failure>().is_some_and(|failure| failure.code == 2)
+    error.downcast_ref::<Failure>().is_some_and(|failure| failure.code == EXIT_USAGE)
 }
 
-/// Replaces the hint of an error. `change` gets the present one, if there is any.
+/// Replaces the hint of an error. `change` receives the current hint, if there is one.
 pub(crate) fn rehint(error: anyhow::Error, change: impl FnOnce(Option<String>) -> Option<String>) -> anyhow::Error {
     match error.downcast::<Failure>() {
         Ok(failure) => Failure { hint: change(failure.hint), ..failure }.into(),
@@ -81,12 +87,12 @@ pub(crate) fn rehint(error: anyhow::Error, change: impl FnOnce(Option<String>) -
     }
 }
 
-/// Returns the error for a time-out or a lost connection after something was sent. It may still take effect.
+/// Returns the error for a timeout or a lost connection after a request was sent. The request may still take effect.
 pub(crate) fn outcome_unknown(about: &str, cause: impl fmt::Display, hint: &str) -> anyhow::Error {
     with_hint(anyhow::anyhow!("{about}: {cause}; the outcome is unknown"), hint)
 }
 
-/// Returns true if a request that ended with this error may have reached its service.
+/// Returns true if a request that failed with this error may have reached its service.
 pub(crate) const fn may_have_arrived(error: &RequestError) -> bool {
     matches!(error, RequestError::Timeout | RequestError::Disconnected)
 }
@@ -96,14 +102,14 @@ pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     if error.chain().any(|cause| cause.is::<super::output::PipeClosed>()) {
         return ExitCode::SUCCESS;
     }
-    // An error with several lines contains several mistakes.
+    // Each line of the text is a separate error, for example one per problem in a configuration file.
     for line in format!("{error:#}").lines() {
         super::output::complain("error", line);
     }
     if let Some(hint) = hint_of(error) {
         super::output::complain("hint", hint);
     }
-    ExitCode::from(error.downcast_ref::<Failure>().map_or(1, |failure| failure.code))
+    ExitCode::from(error.downcast_ref::<Failure>().map_or(EXIT_FAILURE, |failure| failure.code))
 }
 
 #[cfg(test)]

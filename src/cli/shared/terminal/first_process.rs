@@ -1,20 +1,21 @@
 //! Signals for a command that is the first process of a container.
 //!
 //! Linux drops a signal to process 1 unless the process has a handler. A `join` that waits for its controller would
-//! then ignore Ctrl-C and `docker stop`. This module ends such a command as the signal would end any other process.
+//! then ignore Ctrl-C and `docker stop`. This module installs handlers that terminate the command as the signal would
+//! terminate any other process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Shells report the end by a signal as this number plus that of the signal.
+/// Shells report termination by a signal as this number plus the signal's number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// True once the command itself waits for SIGTERM and SIGINT.
 static COMMAND_HANDLES_SIGNALS: AtomicBool = AtomicBool::new(false);
 
-/// Makes SIGTERM and SIGINT end this process, if it is process 1.
+/// Makes SIGTERM and SIGINT terminate this process, if it is process 1.
 pub(crate) fn end_on_signals() {
     if std::process::id() == 1
         && let Err(error) = watch()
@@ -40,7 +41,7 @@ fn watch() -> std::io::Result<()> {
             _ = interrupt.recv() => SignalKind::interrupt(),
         }
     };
-    // A thread of its own, because commands also block on locks and on standard input.
+    // Use a dedicated thread, because commands also block on locks and on standard input.
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let kind = runtime.block_on(received);
         if !COMMAND_HANDLES_SIGNALS.load(Ordering::Relaxed) {

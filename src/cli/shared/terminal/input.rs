@@ -22,7 +22,7 @@ pub(crate) fn read_plan_text(file: &Path) -> anyhow::Result<String> {
     Ok(glocal_settings::decode(&bytes, file)?)
 }
 
-/// Returns true if a person can be asked.
+/// Returns true if the command runs on a terminal, so that it can prompt the user.
 pub(crate) fn is_interactive() -> bool {
     stdin().is_terminal() && stderr_is_terminal()
 }

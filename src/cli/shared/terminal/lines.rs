@@ -1,9 +1,11 @@
 //! Input with one message per line, for `--lines`.
 //!
-//! A text gives the same messages whichever editor has saved it: byte order marks, the CR of CRLF and empty lines are
-//! left out, and UTF-16 becomes UTF-8. All other bytes stay, because a payload need not be UTF-8. Raw input is only
-//! split at line feeds. UTF-16 without a mark and lines that end with CR alone are errors, because they could be binary
-//! data as well. A line is returned as soon as it is complete, and at most one line is in memory.
+//! A text yields the same messages regardless of the editor that saved it. Byte order marks, the CR of CRLF and empty
+//! lines are removed, and UTF-16 is converted to UTF-8. All other bytes are kept, because a payload need not be UTF-8.
+//! Raw input is only split at line feeds.
+//!
+//! UTF-16 without a byte order mark and lines that end with CR alone are errors, because they could also be binary
+//! data. A line is returned as soon as it is complete, and at most one line is in memory.
 
 use anyhow::{Context as _, anyhow};
 use glocal_core::text::ByteOrder;
@@ -73,8 +75,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     async fn read_to_line_feed(&mut self, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
         // UTF-16 takes at most twice the bytes of UTF-8.
         let bytes_max = 2 * self.payload_max + FRAMING_BYTES;
-        let room = (bytes_max + 1).saturating_sub(bytes.len());
-        let read = (&mut self.input).take(room as u64).read_until(b'\n', bytes).await.context("standard input")?;
+        let read_max = (bytes_max + 1).saturating_sub(bytes.len());
+        let read = (&mut self.input).take(read_max as u64).read_until(b'\n', bytes).await.context("standard input")?;
         if bytes.len() <= bytes_max {
             return Ok(read);
         }
@@ -90,7 +92,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
             }
             self.utf16 = ByteOrder::of_mark(&bytes);
         }
-        // Any line can be the first in UTF-16, because files are joined.
+        // Check every line, because the input may be a concatenation of files in different encodings.
         if self.utf16.is_none() && is_latin_in_utf16(&bytes) {
             return Err(self.other_encoding(UNMARKED));
         }
@@ -102,17 +104,17 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         }
         self.check_line_end(&bytes)?;
         bytes.pop_if(|last| *last == b'\n');
-        // A second conversion to CRLF doubles the CR.
+        // Strip all trailing CRs, because converting a file to CRLF twice doubles them.
         while bytes.pop_if(|last| *last == b'\r').is_some() {}
-        // Files that were joined have marks in later lines, too.
+        // Concatenated files have byte order marks in later lines too.
         if bytes.starts_with(UTF8_MARK) {
             bytes.drain(..UTF8_MARK.len());
         }
         Ok(bytes)
     }
 
-    /// Refuses a line without a line feed in which text follows a CR. Before a line feed, such a CR is part of the
-    /// payload.
+    /// Refuses input that appears to use CR alone as its line ending: text follows a CR, and there is no line feed. In
+    /// a line that does end with a line feed, an inner CR is part of the payload.
     fn check_line_end(&self, line: &[u8]) -> anyhow::Result<()> {
         if self.is_raw || line.contains(&b'\n') || !line.trim_ascii_end().contains(&b'\r') {
             return Ok(());
@@ -125,7 +127,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         with_hint(anyhow!("line {} of standard input {finding}", self.number), OTHER_ENCODING)
     }
 
-    /// Reads on to the end of a line in UTF-16, in which the byte 0x0a is only half of a unit, and not always a line
+    /// Reads the rest of a UTF-16 line. In UTF-16 the byte 0x0a is only half of a code unit, which need not be a line
     /// feed.
     async fn complete_utf16(&mut self, bytes: &mut Vec<u8>, order: ByteOrder) -> anyhow::Result<()> {
         loop {
@@ -144,8 +146,8 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
     }
 }
 
-/// Returns true if input without a byte order mark has its first line feed in UTF-16. This holds for text in any
-/// script.
+/// Returns true if the input has no byte order mark, and its first line feed is encoded in UTF-16. This test works for
+/// text in any script.
 fn begins_as_utf16(input: &[u8]) -> bool {
     let (units, _) = input.as_chunks::<2>();
     let first_end = units.iter().find(|unit| unit.contains(&b'\n'));

@@ -17,6 +17,9 @@ use tracing::Level;
 /// Widest column to which cells are padded. One huge cell from another machine must not multiply the size of all rows.
 const COLUMN_CHARS_MAX: usize = 400;
 
+/// Size of the buffer for standard output, which equals the default capacity of a pipe on Linux.
+const BUFFER_BYTES: usize = 64 * 1024;
+
 /// Error: the reader of standard output has closed the pipe.
 #[derive(Debug)]
 pub(crate) struct PipeClosed;
@@ -29,14 +32,14 @@ impl std::fmt::Display for PipeClosed {
 
 impl std::error::Error for PipeClosed {}
 
-/// Behaviour of a command when the reader of standard output has left.
+/// Behaviour of a command when the reader of standard output has closed the pipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnClosedPipe {
-    /// It ends with success.
+    /// The command exits successfully.
     End,
-    /// It goes on without output.
+    /// The command continues without output.
     GoOn,
-    /// It fails.
+    /// The command fails.
     Fail,
 }
 
@@ -53,7 +56,7 @@ pub(crate) struct Out(BufWriter<io::Stdout>);
 impl Out {
     /// Makes buffered standard output. [`Out::flush`] writes the buffer.
     pub(crate) fn new() -> Self {
-        Self(BufWriter::with_capacity(64 * 1024, io::stdout()))
+        Self(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()))
     }
 
     /// Writes `text` and a line end. Unprintable characters are escaped, except line feeds and tabs.
@@ -147,7 +150,7 @@ pub(crate) fn complain(kind: &str, text: &str) {
     };
     let priority = journal::prefix(match kind {
         "error" => Level::ERROR,
-        // A filter for warnings should also show the next step after an error.
+        // A hint has warning priority, so that a journal filtered for warnings shows it after its error.
         "warning" | "waiting" | "hint" => Level::WARN,
         _ => Level::INFO,
     });

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
+/// Interval at which the bar is redrawn.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
+
 /// Returns a display of transferred bytes. It is drawn only if standard error is a terminal, and erased when it is
 /// dropped.
 pub(crate) fn progress(total_bytes: Option<u64>) -> ProgressBar {
@@ -15,7 +18,7 @@ pub(crate) fn progress(total_bytes: Option<u64>) -> ProgressBar {
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
-    // The rate must fall while the transfer waits.
-    bar.enable_steady_tick(Duration::from_millis(250));
+    // Redraw on a timer, so that the displayed rate falls while the transfer is stalled.
+    bar.enable_steady_tick(REDRAW_INTERVAL);
     bar
 }

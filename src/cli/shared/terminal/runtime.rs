@@ -1,4 +1,4 @@
-//! The async runtime of a command, and the signals that end it.
+//! The async runtime of a command, and the signals that stop the command.
 
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
-//! Cells of CSV files that people open in a spreadsheet.
+//! Formats the cells of CSV files that people open in a spreadsheet.
 
-/// Returns a cell that stays text. A spreadsheet would take `-1+2` for a formula, and `007` or `1e5` for a number.
+/// Returns a cell that a spreadsheet treats as text. Without a leading apostrophe, it would interpret `-1+2` as a
+/// formula, and `007` or `1e5` as a number.
 pub(crate) fn cell(text: &str) -> String {
     let is_formula = text.starts_with(['=', '+', '-', '@', '\t', '\r']);
     let mark = if is_formula || text.starts_with(|first: char| first.is_ascii_digit()) { "'" } else { "" };
     quoted_cell(&format!("{mark}{text}"))
 }
 
-/// Returns a cell from which a reader of CSV gets exactly this text.
+/// Returns a cell that a CSV parser reads as exactly `text`, quoted if necessary.
 pub(crate) fn quoted_cell(text: &str) -> String {
     if text.contains([',', ';', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))

@@ -1,4 +1,4 @@
-//! Parsers for flags with sizes, durations and times. They accept the same forms as keys in files.
+//! Parsers for flags with sizes, durations and times. They accept the same syntax as settings in files.
 
 use std::time::{Duration, SystemTime};
 
@@ -31,7 +31,7 @@ fn days_up_to(text: &str, max: u32) -> Result<u32, String> {
     u32::try_from(days).ok().filter(|days| (1..=max).contains(days)).ok_or(needed)
 }
 
-/// Parses the length of the longest cut. A number alone means days.
+/// Parses the longest outage that the fabric tolerates. A number alone means days.
 pub(crate) fn away(text: &str) -> Result<Away, String> {
     let needed = || format!("from 1 to {} days are needed, such as 60, 60d or '8 weeks'", Away::LONGEST.days());
     days(text).ok().and_then(Away::new).ok_or_else(needed)
@@ -40,8 +40,10 @@ pub(crate) fn away(text: &str) -> Result<Away, String> {
 /// Parses a grace period, and returns its seconds. A number alone means seconds.
 pub(crate) fn grace_period(text: &str) -> Result<u32, String> {
     let period = duration(text, DAY * Away::LONGEST.days())?;
-    let seconds = u32::try_from(period.as_secs()).ok().filter(|_| period.subsec_nanos() == 0);
-    seconds.ok_or_else(|| "whole seconds are needed, such as 90s, 10m or '3 weeks'".to_owned())
+    match u32::try_from(period.as_secs()) {
+        Ok(seconds) if period.subsec_nanos() == 0 => Ok(seconds),
+        _ => Err("whole seconds are needed, such as 90s, 10m or '3 weeks'".to_owned()),
+    }
 }
 
 /// Parses a date, or a time with a zone. Returns it in the form of RFC 3339.
@@ -64,11 +66,10 @@ pub(crate) fn show_time(time: SystemTime) -> String {
 /// Parses a number of messages per second.
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     let number = text.strip_suffix("/s").unwrap_or(text);
-    number
-        .parse::<f64>()
-        .ok()
-        .filter(|rate| rate.is_finite() && *rate > 0.0)
-        .ok_or_else(|| "messages per second, such as 100 or 100/s, are needed".to_owned())
+    match number.parse::<f64>() {
+        Ok(rate) if rate.is_finite() && rate > 0.0 => Ok(rate),
+        _ => Err("messages per second, such as 100 or 100/s, are needed".to_owned()),
+    }
 }
 
 #[cfg(test)]

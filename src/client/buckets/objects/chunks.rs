@@ -1,8 +1,8 @@
 //! Uploads the chunks of one object to its bucket's stream in order, with many of them in flight.
 //!
-//! A chunk has no number: its place is its position in the stream. If one is refused or gets no answer, later ones may
-//! still be stored. So the writer keeps all unconfirmed chunks. After an outage, it deletes what follows the last
-//! confirmed one, and sends them again.
+//! Chunks are not numbered; their order in the stream is their order in the object. If one chunk is refused or not
+//! acknowledged, later chunks may still be stored. The writer therefore keeps all unconfirmed chunks. After an outage,
+//! it deletes every chunk after the last confirmed one, and retransmits them.
 
 use std::collections::VecDeque;
 
@@ -19,23 +19,24 @@ use crate::message::Publish;
 use crate::request::token;
 use crate::streams::Storing;
 
-/// Chunks of one put. If it is dropped, a task deletes them, unless they are kept.
+/// The chunks of one upload. Dropping this value spawns a task that deletes them, unless [`Self::keep`] was called.
 pub(super) struct Chunks {
     store: ObjectStore,
     id: String,
     /// Chunks that are not confirmed, oldest first.
     unconfirmed: VecDeque<Bytes>,
-    /// Awaited answers for the first of them.
+    /// Pending acknowledgements of the chunks in flight, which are the first chunks in `unconfirmed`.
     answers: VecDeque<Storing>,
     confirmed: u64,
     /// Sequence of the last confirmed chunk.
     last_seq: u64,
-    /// True if the stream may have other chunks after the confirmed ones than `answers` says.
+    /// True after a failure: the chunks that the stream has after the confirmed ones may not match `answers`.
     is_in_doubt: bool,
+    /// True if `is_in_doubt` was ever set during this upload.
     was_in_doubt: bool,
-    /// True if chunks may be stored that nobody needs.
+    /// True if the stream may contain chunks of this upload that no description refers to.
     needs_deletion: bool,
-    /// True if an outage has outlasted the retries. A deletion would wait as long again.
+    /// True if an outage has outlasted the retries. A deletion is then skipped, because it would wait as long again.
     is_store_away: bool,
     /// Callback for the size of each confirmed chunk.
     pub(super) on_stored: Box<dyn Fn(u64) + Send + Sync>,
@@ -71,7 +72,7 @@ impl Chunks {
         self.confirmed
     }
 
-    /// Sends a chunk, and waits until there is room for the next one.
+    /// Sends a chunk, and waits until the window of chunks in flight has capacity for another.
     pub(super) async fn push(&mut self, chunk: Bytes) -> Result<(), BucketError> {
         self.needs_deletion = true;
         self.unconfirmed.push_back(chunk);
@@ -86,7 +87,7 @@ impl Chunks {
     /// Returns the number of chunks in the stream. Early ones may have expired or been pruned during a long put, and a
     /// chunk from before an outage may have arrived late.
     pub(super) async fn count(&self) -> Result<u64, BucketError> {
-        // The count is a search, which small objects need not pay for.
+        // Counting requires a search in the store. Skip it for a single chunk that was stored without a failure.
         if self.confirmed <= 1 && !self.was_in_doubt {
             return Ok(self.confirmed);
         }
@@ -115,13 +116,16 @@ impl Chunks {
         let mut confirmed = self.confirmed;
         while let Err(error) = self.advance(left).await {
             if self.confirmed > confirmed {
-                // Progress has ended the previous outage.
+                // The upload has made progress, so this is a new outage with a fresh retry budget.
                 confirmed = self.confirmed;
                 budget = RetryBudget::of(&self.store.bucket.streams);
             }
             self.is_in_doubt = true;
             self.was_in_doubt = true;
-            budget.outlast(error).await.inspect_err(|error| self.is_store_away = error.may_pass())?;
+            if let Err(error) = budget.outlast(error).await {
+                self.is_store_away = error.may_pass();
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -137,10 +141,10 @@ impl Chunks {
             self.answers.push_back(streams.send(publish).await?);
         }
         while !self.unconfirmed.is_empty() {
-            // Responses that have arrived are taken at once, so that a refusal stops a slow upload early.
+            // Process acknowledgements that have already arrived, so that a refusal stops a slow upload early.
             let must_wait = self.unconfirmed.len() > left;
-            let answer = if must_wait { Some(self.next_answer().await) } else { self.next_answer().now_or_never() };
-            let Some(seq) = answer.transpose()? else { break };
+            let ack = if must_wait { Some(self.next_answer().await) } else { self.next_answer().now_or_never() };
+            let Some(seq) = ack.transpose()? else { break };
             if seq <= self.last_seq {
                 return Err(StreamError::Malformed.into());
             }
@@ -153,18 +157,18 @@ impl Chunks {
         Ok(())
     }
 
-    /// Waits for the answer to the oldest chunk in flight, and returns its sequence.
+    /// Waits for the acknowledgement of the oldest chunk in flight, and returns the chunk's sequence.
     async fn next_answer(&mut self) -> Result<u64, StreamError> {
         let storing = self.answers.front_mut().ok_or(StreamError::Malformed)?;
         storing.renew(self.store.bucket.streams.timeout);
-        let answer = storing.answer().await;
-        if answer == Err(RequestError::Timeout.into()) {
-            // The later chunks have waited as long.
+        let ack = storing.answer().await;
+        if ack == Err(RequestError::Timeout.into()) {
+            // The later chunks were in flight for the same period, so treat them as timed out too.
             self.answers.clear();
             return Err(RequestError::Timeout.into());
         }
         self.answers.pop_front();
-        Ok(answer?.seq)
+        Ok(ack?.seq)
     }
 
     async fn await_answers(&mut self) {

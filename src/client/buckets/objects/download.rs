@@ -88,7 +88,7 @@ impl Download {
         }
     }
 
-    /// Adds a chunk to size and digest.
+    /// Adds a chunk to the running size and digest, and returns the resulting state.
     fn count(&mut self, chunk: &[u8]) -> State {
         self.digest.update(chunk);
         self.received_bytes += chunk.len() as u64;

@@ -97,14 +97,14 @@ impl ObjectMeta {
 impl ObjectInfo {
     /// Reads a stored description. Returns `None` if it marks a deleted object.
     pub(in crate::buckets) fn read(bucket: &str, message: &StoredMessage) -> Result<Option<Self>, BucketError> {
-        // Clients find an object by its subject, whatever name its JSON has.
+        // Take the name from the subject and not from the JSON, because clients look objects up by subject.
         let token = message.subject.rsplit('.').next().unwrap_or_default();
         let name = decode(token).map(name_of);
         let damaged = |reason: &str| BucketError::Damaged {
             name: name.clone().unwrap_or_else(|| token.to_owned()),
             reason: reason.to_owned(),
         };
-        // The home leaves such a marker for an expired subject.
+        // The home writes a marker with this header when the subject has expired.
         if message.headers.value("Nats-Marker-Reason").is_some() {
             return Ok(None);
         }
@@ -156,7 +156,7 @@ impl ObjectInfo {
             ("size", json!(self.size)),
             ("chunks", json!(self.chunks)),
             ("digest", json!(self.sha256.map(|digest| format!("{DIGEST_PREFIX}{}", URL_SAFE.encode(digest))))),
-            // Most clients take the time of the message instead, but nats-py shows this one.
+            // Most clients use the time of the message instead, but nats-py shows this field.
             ("mtime", json!(OffsetDateTime::from(self.time).format(&Rfc3339).ok())),
         ];
         members.into_iter().filter(|(_, value)| !value.is_null()).collect()
@@ -168,17 +168,20 @@ pub(super) fn deletion(bucket: &str, name: &str, id: &str) -> Value {
     json!({ "name": name, "bucket": bucket, "nuid": id, "size": 0, "chunks": 0, "deleted": true })
 }
 
-/// Returns true for an id that is one plain token. With a wildcard, its object would own the chunks of all others.
+/// Returns true if `id` is one literal subject token. An id with a wildcard would match the chunks of all objects.
 pub(super) fn is_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_graphic() && !b".*>".contains(&byte))
 }
 
 fn sha256_of(digest: &str) -> Option<[u8; 32]> {
     let (prefix, text) = digest.split_at_checked(DIGEST_PREFIX.len())?;
-    decode(text).filter(|_| prefix.eq_ignore_ascii_case(DIGEST_PREFIX))?.try_into().ok()
+    if !prefix.eq_ignore_ascii_case(DIGEST_PREFIX) {
+        return None;
+    }
+    decode(text)?.try_into().ok()
 }
 
-/// Decodes base64 for URLs. Some clients leave out the padding.
+/// Decodes URL-safe base64. The padding is optional, because some clients omit it.
 fn decode(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
@@ -188,11 +191,11 @@ fn name_of(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.as_bytes().iter().copied().map(char::from).collect())
 }
 
-/// Returns the bytes under which nats.js stores a name. Returns `None` if there are none, or if they are a name in
-/// UTF-8.
+/// Returns `name` in Latin-1, as nats.js stores it. Returns `None` if the name has no Latin-1 encoding, or if that
+/// encoding is also valid UTF-8.
 pub(super) fn latin_1(name: &str) -> Option<Vec<u8>> {
     let bytes: Vec<u8> = name.chars().map(|letter| u8::try_from(letter).ok()).collect::<Option<_>>()?;
-    str::from_utf8(&bytes).is_err().then_some(bytes)
+    if str::from_utf8(&bytes).is_ok() { None } else { Some(bytes) }
 }
 
 #[cfg(test)]

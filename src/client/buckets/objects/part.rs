@@ -1,9 +1,11 @@
 //! Reads a range of an object's bytes.
 //!
-//! Writers choose the sizes of their chunks, so the reader finds the first chunk by adding up the sizes of those before
-//! it, without fetching their payloads. The SHA-256 of the object says nothing about a part. Instead, the reader checks
-//! at its end that the bucket still has all chunks. Chunks are only ever deleted, so then none was missing, and all
-//! positions were right.
+//! Writers choose the sizes of their chunks, so the reader finds the first chunk by adding up the sizes of the earlier
+//! ones, without fetching their payloads.
+//!
+//! The object's SHA-256 cannot verify a part. Instead, the reader checks at the end of the range that the bucket still
+//! has all chunks. A deleted chunk never reappears, so a full count proves that no chunk was missing during the read,
+//! and that all offsets were correct.
 
 use std::ops::Range;
 
@@ -21,7 +23,7 @@ use crate::limits::BUCKET_BATCH_MAX;
 pub struct Part {
     store: ObjectStore,
     info: ObjectInfo,
-    /// Bytes that the caller does not have yet.
+    /// Range of bytes that have not been returned to the caller yet.
     wanted: Range<u64>,
     /// Position of the reader's next chunk in the object.
     position: u64,
@@ -111,6 +113,7 @@ impl Part {
         Err(self.store.explain(&self.info, reason).await)
     }
 
+    /// Returns the error for an object whose chunks end before its stated size.
     async fn ended(&self) -> BucketError {
         let reason = format!("it ends after {} of {} bytes", self.position, self.info.size);
         self.store.explain(&self.info, reason).await

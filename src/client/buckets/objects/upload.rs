@@ -20,7 +20,7 @@ pub struct Upload {
     meta: ObjectMeta,
     chunks: Chunks,
     chunk_bytes: usize,
-    /// Beginning of the next chunk.
+    /// Bytes of the next chunk, which is not full yet.
     buffer: Vec<u8>,
     digest: Context,
     size: u64,
@@ -28,11 +28,11 @@ pub struct Upload {
     is_broken: bool,
 }
 
-/// Attempt to store the description.
+/// An attempt to store the description.
 struct Attempt {
-    /// Revision of the description that it replaces.
+    /// Revision of the description that the attempt replaces, or 0 for a new name.
     revision: u64,
-    /// Id of the chunks of that description.
+    /// Chunk id of the replaced description.
     old_id: Option<String>,
 }
 
@@ -97,8 +97,8 @@ impl Upload {
         self.finish_if(|_| true).await
     }
 
-    /// Works as [`Self::finish`], if `holds` returns true for the object that would be replaced. `holds` receives
-    /// `None` if the name is unused. The check and the replacement are atomic.
+    /// Like [`Self::finish`], but succeeds only if `holds` returns true for the object that would be replaced. `holds`
+    /// receives `None` if the name is unused. The check and the replacement are atomic.
     ///
     /// # Errors
     /// As [`Self::finish`]. If `holds` returns false, the error is [`BucketError::NotStored`] with the source
@@ -141,7 +141,7 @@ impl Upload {
         self.chunks.push(chunk.into()).await.map_err(not_stored)
     }
 
-    /// Stores the last chunks, checks that the stream has exactly all of them, and returns their description.
+    /// Stores the last chunks, checks the number of chunks in the stream, and returns the object's description.
     async fn complete(&mut self) -> Result<ObjectInfo, BucketError> {
         self.flush().await?;
         let chunks = self.chunks.confirmed();
@@ -162,30 +162,31 @@ impl Upload {
         })
     }
 
-    /// Stores the description. Returns the id of the chunks that it has made useless.
+    /// Stores the description, with retries. Returns the chunk id of the replaced object, if there was one.
     async fn describe(
         &self,
         info: &ObjectInfo,
         holds: &impl Fn(Option<&ObjectInfo>) -> bool,
     ) -> Result<Option<String>, BucketError> {
         let mut budget = RetryBudget::of(&self.store.bucket.streams);
-        let mut unanswered = None;
+        let mut unacknowledged = None;
         loop {
-            let error = match self.attempt(info, holds, &mut unanswered).await {
+            let error = match self.attempt(info, holds, &mut unacknowledged).await {
                 Ok(old_id) => return Ok(old_id),
-                // Another client was faster, or an unanswered attempt has arrived. The next attempt finds out.
+                // Either another client has written first, or an unacknowledged attempt was stored after all. The next attempt
+                // distinguishes the two.
                 Err(BucketError::Changed(_)) if budget.check().is_ok() => continue,
                 Err(error) => error,
             };
             match budget.outlast(error).await {
                 Ok(()) => {}
-                Err(error) if unanswered.is_some() => return Err(error),
+                Err(error) if unacknowledged.is_some() => return Err(error),
                 Err(error) => return Err(not_stored(error)),
             }
         }
     }
 
-    /// Reads the current description, and replaces it. `unanswered` is an earlier attempt that may be stored.
+    /// Reads the current description, and replaces it. `unanswered` holds an earlier attempt whose outcome is unknown.
     async fn attempt(
         &self,
         info: &ObjectInfo,
@@ -199,10 +200,12 @@ impl Upload {
         let attempt =
             Attempt { revision: current.as_ref().map_or(0, |message| message.seq), old_id: old.map(|old| old.id) };
         if let Some(earlier) = unanswered {
+            // If the current description has this upload's id, the earlier attempt was stored.
             if attempt.old_id.as_ref() == Some(&info.id) {
                 return Ok(earlier.old_id.take());
             }
-            // The other client may have replaced this object, and deleted its chunks. So no attempt may follow.
+            // Another client has written since. It may have replaced this upload's object and deleted its chunks, so a
+            // retry is unsafe.
             if attempt.revision != earlier.revision {
                 return Err(not_stored(BucketError::Changed(name.clone())));
             }

@@ -1,21 +1,23 @@
 //! Splits a datagram that has several coalesced QUIC packets (RFC 9000, sections 12.2 and 17), and zeroes its trailing
 //! garbage.
 //!
-//! quinn then keeps each part in an allocation of its own, so a small packet that waits for earlier ones cannot pin a
+//! quinn then keeps each part in a separate allocation, so a small packet that waits for earlier ones cannot pin a
 //! large datagram.
 
+/// Bit in the first byte of a packet that marks a long header.
 const LONG_HEADER: u8 = 0x80;
+/// Bits in the first byte of a long header that hold the packet type: `INITIAL`, `HANDSHAKE` or another.
 const TYPE_BITS: u8 = 0x30;
 const INITIAL: u8 = 0x00;
 const HANDSHAKE: u8 = 0x20;
 /// Position of the length of the connection id in a long header, after the first byte and the version.
 const ID_AT: usize = 5;
 
-/// Returns the length of the first part of a datagram. The rest is a datagram of its own.
+/// Returns the length of the first part of a datagram. The caller treats the rest as a separate datagram.
 ///
-/// A part ends before a Handshake packet or one with a short header. So the first datagram of a connection keeps its
-/// padding, without which it is refused. Bytes that are no packet of the same connection are such padding, and become
-/// zeros.
+/// A part ends only before a Handshake packet or a packet with a short header. The first datagram of a connection
+/// therefore keeps its padding, without which quinn would refuse it. Trailing bytes that are not a packet of the same
+/// connection count as padding, and are set to zero.
 pub(super) fn separate(datagram: &mut [u8]) -> usize {
     let mut end = 0;
     while let Some(rest) = datagram.get(end..)
@@ -42,16 +44,18 @@ fn long_header_id(packet: &[u8]) -> Option<&[u8]> {
     rest.get(..usize::from(*length))
 }
 
-/// Returns the length that a long header names. Returns `None` for a short header, whose packet fills the datagram.
+/// Returns the total length of a packet with a long header. Returns `None` for a short header, whose packet fills the
+/// rest of the datagram.
 fn long_packet_bytes(packet: &[u8]) -> Option<usize> {
     let form = packet.first().filter(|form| *form & LONG_HEADER != 0)?;
     let mut rest = packet.get(ID_AT..)?;
-    // The ids of destination and source.
+    // Skip the destination and source connection ids.
     for _ in 0..2 {
         let (length, after) = rest.split_first()?;
         rest = after.get(usize::from(*length)..)?;
     }
     if form & TYPE_BITS == INITIAL {
+        // Skip the token, which only Initial packets have.
         rest = skip_field(rest)?;
     }
     Some(packet.len() - skip_field(rest)?.len())
@@ -60,6 +64,7 @@ fn long_packet_bytes(packet: &[u8]) -> Option<usize> {
 /// Returns the bytes after a field that begins with its length as a variable-length integer.
 fn skip_field(bytes: &[u8]) -> Option<&[u8]> {
     let (first, rest) = bytes.split_first()?;
+    // The two highest bits encode the size of the integer: 1, 2, 4 or 8 bytes (RFC 9000, section 16).
     let (more, rest) = rest.split_at_checked((1 << (first >> 6)) - 1)?;
     let length = more.iter().fold(u64::from(first & 0x3f), |length, byte| length << 8 | u64::from(*byte));
     rest.get(usize::try_from(length).ok()?..)

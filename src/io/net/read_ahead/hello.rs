@@ -1,22 +1,26 @@
-//! Finds the maximum TLS record size that a client asks for in its ClientHello. rustls does not expose these
-//! extensions.
+//! Finds the maximum TLS record size that a client requests in its ClientHello. rustls does not expose the extensions
+//! that carry it.
 
 use bytes::Buf as _;
 
 /// Bytes at the start of a stream that are searched. A hello with a post-quantum key takes half of them.
 const SEARCHED_BYTES: usize = 4 * 1024;
+/// Size of a TLS record's header, in bytes: type, version and length.
+const RECORD_HEADER_BYTES: usize = 5;
+
 /// Bytes before the session id: the headers of record and message, the version, and the random value.
-const FIXED_BYTES: usize = 5 + 4 + 2 + 32;
+const FIXED_BYTES: usize = RECORD_HEADER_BYTES + 4 + 2 + 32;
 /// Extension with a code for 512 to 4,096 bytes (RFC 6066 section 4).
 const MAX_FRAGMENT_LENGTH: u16 = 1;
 /// Extension `record_size_limit`, with a number of bytes (RFC 8449).
 const RECORD_SIZE: u16 = 28;
 
-/// The first record of a stream.
+/// Parser state for the first record of a stream.
 #[derive(Debug)]
 pub(super) enum Hello {
+    /// The record is incomplete. Holds the bytes received so far.
     Arriving(Vec<u8>),
-    /// The size that it has asked for.
+    /// The record has been parsed. Holds the record size that the client has requested, if any.
     Read(Option<usize>),
 }
 
@@ -27,12 +31,12 @@ impl Default for Hello {
 }
 
 impl Hello {
-    /// Looks at the next bytes of the stream.
+    /// Inspects the next bytes of the stream.
     pub(super) fn pass(&mut self, bytes: &[u8]) {
         let Self::Arriving(first) = self else { return };
         first.extend(bytes.iter().take(SEARCHED_BYTES - first.len()));
         let Some(&[_, _, _, high, low]) = first.first_chunk() else { return };
-        let record_bytes = 5 + usize::from(u16::from_be_bytes([high, low]));
+        let record_bytes = RECORD_HEADER_BYTES + usize::from(u16::from_be_bytes([high, low]));
         if let Some(record) = first.get(..record_bytes.min(SEARCHED_BYTES)) {
             *self = Self::Read(asked(record));
         }
@@ -46,8 +50,8 @@ impl Hello {
     }
 }
 
-/// Returns the smallest size in the extensions. The record may end within the hello; TLS itself refuses a malformed
-/// one.
+/// Returns the smallest record size that the hello's extensions request. `record` may be truncated. The hello is not
+/// validated, because TLS itself refuses a malformed one.
 fn asked(record: &[u8]) -> Option<usize> {
     let mut rest = record.get(FIXED_BYTES..)?;
     let _session_id = take_list(&mut rest, 1)?;

@@ -9,7 +9,7 @@ const FULL_BODY_BYTES: usize = (1 << 14) + 256;
 #[derive(Debug, Default)]
 pub(super) struct Records {
     header: [u8; HEADER_BYTES],
-    /// Number of bytes of the current record that have passed.
+    /// Number of bytes of the current record that have been seen.
     begun: usize,
 }
 
@@ -39,7 +39,9 @@ impl Records {
     pub(super) fn missing_bytes(&self) -> usize {
         let [kind, version, _, high, low] = self.header;
         let body = usize::from(u16::from_be_bytes([high, low]));
+        // Valid content types are 20 (`change_cipher_spec`) to 23 (`application_data`), and the major version is 3.
         let has_body = self.begun >= HEADER_BYTES && matches!((kind, version), (20..=23, 3)) && body <= FULL_BODY_BYTES;
-        HEADER_BYTES + if has_body { body } else { 0 } - self.begun
+        let record_bytes = if has_body { HEADER_BYTES + body } else { HEADER_BYTES };
+        record_bytes - self.begun
     }
 }

@@ -1,4 +1,5 @@
-//! Frames QUIC packets in the byte stream of a TCP tunnel. Each has its length before it, as a big-endian `u16`.
+//! Frames QUIC packets in the byte stream of a TCP tunnel. Each packet is prefixed with its length, as a big-endian
+//! `u16`.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +15,7 @@ pub(super) const FULL_FRAME_BYTES: usize = LENGTH_BYTES + TUNNEL_PACKET_BYTES_MA
 /// Size of the buffer for reading: one TLS record behind an incomplete frame.
 const BUFFER_BYTES: usize = 16 * 1024 + FULL_FRAME_BYTES;
 
-/// Length that no packet may have.
+/// Error: a packet's length is zero or above the tunnel's limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a packet of {0} bytes; the tunnel allows 1 to {TUNNEL_PACKET_BYTES_MAX}")]
 pub(super) struct BadLength(pub(super) usize);
@@ -26,7 +27,10 @@ impl From<BadLength> for io::Error {
 }
 
 fn checked(length: usize) -> Result<u16, BadLength> {
-    u16::try_from(length).ok().filter(|length| (1..=TUNNEL_PACKET_BYTES_MAX).contains(length)).ok_or(BadLength(length))
+    match u16::try_from(length) {
+        Ok(valid) if (1..=TUNNEL_PACKET_BYTES_MAX).contains(&valid) => Ok(valid),
+        _ => Err(BadLength(length)),
+    }
 }
 
 /// Appends one packet.
@@ -48,7 +52,7 @@ impl Frames {
         Self { buffer: vec![0; BUFFER_BYTES].into(), start: 0, end: 0 }
     }
 
-    /// Takes the next packet, if it is whole. After an error, each call repeats it.
+    /// Takes the next packet if it is complete. After an error, every later call returns the same error.
     pub(super) fn take(&mut self) -> Result<Option<&[u8]>, BadLength> {
         let bytes = self.buffer.get(self.start..self.end).unwrap_or_default();
         let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };

@@ -1,7 +1,8 @@
 //! The TCP connection that tunnels QUIC between two brokers. It switches its congestion control between Cubic and BBR.
 //!
-//! Cubic adds no delay of its own, but takes each lost packet for congestion. BBR fills a lossy link, but needs a queue
-//! in the socket, and nearly stops for 200 ms every 10 s. So a tunnel uses BBR only while its send window sees losses.
+//! Cubic adds no delay of its own, but treats every lost packet as congestion. BBR fills a lossy link, but needs a
+//! queue in the socket, and nearly stops for 200 ms every 10 s. A tunnel therefore uses BBR only while its send window
+//! sees losses.
 
 use std::io;
 use std::pin::Pin;
@@ -12,14 +13,15 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Number of unsent bytes from which the kernel takes no more for a tunnel. They leave without priorities.
+/// Limit on a tunnel's unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small because the broker can no longer
+/// prioritise these bytes.
 const TUNNEL_UNSENT_BYTES: u32 = 16 * 1024;
 /// Congestion control algorithms for links without and with losses, each with the effect on tunnels if the kernel
 /// refuses it.
 const FOR_CLEAN_LINKS: (&str, &str) = ("cubic", "may add delay");
 const FOR_LOSSY_LINKS: (&str, &str) = ("bbr", "are slow on a link that loses packets");
 
-/// Returns a line with the next step for each congestion control that the kernel refuses this process now.
+/// Returns a line of advice for each congestion control algorithm that the kernel currently refuses to this process.
 pub fn congestion_advice() -> Vec<String> {
     let Ok(socket) = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None) else {
         return Vec::new();
@@ -63,8 +65,8 @@ impl Outer {
         outer
     }
 
-    /// Asks the kernel, which may lack an algorithm or reserve it for root. The connection then keeps the one that it
-    /// has.
+    /// Sets the algorithm that suits the link. If the kernel lacks it or reserves it for root, the connection keeps its
+    /// current algorithm.
     fn choose_congestion_control(&self) {
         let (name, _) = if self.was_lossy { FOR_LOSSY_LINKS } else { FOR_CLEAN_LINKS };
         if let Err(error) = set_congestion_control(&socket2::SockRef::from(&self.stream), name) {
@@ -90,7 +92,8 @@ impl AsyncWrite for Outer {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let is_lossy = self.is_lossy.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.was_lossy, is_lossy) != is_lossy {
+        if self.was_lossy != is_lossy {
+            self.was_lossy = is_lossy;
             self.choose_congestion_control();
         }
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)

@@ -27,10 +27,10 @@ const BATCH_BYTES: usize = TUNNEL_QUEUE_BYTES_MAX / 2;
 
 type Input = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Socket with one peer. It reports no error to quinn, which would then lose the peer's reason for closing.
+/// Socket with one peer. It hides stream errors from quinn, which would otherwise lose the peer's close reason.
 pub(super) struct Socket {
     pub(super) ends: Ends,
-    /// `None` when the stream has ended.
+    /// Read half of the stream with its buffer; `None` once the stream has closed.
     input: Mutex<Option<(Input, Frames)>>,
     end: OnceLock<io::Error>,
     ended: CancellationToken,
@@ -66,12 +66,12 @@ impl Socket {
         }
     }
 
-    /// Returns the reason why the stream has ended.
+    /// Returns the reason if the stream has closed.
     pub(super) fn end(&self) -> Option<&io::Error> {
         self.end.get()
     }
 
-    /// Waits until the stream has ended, and QUIC has taken all its packets.
+    /// Waits until the stream has closed, and QUIC has taken all its packets.
     pub(super) async fn ended(&self) {
         self.ended.cancelled().await;
     }
@@ -96,7 +96,7 @@ impl Socket {
         }
     }
 
-    /// Ends the batches after those that wait.
+    /// Makes [`Self::next_batch`] return false once the queued packets have been taken.
     pub(super) fn finish(&self) {
         self.output.lock().is_finished = true;
         self.filled.notify_one();
@@ -156,7 +156,7 @@ impl AsyncUdpSocket for Socket {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         if output.batch.len() + transmit.contents.len() > FULL_FRAME_BYTES {
-            // Doubling would exceed the memory that is counted.
+            // Reserve exactly one batch, because doubling the capacity would exceed the memory that is accounted for.
             let free = BATCH_BYTES - output.batch.len();
             output.batch.reserve_exact(free);
         }

@@ -15,8 +15,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpC
 use super::rules::{CONTROL_BYTES, Messages, NORMAL_CLOSURE, Violation, answer_close};
 use crate::read_ahead::Transport;
 
-/// Maximum number of queued bytes of pongs. A client that does not read them receives no further ones (RFC 6455 section
-/// 5.5.3).
+/// Maximum number of queued bytes of pongs. A client that does not read its pongs receives no further ones (RFC 6455
+/// section 5.5.3).
 const ANSWERS_BYTES: usize = 1024;
 /// Maximum payload of a sent frame in bytes.
 const FRAME_BYTES: usize = 64 * 1024;
@@ -29,6 +29,7 @@ struct Incoming {
     opcode: OpCode,
     /// Mask, rotated to the next payload byte.
     mask: [u8; 4],
+    /// Number of payload bytes that have not been read yet.
     left: u64,
 }
 
@@ -59,14 +60,16 @@ pub struct Frames<S> {
     messages: Messages,
     /// True if the client has sent its last frame, or has broken the protocol.
     is_closed: bool,
-    /// Payload of the close frame, until it is queued. It waits for the shutdown, because no message may follow it.
+    /// Payload of the close frame, until it is queued. The frame is sent only at shutdown, because no message may
+    /// follow it.
     close_payload: Option<Vec<u8>>,
     /// True if nothing more is sent. Reads then return the raw bytes of the stream, which the caller discards.
     is_shut: bool,
     /// Control frames to send between two messages.
     answers: BytesMut,
-    /// Unsent rest of the current message's header. `outgoing` is the number of unsent payload bytes.
+    /// Unsent rest of the current message's header.
     header: BytesMut,
+    /// Number of unsent payload bytes of the current message.
     outgoing: usize,
 }
 
@@ -96,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         }
     }
 
-    /// Works as [`Self::new`] for a protocol that allows only binary messages, as MQTT does (MQTT-6.0.0-1).
+    /// Like [`Self::new`], for a protocol that allows only binary messages, as MQTT does (MQTT-6.0.0-1).
     pub fn binary(stream: S) -> Self {
         let mut frames = Self::new(stream);
         frames.messages.refuses_text = true;
@@ -155,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         Poll::Ready(Ok(true))
     }
 
-    /// Reads the payload of a control frame, and queues the answer.
+    /// Reads the payload of a control frame, and queues the response.
     fn poll_control(&mut self, cx: &mut TaskContext<'_>, control: Control, bytes: usize) -> Poll<io::Result<()>> {
         if !ready!(self.poll_head(cx, bytes))? {
             self.is_closed = true;
@@ -179,7 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the queued answers, unless a message is being sent.
+    /// Sends the queued control frames, unless a message is being sent.
     fn poll_answers(&mut self, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         if self.outgoing > 0 || self.answers.is_empty() {
             return Poll::Ready(Ok(()));
@@ -217,7 +220,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Frames<S> {
             return Pin::new(&mut this.stream).poll_read(cx, out);
         }
         loop {
-            // Answers that cannot be sent now are sent before the next message, or at the next read.
+            // Control frames that cannot be sent now are sent before the next message, or at the next read.
             if let Poll::Ready(Err(error)) = this.poll_answers(cx) {
                 return Poll::Ready(Err(error));
             }
@@ -273,10 +276,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
         }
         loop {
             let mut slices = [IoSlice::new(&[]); WRITE_PARTS];
-            let mut room = this.outgoing;
+            let mut remaining = this.outgoing;
             let payload = parts.iter().map(|part| {
-                let part = part.get(..room).unwrap_or(part);
-                room -= part.len();
+                let part = part.get(..remaining).unwrap_or(part);
+                remaining -= part.len();
                 IoSlice::new(part)
             });
             let all = std::iter::once(IoSlice::new(&this.header)).chain(payload);
@@ -289,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Frames<S> {
             }
             let of_header = written.min(this.header.len());
             this.header.advance(of_header);
-            // A result of 0 would mean a closed stream, so the loop goes on until payload was written.
+            // Returning 0 would signal a closed stream, so keep looping until some payload has been written.
             if written > of_header {
                 this.header = BytesMut::new();
                 this.outgoing -= written - of_header;

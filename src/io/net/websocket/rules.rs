@@ -5,6 +5,17 @@ pub(super) const CONTROL_BYTES: usize = 125;
 /// Status of an ordinary close (section 7.4.1).
 pub(super) const NORMAL_CLOSURE: u16 = 1000;
 
+/// Flag in the first byte of a frame that marks the final frame of a message (section 5.2).
+const FINAL_BIT: u8 = 0x80;
+/// Bits of the first byte that are reserved for extensions.
+const RESERVED_BITS: u8 = 0x70;
+/// Bits of the first byte that hold the opcode.
+const OPCODE_BITS: u8 = 0x0f;
+/// Flag in the second byte that marks a masked payload.
+const MASK_BIT: u8 = 0x80;
+/// Bits of the second byte that hold the payload length.
+const LENGTH_BITS: u8 = 0x7f;
+
 /// Reason for failing a connection (section 7.1.7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
@@ -43,14 +54,16 @@ impl Messages {
     /// Checks the first two bytes of a frame (sections 5.1, 5.2, 5.4 and 5.5).
     pub(super) fn begin_frame(&mut self, first: u8, second: u8) -> Result<(), Violation> {
         let refuse = |text| Err(Violation::Protocol(text));
-        let is_final = first & 0x80 != 0;
-        if first & 0x70 != 0 {
+        let is_final = first & FINAL_BIT != 0;
+        if first & RESERVED_BITS != 0 {
             return refuse("a reserved bit without an extension");
         }
-        if second & 0x80 == 0 {
+        if second & MASK_BIT == 0 {
             return refuse("a frame without a mask");
         }
-        match first & 0x0f {
+        // The opcodes are 0 (continuation), 1 (text), 2 (binary), and 8 to 10 (the control frames close, ping and
+        // pong).
+        match first & OPCODE_BITS {
             0 if !self.is_fragmented => return refuse("a continuation frame without a start"),
             1 | 2 if self.is_fragmented => return refuse("a new message inside a fragmented one"),
             1 if self.refuses_text => return Err(Violation::NotBinary),
@@ -60,7 +73,9 @@ impl Messages {
                 self.is_text = opcode == 1;
             }
             8..=10 if !is_final => return refuse("a fragmented control frame"),
-            8..=10 if usize::from(second & 0x7f) > CONTROL_BYTES => return refuse("a control frame that is too long"),
+            8..=10 if usize::from(second & LENGTH_BITS) > CONTROL_BYTES => {
+                return refuse("a control frame that is too long");
+            }
             8..=10 => {}
             _ => return refuse("a reserved opcode"),
         }
@@ -96,7 +111,7 @@ fn incomplete_end(bytes: &[u8]) -> Result<&[u8], Violation> {
     }
 }
 
-/// Checks the payload of a close frame (sections 5.5.1 and 7.4). Returns the payload of the answer.
+/// Checks the payload of a close frame (sections 5.5.1 and 7.4). Returns the payload of the close frame to send back.
 pub(super) fn answer_close(payload: &[u8]) -> Result<Vec<u8>, Violation> {
     if payload.is_empty() {
         return Ok(Vec::new());

@@ -1,5 +1,5 @@
-//! Server side of the opening handshake of a WebSocket (RFC 6455 section 4.2). A refused request gets an HTTP answer
-//! that says what is wrong.
+//! Server side of the opening handshake of a WebSocket (RFC 6455 section 4.2). A refused request gets an HTTP response
+//! that explains the problem.
 
 use std::io;
 use std::time::Duration;
@@ -10,29 +10,30 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 /// Maximum size of the HTTP request that opens a WebSocket, in bytes. Browsers add their cookies to it.
 const WEBSOCKET_REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of header fields in that request.
+/// Maximum number of header fields in the opening request.
 const WEBSOCKET_HEADERS_MAX: usize = 128;
 
-/// Time for a refused client to read the answer. Closing with unread input would reset the connection.
+/// Time for a refused client to read the response. Closing with unread input would reset the connection.
 const LINGER: Duration = Duration::from_millis(250);
 
 /// Protocol that a port serves.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
-    /// Its name, for people.
+    /// Human-readable name of the protocol.
     pub name: &'static str,
-    /// Its subprotocols. The answer names the first one that the client offers, because browsers require that.
+    /// Accepted subprotocols. The response names the first of them that the client offers, because browsers require
+    /// one.
     pub subprotocols: &'static [&'static str],
 }
 
-/// Headers of a request that tell where it comes from.
+/// Request headers that identify the web page that opened the connection, and the host that it addressed.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'r> {
     /// Values of `Origin`.
     pub origins: &'r [&'r [u8]],
     /// Value of `Host`.
     pub host: &'r [u8],
-    /// Values of `X-Forwarded-Host`, which a reverse proxy sets. A page cannot.
+    /// Values of `X-Forwarded-Host`. A reverse proxy sets this header, and a web page cannot forge it.
     pub forwarded_hosts: &'r [&'r [u8]],
 }
 
@@ -78,7 +79,7 @@ impl Refusal {
         )
     }
 
-    /// Sends the answer and ends the connection. Returns the error for the log.
+    /// Sends the HTTP error response, and closes the connection. Returns the error for the log.
     async fn send(self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Error {
         if stream.write_all(self.answer().as_bytes()).await.is_ok() && stream.shutdown().await.is_ok() {
             let _ = tokio::time::timeout(LINGER, tokio::io::copy(stream, &mut tokio::io::sink())).await;
@@ -87,7 +88,7 @@ impl Refusal {
     }
 }
 
-/// Reads a request and answers it. `admits` decides about its origin.
+/// Reads the opening request, and sends the response. `admits` decides whether the request's origin is allowed.
 ///
 /// # Errors
 /// The refusal that was sent, or the error of the stream.
@@ -103,9 +104,10 @@ pub async fn accept(
         if (&mut *stream).take((WEBSOCKET_REQUEST_BYTES_MAX - known) as u64).read_buf(&mut bytes).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // A request in many small pieces must not be parsed again for each one.
-        let is_due = known == 0 || has_end(bytes.get(known.saturating_sub(4)..).unwrap_or_default());
-        if is_due && let Some(verdict) = judge(&bytes, service, &admits).transpose() {
+        // Parse only the first piece and a piece that completes the headers, so that many small pieces cannot cause
+        // quadratic work.
+        let should_parse = known == 0 || has_end(bytes.get(known.saturating_sub(4)..).unwrap_or_default());
+        if should_parse && let Some(verdict) = judge(&bytes, service, &admits).transpose() {
             break verdict;
         }
         if bytes.len() >= WEBSOCKET_REQUEST_BYTES_MAX {
@@ -113,8 +115,8 @@ pub async fn accept(
         }
     };
     match verdict {
-        Ok(answer) => {
-            stream.write_all(answer.as_bytes()).await?;
+        Ok(response) => {
+            stream.write_all(response.as_bytes()).await?;
             stream.flush().await
         }
         Err(refusal) => Err(refusal.send(stream).await),
@@ -127,7 +129,7 @@ fn has_end(bytes: &[u8]) -> bool {
     bytes.windows(3).any(|three| matches!(three, [text, b'\n', b'\n'] if *text != b'\n'))
 }
 
-/// Returns the answer that accepts a request, or `None` if the request is incomplete.
+/// Validates a request. Returns the response that accepts it, or `None` if the request is incomplete.
 fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) -> Result<Option<String>, Refusal> {
     let mut headers = [EMPTY_HEADER; WEBSOCKET_HEADERS_MAX];
     let mut request = Request::new(&mut headers);
@@ -177,6 +179,7 @@ fn judge(bytes: &[u8], service: Service, admits: impl Fn(Caller<'_>) -> bool) ->
 /// Returns true for 16 bytes in base64.
 fn is_key(text: &[u8]) -> bool {
     let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
+    // Sixteen bytes take 22 base64 digits and two padding characters.
     text.strip_suffix(b"==").is_some_and(|digits| digits.len() == 22 && digits.iter().all(is_digit))
 }
 

@@ -1,8 +1,9 @@
 //! Types and checks of the *bundle*, the signed rules that all brokers enforce. It consists of a *head*, which every
 //! broker holds, and one *section* for each tenant.
 //!
-//! The node verifies bytes and signatures. This module takes the verified contents and answers which CAs may issue
-//! which leaves, which edges may carry which tenants, and which certificates are revoked. An unknown name is refused.
+//! The broker verifies the encoding and the signatures elsewhere. This module takes the verified contents, and decides
+//! which CAs may issue which leaves, which edges may carry which tenants, and which certificates are revoked. Any
+//! broker, tenant or edge that the bundle does not list is refused.
 
 use crate::access::identity::KeyId;
 use crate::limits::MAX_PAYLOAD_BYTES_DEFAULT;
@@ -123,7 +124,8 @@ pub struct Head {
     pub tenant_id_form: TenantIdForm,
     /// The only broker that may renew the bundle by signing the same contents again.
     pub resigner: Option<NodeId>,
-    /// Revoked leaves of brokers. Those of agents are in their tenant's section, which only some brokers hold.
+    /// Revoked broker certificates. Revoked client certificates are in their tenant's section, which only some brokers
+    /// hold.
     pub revocations: Vec<Revocation>,
     /// One entry per tenant section, by digest in strictly ascending order.
     pub sections: Vec<SectionEntry>,
@@ -147,12 +149,13 @@ impl Head {
     /// Returns the entry of the section with this digest.
     #[must_use]
     pub fn section(&self, digest: &SectionDigest) -> Option<&SectionEntry> {
-        // The order is checked with the other invariants; an unsorted list only refuses more.
+        // Validation checks that the list is sorted. With an unsorted list, the search could only miss an entry, which
+        // fails safe.
         let at = self.sections.binary_search_by(|entry| entry.digest.cmp(digest)).ok()?;
         self.sections.get(at)
     }
 
-    /// Replaces the digest of a changed section. The lineage of its id stays.
+    /// Replaces the digest and the id of a changed section. An entry without an id stays without one.
     pub fn replace(&mut self, old: &SectionDigest, new: SectionDigest, id: SectionId) {
         for entry in &mut self.sections {
             if entry.digest == *old {
@@ -162,7 +165,7 @@ impl Head {
         self.sections.sort_unstable_by_key(|entry| entry.digest);
     }
 
-    /// Replaces the list of sections by entries for these.
+    /// Replaces the head's list of sections with entries for `sections`.
     pub fn list<'s>(&mut self, sections: impl IntoIterator<Item = (SectionDigest, &'s Section)>) {
         let entry = |(digest, section): (_, &Section)| SectionEntry { digest, id: Some(section.id()) };
         self.sections = sections.into_iter().map(entry).collect();
@@ -225,8 +228,8 @@ pub struct EdgeEntry {
 
 /// Contents of one tenant's section.
 ///
-/// The functions that compare it, show it and turn it back into a plan destructure it without `..`. So the compiler
-/// names each of them when a field is added.
+/// The functions that compare a section, show it or convert it back into a plan destructure it without `..`, so that
+/// the compiler flags each of them when a field is added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Section {
     /// The tenant.
@@ -238,7 +241,7 @@ pub struct Section {
     pub issuers: Vec<IssuerEntry>,
     /// Names of the edges that may carry this tenant.
     pub edges: Vec<Label>,
-    /// Rights of other tenants on this tenant's names.
+    /// Permissions of other tenants for this tenant's subjects.
     pub grants: Vec<Grant>,
     /// Share of every edge, at least 1.
     pub weight: u32,
@@ -260,7 +263,8 @@ pub struct Section {
     pub administrators: Administrators,
     /// Home and quotas of the tenant's durable streams; `None` if it cannot have any.
     pub streams: Option<StreamTerms>,
-    /// Further stores, by name in strictly ascending order. [`Self::set_sites`] keeps them equal to their extension.
+    /// The tenant's sites, by name in strictly ascending order. [`Self::set_sites`] keeps this list consistent with the
+    /// extension that encodes it.
     pub sites: Vec<Site>,
     /// Extensions, by type in strictly ascending order.
     pub extensions: Vec<Extension>,
@@ -312,20 +316,20 @@ pub struct IssuerEntry {
 pub struct Grant {
     /// The grant's name, for logs.
     pub name: Label,
-    /// The tenant that receives the right.
+    /// The tenant that receives the permission.
     pub tenant: TenantId,
-    /// The right.
+    /// The permitted access.
     pub access: GrantAccess,
     /// Raw filter of the grant, in any class.
     pub filter: crate::name::RawFilter,
-    /// End of the grant; `None` if it has none.
+    /// Expiry of the grant; `None` if it never expires.
     pub expires: Option<UnixTime>,
 }
 
-/// Right that a [`Grant`] gives.
+/// Permission that a [`Grant`] gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantAccess {
-    /// No right. No plan can state this, but the encoding can.
+    /// No permission. A plan cannot express this value, but the encoding can.
     Nothing,
     /// Subscribing.
     Read,
@@ -333,7 +337,7 @@ pub enum GrantAccess {
     Write,
     /// Subscribing and publishing.
     Any,
-    /// Publishing, with one answer to each request.
+    /// Publishing, with one response to each request.
     Request,
 }
 
@@ -342,9 +346,9 @@ pub enum GrantAccess {
 pub enum Revocation {
     /// One certificate.
     Serial {
-        /// Key that issued it.
+        /// Key of the certificate's issuer.
         issuer: KeyId,
-        /// Its serial number, big-endian, without leading zeros.
+        /// Serial number of the certificate, big-endian, without leading zeros.
         serial: Vec<u8>,
     },
     /// All certificates of one agent or of a whole region that were issued before a date. It also covers certificates
@@ -354,8 +358,8 @@ pub enum Revocation {
         region: Label,
         /// The agent; `None` for all.
         agent: Option<Label>,
-        /// Certificates whose validity starts before this time are revoked. Issuers date leaves back by some minutes,
-        /// but must not date a replacement back beyond this time.
+        /// Certificates whose validity starts before this time are revoked. Issuers backdate leaves by a few minutes,
+        /// but must not backdate a replacement to before this time.
         before: UnixTime,
     },
 }
@@ -365,9 +369,9 @@ pub enum Revocation {
 pub struct AgentRule {
     /// The region it applies to; `None` for all.
     pub region: Option<Label>,
-    /// The agent it applies to, or the beginning of their names; `None` for all.
+    /// The client name that the rule applies to, or a prefix of client names; `None` for all clients.
     pub agent: Option<Label>,
-    /// True if the rule denies. An agent with allow rules may use only names that one of them covers.
+    /// True if the rule denies. A client with allow rules may use only the subjects that one of them covers.
     pub deny: bool,
     /// True if the rule is for publishing, false for subscribing and delivery.
     pub write: bool,

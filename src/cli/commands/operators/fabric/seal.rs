@@ -1,5 +1,5 @@
-//! `glocal fabric seal`: manages a tenant's *sealing*, the encryption of its payloads between brokers. It sets the
-//! brokers that may see the payloads, replaces the key, or ends the sealing.
+//! `glocal fabric seal`: manages a tenant's *sealing*, the encryption of its payloads between brokers. The command sets
+//! the brokers that may see the payloads, rotates the key, or turns sealing off.
 
 use std::process::ExitCode;
 
@@ -81,7 +81,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Edits the plan, and applies it. Returns the tenant's id, too.
+/// Edits and applies the plan. Returns the tenant's id and the applied change.
 fn change(control: &Control, args: &Args) -> anyhow::Result<(TenantId, Changed)> {
     let turn = control.turn()?;
     let mut draft = turn.draft().map_err(advised)?;

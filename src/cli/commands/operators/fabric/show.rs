@@ -114,7 +114,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     let replies = if *owner_only_replies { ", owner-only replies" } else { "" };
     let sessions = match sessions_max {
         0 => String::new(),
-        most => format!(", at most {most} sessions per broker"),
+        limit => format!(", at most {limit} sessions per broker"),
     };
     let edges = join(edges.iter());
     let mut lines = vec![
@@ -172,7 +172,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     lines
 }
 
-/// Returns the tenants that the edge may carry, as far as this file has their sections.
+/// Returns the tenants that the edge may carry. Tenants whose sections are not in this bundle file are omitted.
 fn carried<'a>(bundle: &'a Bundle, edge: &'a Label) -> impl Iterator<Item = &'a glocal_core::name::TenantId> {
     bundle.sections().filter(move |s| s.edges.contains(edge)).map(|s| &s.tenant)
 }
@@ -333,7 +333,10 @@ fn section_document(section: &Section) -> Value {
     })
 }
 
-/// Returns the brokers of a home that is a cell.
+/// Returns the brokers of the home if it is a cell, and `None` otherwise.
 pub(super) fn cell(home: &Home) -> Option<Vec<String>> {
-    home.is_cell().then(|| home.brokers().iter().map(ToString::to_string).collect())
+    if !home.is_cell() {
+        return None;
+    }
+    Some(home.brokers().iter().map(ToString::to_string).collect())
 }

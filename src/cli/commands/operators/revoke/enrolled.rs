@@ -1,4 +1,4 @@
-//! Asks the controller which clients an administrator has enrolled, and which clients it cannot know.
+//! Queries the controller for the clients that an administrator has enrolled, and for gaps in the controller's records.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ use crate::shared::control::tokens;
 const OLD_CONTROLLER: &str =
     "the controller has a release before 0.9.0, which forgets enrollers 90 days after their tokens' end";
 
-/// The controller's answer.
+/// Result of the query to the controller.
 pub(super) struct EnrolledClients {
-    /// Clients with a key of the administrator's tokens that is not revoked.
+    /// Clients that hold an unrevoked key, enrolled with one of the administrator's tokens.
     pub(super) names: BTreeSet<String>,
     /// Clients whose enroller is not known.
     pub(super) unknown: Vec<String>,
-    /// Reasons why further clients may exist, in words.
+    /// Human-readable reasons why the list may be incomplete.
     pub(super) gaps: Vec<String>,
 }
 
-/// Without an administrator, the answer has only gaps.
+/// Returns the clients that the administrator `by` has enrolled. If `by` is `None`, the result contains only gaps.
 pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
     let enrolled = match actor {
         Actor::Operator(control) => {
@@ -32,9 +32,10 @@ pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> any
             let query = by.map(|by| format!("?region={}&name={}", by.region(), by.agent())).unwrap_or_default();
             let route = format!("{}{query}", api::ENROLLED);
             call(options, async |controller| match controller.get(&route).await {
-                // An earlier release lacks the route. Any other cause also fails the list of tokens.
+                // An older controller lacks this route. Any other cause of a refusal also fails the fallback, which
+                // lists the tokens.
                 Err(EnrollError::Refused(_)) => Ok(None),
-                answer => answer.map(Some),
+                response => response.map(Some),
             })?
         }
     };
@@ -42,19 +43,20 @@ pub(super) fn find(actor: &Actor, tenant: &TenantId, by: Option<&NodeId>) -> any
         return from_tokens(actor, by);
     };
     let mut gaps = Vec::new();
-    gaps.extend(unrecorded_until.map(|end| {
-        format!(
+    if let Some(end) = unrecorded_until {
+        gaps.push(format!(
             "the controller was restored, and knows a client that has joined after the backup only from its next renewal on; \
              such clients can work or renew until {end}"
-        )
-    }));
-    // Tokens give no certificate of that CA.
+        ));
+    }
+    // Tokens never issue certificates of the tenant's own CA, so this gap does not affect an administrator's clients.
     if has_own_ca && by.is_none() {
         gaps.push(format!("the controller does not know the clients of the own CA of '{tenant}'"));
     }
     Ok(EnrolledClients { names: names.into_iter().collect(), unknown, gaps })
 }
 
+/// Fallback for controllers before release 0.9.0: derives the clients from the token records.
 fn from_tokens(actor: &Actor, by: Option<&NodeId>) -> anyhow::Result<EnrolledClients> {
     let Some(by) = by.map(ToString::to_string) else {
         let gap = "the controller has a release before 0.9.0, and does not say whether it knows all clients";

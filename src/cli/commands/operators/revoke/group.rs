@@ -1,8 +1,8 @@
 //! Revokes several clients of one tenant in one change: those with a prefix, or those that one administrator has
 //! enrolled.
 //!
-//! A revocation names one client, so only the names that the controller knows can be revoked. If it may lack some, the
-//! command revokes the known ones, says what it cannot know, and fails.
+//! A revocation names one client, so only the client identities that the controller knows can be revoked. If its
+//! records may be incomplete, the command revokes the known clients, reports the gaps, and fails.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -25,6 +25,7 @@ use crate::shared::terminal::failure::with_hint;
 use crate::shared::terminal::input::{agrees, is_interactive};
 use crate::shared::terminal::output::{self, complain, counted, note};
 
+/// Selection of clients, as given on the command line.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Choice<'c> {
     /// `<tenant>/<region>/<beginning of a name>`.
@@ -33,17 +34,17 @@ pub(super) enum Choice<'c> {
     EnrolledBy(&'c str),
 }
 
-/// A choice with the id of its tenant.
+/// A [`Choice`] whose tenant has been resolved to its id.
 struct Group {
     tenant: TenantId,
     prefix: String,
-    /// The administrator that has enrolled them.
+    /// Administrator that enrolled the clients, or `None` for a selection by prefix.
     by: Option<NodeId>,
 }
 
 impl Group {
     fn of(choice: Choice<'_>, actor: &Actor) -> anyhow::Result<Self> {
-        // Any letter completes a prefix to a name.
+        // Append a letter so that the prefix parses as a client identity. The letter is removed again below.
         let name = match choice {
             Choice::Prefix(prefix) => format!("{prefix}x"),
             Choice::EnrolledBy(name) => name.to_owned(),
@@ -66,7 +67,7 @@ impl Group {
             && (self.by.is_none() || token.by == self.by.as_ref().map(ToString::to_string))
     }
 
-    /// Returns the names in the group that are not revoked yet, and the limits of that knowledge.
+    /// Returns the group's clients that are not revoked yet, and the gaps in the controller's records.
     fn find(&self, actor: &Actor) -> anyhow::Result<EnrolledClients> {
         let mut clients = client_list::list(actor, Some(self.tenant.as_str()))?;
         let mut found = enrolled::find(actor, &self.tenant, self.by.as_ref())?;
@@ -114,7 +115,7 @@ pub(super) fn run(
         let error = anyhow!("this fits no open token, and no client that is not revoked yet");
         return Err(with_hint(error, "nothing was revoked; 'glocal clients' and 'glocal token list' show the names"));
     }
-    // No token ends for a revocation that would be refused.
+    // Check the revocation first, so that no token is deleted for a revocation that would be refused.
     if let Actor::Operator(control) = &actor {
         let check = || {
             let revocations = revocations(control, &group.tenant, &places_of(listed)?)?;
@@ -131,16 +132,19 @@ pub(super) fn run(
     for token in &ended {
         tokens::end(&actor, &token.id)?;
     }
-    let is_wider =
-        |token: &&&TokenInfo| token.purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start));
-    for TokenInfo { id, purpose, .. } in others.iter().filter(|_| group.by.is_none()).filter(is_wider) {
-        complain(
-            "warning",
-            &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
-        );
+    if group.by.is_none() {
+        // A token with a shorter prefix can still enrol clients into this group.
+        for TokenInfo { id, purpose, .. } in others {
+            if purpose.name.strip_suffix('*').is_some_and(|start| group.prefix.starts_with(start)) {
+                complain(
+                    "warning",
+                    &format!("token {id} for {} is still open; 'glocal token delete {id}' ends it", purpose.name),
+                );
+            }
+        }
     }
 
-    // A token may have enrolled a further client meanwhile.
+    // Query again, because a token may have enrolled another client before it was deleted.
     let names = listed | &group.find(&actor)?.names;
     let places = places_of(&names)?;
     let wait = common.change.wait;
@@ -167,7 +171,9 @@ pub(super) fn run(
         out.lines(still_connects("each of them", open.unwrap_or_default()))
     })?;
     require_whole(&found)?;
-    version.map_or(Ok(()), |version| reach::require(wait, version, open))?;
+    if let Some(version) = version {
+        reach::require(wait, version, open)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -1,45 +1,51 @@
 //! Tunes the broker's memory allocator, jemalloc, and the GNU C library. Both read their settings from the environment
-//! at the start of a process, so the broker restarts itself in the same process.
+//! when a process starts, so the broker sets the variables and re-executes itself.
 //!
-//! The allocator is jemalloc because it keeps least of the memory that earlier floods have freed. With 16 threads and
+//! The allocator is jemalloc because it retains the least freed memory after a burst of messages. With 16 threads and
 //! 48 MiB of queued messages, a broker grew by 79 MiB with jemalloc, by 151 MiB with mimalloc and by 164 MiB with
-//! glibc, which both keep freed memory for each thread. With one heap of glibc it grew by 98 MiB, but that heap is one
-//! lock for all threads, and a stored message took 10 µs of CPU time instead of 6 µs. Two arenas are not measured on
-//! more than two cores.
+//! glibc. The latter two keep freed memory per thread. With a single glibc arena the broker grew by 98 MiB, but all
+//! threads then share one lock, and a stored message took 10 µs of CPU time instead of 6 µs. The setting of two arenas
+//! has not been measured on more than two cores.
 //!
-//! - **Few arenas, and freed memory returns within a tenth of a second.** Memory that is free in one arena is of no use
-//!   to the others. Threads have caches of their own, so they seldom meet in an arena.
-//! - **Few and small pieces in these caches,** and the TLS records of one write. Each piece keeps its pages resident,
-//!   also while its thread is idle: with all sizes in their caches, 16 threads keep up to 15 MiB after a flood. But a
-//!   busy session needs a record for every 16 KiB, or with MQTT for every 4 KiB, and an arena takes several times as
-//!   long for one. jemalloc caches nothing above 32 KiB, so a busy session keeps its two large buffers.
+//! - **Few arenas, which release freed memory within 100 ms.** Free memory in one arena cannot be used by the others.
+//!   Each thread has its own cache, so threads seldom contend for an arena.
+//! - **Thread caches hold only a few small allocations,** plus the TLS records of one write. Each cached allocation
+//!   keeps its pages resident, even while its thread is idle: with all sizes cached, 16 threads retain up to 15 MiB
+//!   after a burst. TLS records are cached because a busy session allocates one for every 16 KiB (4 KiB with MQTT), and
+//!   an allocation from an arena takes several times as long. jemalloc caches nothing above 32 KiB, so a busy session
+//!   keeps its two large buffers.
 //! - **No transparent huge pages,** because one used byte would keep 2 MiB resident.
-//! - **One heap of the C library,** which only the cryptography uses. It merges freed pieces at once, and not all in
-//!   one long call.
-//! - **Memory copies without `rep movsb` on AMD.** glibc before 2.40 copies two kilobytes and more in this way if the
-//!   processor reports that it is fast. Zen does so, but takes 25 times as long if the destination is a few bytes above
-//!   the source, relative to a page (glibc bug 30994). This is the case for TLS records: a record begins five bytes
-//!   into a buffer, and its plaintext at the start of the next one.
+//! - **One glibc arena,** which only the cryptography uses. Fast bins are disabled, so freed chunks are coalesced
+//!   immediately instead of all in one long call.
+//! - **No `rep movsb` for memory copies on AMD.** glibc before 2.40 uses that instruction for two kilobytes and more if
+//!   the processor reports it as fast. Zen processors do, but take 25 times as long if the destination's page offset is
+//!   a few bytes above the source's (glibc bug 30994). TLS records hit this case: a record begins five bytes into one
+//!   buffer, and its plaintext at the start of another.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+/// Environment variable from which jemalloc reads its settings.
 const JEMALLOC: &str = "_RJEM_MALLOC_CONF";
+/// Settings for jemalloc's arenas and thread caches, as explained in the module comment.
 const RETURN_SOON: &str = "narenas:2,background_thread:true,max_background_threads:1,dirty_decay_ms:100,muzzy_decay_ms:0,\
     tcache_max:20480,tcache_nslots_small_max:32,tcache_ncached_max:513-3584:0|3585-4096:16|4097-14336:0|14337-20480:4";
 
+/// Environment variable from which glibc reads its settings.
 const GLIBC: &str = "GLIBC_TUNABLES";
+/// Settings for one glibc arena without fast bins.
 const ONE_MERGED_HEAP: &str = "glibc.malloc.mxfast=0:glibc.malloc.arena_max=1";
-/// Minimum size of copies with `rep movsb`, so large that it is never reached.
+/// Sets the minimum size of a copy with `rep movsb` so high that it is never reached.
 const NEVER_BY_STRING: &str = "glibc.cpu.x86_rep_movsb_threshold=1000000000";
 
-/// Restarts this program with the necessary environment. Variables that the user has set stay as they are. Returns if
-/// no restart is needed, or if it fails. The broker then works, but it can exceed its memory limit.
+/// Re-executes the binary with the allocator settings in its environment. Variables that the user has set are not
+/// changed. Returns only if no restart is needed, or if `exec` fails. After a failure the broker still works, but can
+/// exceed its memory limit.
 pub(crate) fn restart_with_settings() {
     if !cfg!(target_os = "linux") {
         return;
     }
-    // The setting outlasts the restart. A kernel that refuses it may have no huge pages.
+    // The setting is inherited across `exec`. An error is ignored, because the kernel may lack huge pages.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 
@@ -49,17 +55,17 @@ pub(crate) fn restart_with_settings() {
     }
     let Ok(program) = std::env::current_exe() else { return };
     let mut arguments = std::env::args_os();
-    let mut again = Command::new(program);
+    let mut command = Command::new(program);
     if let Some(name) = arguments.next() {
-        again.arg0(name);
+        command.arg0(name);
     }
     if !is_set(JEMALLOC) {
-        again.env(JEMALLOC, RETURN_SOON);
+        command.env(JEMALLOC, RETURN_SOON);
     }
     if !is_set(GLIBC) {
-        again.env(GLIBC, tunables(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
+        command.env(GLIBC, tunables(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default()));
     }
-    drop(again.args(arguments).exec());
+    drop(command.args(arguments).exec());
 }
 
 /// Returns glibc's settings for the processors that `/proc/cpuinfo` lists.

@@ -1,7 +1,7 @@
 //! Handles the Unix signals of a broker: SIGTERM and SIGINT stop it, and SIGHUP reloads it.
 //!
-//! The handlers are installed before anything else, so that no signal ends a broker during its start. Early signals are
-//! processed after the start.
+//! The handlers are installed before anything else, so that no signal kills a broker during startup. Signals that
+//! arrive early are processed after startup.
 
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -15,14 +15,14 @@ pub(crate) enum Request {
     Reload,
 }
 
-/// Signals without a meaning for a broker. Without a handler, they would end the process.
+/// Signals that the broker logs and ignores. Without a handler, they would terminate the process.
 const IGNORED: [(&str, SignalKind); 3] = [
     ("SIGUSR1", SignalKind::user_defined1()),
     ("SIGUSR2", SignalKind::user_defined2()),
     ("SIGALRM", SignalKind::alarm()),
 ];
-/// Sent if a file, for instance the log, reaches its maximum size. The write then returns an error, which is
-/// sufficient.
+/// SIGXFSZ, which is sent when a file such as the log reaches its size limit. With a handler installed, the write
+/// returns an error instead of terminating the process.
 const FILE_SIZE: SignalKind = SignalKind::from_raw(25);
 
 /// Signal handlers of this process.
@@ -54,7 +54,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal with a meaning. Logs all other signals.
+    /// Waits for a signal that requests a stop or a reload. Logs the ignored signals.
     pub(crate) async fn next(&mut self) -> Request {
         loop {
             let [first, second, third] = &mut self.ignored;

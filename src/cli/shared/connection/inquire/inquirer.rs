@@ -1,5 +1,5 @@
-//! Sends *inquiries*, diagnostic requests to brokers, over a client connection. Each travels as a request of the tenant
-//! that it is about.
+//! Sends *inquiries*, diagnostic requests to brokers, over a client connection. Each inquiry is a request message in
+//! the namespace of the tenant that it concerns.
 
 use std::time::Duration;
 
@@ -18,26 +18,26 @@ use tokio::sync::broadcast::error::TryRecvError;
 
 use crate::shared::terminal::failure::with_hint;
 
-/// A client's session, over which a command asks brokers.
+/// A client session over which a command sends inquiries.
 pub(crate) struct Inquirer {
     pub(crate) client: Client,
     timeout: Duration,
 }
 
-/// Sends a session's inquiries about one tenant, and receives the answers on reply subjects of its own.
+/// Sends a session's inquiries about one tenant, and receives the responses in a private inbox.
 pub(crate) struct TenantInquiries {
     client: Client,
     timeout: Duration,
     pub(crate) tenant: String,
-    /// Beginning of qualified names in the tenant; empty in the session's own tenant.
+    /// Prefix of qualified subjects in the tenant. It is empty for the session's own tenant.
     prefix: String,
-    /// Beginning of the reply subjects. Other clients cannot guess it.
+    /// Prefix of the reply subjects. It is random, so other clients cannot guess it.
     inbox: String,
     replies: Subscription,
     events: broadcast::Receiver<Event>,
-    /// Reason that the broker has last given for ending the session.
+    /// Reason that the broker last gave for closing the session.
     goodbye: Option<String>,
-    /// Number of questions so far. It is the last token of the next reply subject.
+    /// Number of inquiries sent so far, which is also the last token of the next reply subject.
     asked: usize,
 }
 
@@ -46,7 +46,7 @@ impl Inquirer {
         Self { client, timeout }
     }
 
-    /// Opens the desk for a tenant, by default for the session's own.
+    /// Subscribes to an inbox for inquiries about `tenant`, by default the session's own tenant.
     pub(crate) async fn desk(&self, tenant: Option<&str>) -> anyhow::Result<TenantInquiries> {
         let session = self.client.whoami();
         let tenant = tenant.unwrap_or(&session.tenant).to_owned();
@@ -94,15 +94,15 @@ impl Inquirer {
 }
 
 impl TenantInquiries {
-    /// Asks one broker, by default that of the session. Any failure is an error.
+    /// Sends an inquiry to one broker, by default the session's broker. A refusal or a timeout is an error.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &mut self,
         node: Option<&str>,
         question: Question,
     ) -> anyhow::Result<T> {
         let node = node.map_or_else(|| self.client.whoami().node.clone(), str::to_owned);
-        let answer = self.exchange(vec![(node.clone(), question)]).await.pop();
-        answer.unwrap_or_else(|| Err(String::new().into())).map_err(|refusal| {
+        let response = self.exchange(vec![(node.clone(), question)]).await.pop();
+        response.unwrap_or_else(|| Err(String::new().into())).map_err(|refusal| {
             let error = anyhow::anyhow!("{node}: {}", refusal.error);
             if refusal.code == Some(RefusalCode::Role) {
                 with_hint(
@@ -115,45 +115,49 @@ impl TenantInquiries {
         })
     }
 
-    /// Asks several brokers at once. Returns the answers in the same order, or the reason for the lack of each.
+    /// Sends inquiries to several brokers concurrently. Returns a response or a failure reason for each, in the same
+    /// order.
     pub(crate) async fn ask_all<T: DeserializeOwned>(
         &mut self,
         questions: Vec<(String, Question)>,
     ) -> Vec<Result<T, String>> {
-        let answers = self.exchange(questions).await;
-        answers.into_iter().map(|answer| answer.map_err(|refusal| refusal.error)).collect()
+        let responses = self.exchange(questions).await;
+        responses.into_iter().map(|response| response.map_err(|refusal| refusal.error)).collect()
     }
 
+    /// Sends the inquiries, and collects responses until all have arrived or the timeout expires. A response is matched
+    /// to its inquiry by the number in its reply subject, so late responses to earlier calls are ignored.
     async fn exchange<T: DeserializeOwned>(&mut self, questions: Vec<(String, Question)>) -> Vec<Result<T, Refusal>> {
         let first = self.asked;
         self.asked += questions.len();
-        let mut answers: Vec<Option<Result<T, Refusal>>> = questions.iter().map(|_| None).collect();
-        let mut sendings = FuturesUnordered::new();
-        for (place, (node, question)) in questions.iter().enumerate() {
-            let request = self.request(node, question, first + place);
+        let mut responses: Vec<Option<Result<T, Refusal>>> = questions.iter().map(|_| None).collect();
+        let mut sends = FuturesUnordered::new();
+        for (index, (node, question)) in questions.iter().enumerate() {
+            let request = self.request(node, question, first + index);
             let client = self.client.clone();
-            sendings.push(async move { (place, send(&client, request).await) });
+            sends.push(async move { (index, send(&client, request).await) });
         }
 
         let deadline = tokio::time::Instant::now() + self.timeout;
-        while answers.iter().any(Option::is_none) {
-            let (place, answer) = tokio::select! {
+        while responses.iter().any(Option::is_none) {
+            let (index, response) = tokio::select! {
                 () = tokio::time::sleep_until(deadline) => break,
-                Some((place, sent)) = sendings.next() => match sent {
+                Some((index, sent)) = sends.next() => match sent {
                     Ok(()) => continue,
-                    Err(reason) => (Some(place), Err(reason.into())),
+                    Err(reason) => (Some(index), Err(reason.into())),
                 },
                 Some(reply) = self.replies.next() => {
                     (number(&reply, &self.tenant).and_then(|number| number.checked_sub(first)), decode(reply.payload()))
                 }
             };
-            if let Some(slot @ None) = place.and_then(|place| answers.get_mut(place)) {
-                *slot = Some(answer);
+            if let Some(slot @ None) = index.and_then(|index| responses.get_mut(index)) {
+                *slot = Some(response);
             }
         }
+
         let cause = self.cause_of_silence();
-        let late = || Err(format!("it has not answered within {:?}; {cause}", self.timeout).into());
-        answers.into_iter().map(|answer| answer.unwrap_or_else(late)).collect()
+        let timed_out = || Err(format!("it has not answered within {:?}; {cause}", self.timeout).into());
+        responses.into_iter().map(|response| response.unwrap_or_else(timed_out)).collect()
     }
 
     fn cause_of_silence(&mut self) -> String {
@@ -186,9 +190,9 @@ impl TenantInquiries {
     }
 }
 
-/// Sends a request, and returns when its broker has taken it.
+/// Sends a request, and waits until the session's broker has acknowledged it.
 async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), String> {
-    // The caller reports each broker that does not answer, so the details of a network partition are ignored here.
+    // The caller reports each broker that does not respond, so the details of a network partition are ignored here.
     match client.publish_reporting(&request?).await.map_err(|error| error.to_string())?.0 {
         Published::Acknowledged { targets: 0 } => {
             Err("it does not take the question: it is of an older release, out of reach, or asked too often".to_owned())
@@ -197,18 +201,21 @@ async fn send(client: &Client, request: Result<Publish, String>) -> Result<(), S
     }
 }
 
-/// Returns the number of the question that a broker answers. The sender of a broker's message is the tenant itself.
+/// Returns the number of the inquiry that `reply` responds to, or `None` if a client sent the reply. A broker's
+/// messages have the tenant itself as their sender.
 fn number(reply: &Message, tenant: &str) -> Option<usize> {
-    let last = reply.subject().rsplit('.').next().filter(|_| reply.sender() == Some(tenant))?;
-    last.parse().ok()
+    if reply.sender() != Some(tenant) {
+        return None;
+    }
+    reply.subject().rsplit('.').next()?.parse().ok()
 }
 
-/// Answer that is no report.
+/// An error response, as opposed to a report.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Declined {
     Refusal(Refusal),
-    /// An older broker takes the question for a request about streams, whose errors are objects.
+    /// An older broker treats the inquiry as a request to the stream API, whose errors are JSON objects.
     OfStreams {
         #[serde(rename = "error")]
         _error: IgnoredAny,

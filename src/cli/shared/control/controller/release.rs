@@ -1,5 +1,5 @@
-//! Refuses a plan that the running controller could not read. After an upgrade, the commands are newer than the
-//! controller until it restarts, and a controller that cannot read its plan enrols and renews nobody.
+//! Refuses a plan that the running controller could not parse. After an upgrade, the commands are newer than the
+//! controller until it restarts. A controller that cannot parse its plan stops enrolling and renewing.
 
 use glocal_protocol::Request;
 use glocal_protocol::status::Status;
@@ -14,7 +14,7 @@ type Release = (u32, u32);
 
 const RELEASE_OF_FLEET_RULES: Release = (0, 7);
 
-/// Keys of the plan that are newer than the first controller, by the release that has added them.
+/// Settings of the plan that the first controller did not have, by the release that added them.
 const NEWER_KEYS: [(Release, &[&str]); 6] = [
     (
         (0, 6),
@@ -55,9 +55,9 @@ const NEWER_KEYS: [(Release, &[&str]); 6] = [
 ];
 
 impl Control {
-    /// Fails if the controller still runs a release that could not read this text of a plan.
+    /// Fails if the controller still runs a release that could not parse the plan in `text`.
     pub(crate) fn check_release(&self, text: &str) -> anyhow::Result<()> {
-        // A controller that is stopped starts with this program.
+        // A stopped controller needs no check, because it will start with this binary.
         let Ok(Status { version, .. }) = socket::ask(&self.installation.socket(), &Request::Status(None)) else {
             return Ok(());
         };
@@ -72,7 +72,7 @@ impl Control {
     }
 }
 
-/// Returns the first part of a plan that a release does not know, in words.
+/// Describes the first part of `plan` that the release `version` does not support.
 fn first_unknown(version: &str, plan: &Table, has_fleet_rules: bool) -> Option<String> {
     let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
     let running = numbers.next().flatten().zip(numbers.next().flatten());
@@ -80,10 +80,14 @@ fn first_unknown(version: &str, plan: &Table, has_fleet_rules: bool) -> Option<S
     if let Some(key) = unknown.find(|key| has_key(plan, key)) {
         return Some(format!("the plan's key '{key}'"));
     }
-    (has_fleet_rules && running < Some(RELEASE_OF_FLEET_RULES)).then(|| "rules for fleets".to_owned())
+    if has_fleet_rules && running < Some(RELEASE_OF_FLEET_RULES) {
+        return Some("rules for fleets".to_owned());
+    }
+    None
 }
 
-/// `edge.metered` stands for the key `metered` in any table `[[edge]]`.
+/// Returns true if the plan has the setting at `path`. For example, `edge.metered` means `metered` in any `[[edge]]`
+/// table.
 fn has_key(plan: &Table, path: &str) -> bool {
     let Some((list, key)) = path.split_once('.') else { return plan.contains_key(path) };
     let mut tables = plan.get(list).and_then(Value::as_array).into_iter().flatten();

@@ -1,5 +1,5 @@
-//! Waits until the brokers have fetched a change of the bundle, and reports those that have not. It also ends the
-//! enrolment tokens that the change has made invalid.
+//! Waits until the brokers have fetched a changed bundle, and reports the brokers that have not. The module also
+//! invalidates the enrolment tokens of administrators that the change has removed or revoked.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -24,40 +24,40 @@ use crate::shared::terminal::output;
 pub(crate) struct Rollout {
     version: u64,
     confirmed: Vec<NodeId>,
-    /// Brokers that fetch their bundle, and have not fetched this one.
+    /// Brokers that have reported an older version of the bundle.
     pending: Vec<NodeId>,
     /// Brokers without a report, see [`Membership`].
     absent: Vec<NodeId>,
-    /// Those of the pending and absent brokers that may run with an older bundle.
+    /// Pending and absent brokers that may be running with an older bundle.
     lacking: Vec<NodeId>,
-    /// Those of the absent brokers that are revoked.
+    /// Absent brokers that are revoked.
     revoked: Vec<NodeId>,
     is_controller_running: bool,
-    /// Tokens that have ended with the rights of their administrators.
+    /// Tokens that became invalid because their administrators lost their permissions.
     ended: Vec<TokenInfo>,
     wait: WaitArgs,
 }
 
 impl Control {
-    /// Makes the controller take a change, and waits for the brokers that follow it.
+    /// Makes the controller load a change, and waits for the other brokers to fetch it.
     pub(crate) fn spread(&self, changed: &Changed) -> anyhow::Result<Rollout> {
         let signed_at = now();
         self.tell_remarks(changed);
         let version = changed.applied.bundle_version;
         self.await_controller_with(changed)?;
-        // From here on, the controller takes no further token of an administrator that has lost its rights.
+        // From here on, the controller creates no more tokens for an administrator that has lost its permissions.
         let ended = self.decide(|issuer| Ok(issuer.end_orphaned_tokens()?));
         let ended = ended.with_context(|| format!("bundle {version} is signed, but the tokens were not checked"))?;
 
         let spread = self.await_brokers(changed)?;
-        // A revocation covers the whole of this second, and would also hit the token that is made next.
+        // A revocation covers the whole current second. Wait for the next, so that it does not cover a new token.
         while changed.revokes && now() == signed_at {
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(Rollout { ended, ..spread })
     }
 
-    /// Waits for the brokers to take a change that the controller has.
+    /// Waits for the brokers to fetch a change that the controller has loaded.
     pub(crate) fn await_brokers(&self, changed: &Changed) -> anyhow::Result<Rollout> {
         let version = changed.applied.bundle_version;
         let is_running = self.installation.is_running();
@@ -118,8 +118,8 @@ impl Rollout {
         self.require("'glocal fabric apply --wait' waits again").map(|()| code)
     }
 
-    /// Fails if `--wait` is given, and a broker lacks the change.
-    /// `next` ends the hint: it tells the user how to go on once these brokers are back.
+    /// Fails if `--wait` is given and a broker lacks the change. `next` is appended to the hint, and describes how to
+    /// continue once these brokers are reachable.
     pub(crate) fn require(&self, next: &str) -> anyhow::Result<()> {
         let hint = format!("start or reconnect these brokers, or copy their bundles to them; {next}");
         self.wait.require(self.version, &names(&self.lacking), &hint)
@@ -135,8 +135,8 @@ impl Rollout {
         self.confirmed.contains(broker)
     }
 
-    /// Returns true if a broker may run with an older bundle. One that should join, but has not or is revoked, does not
-    /// count.
+    /// Returns true if a broker may be running with an older bundle. A broker that joins with a token does not count if
+    /// it has not joined yet or is revoked.
     pub(crate) fn may_have_missed(&self, node: &NodePlan) -> bool {
         self.lacking.contains(&node.id) || (!node.join && self.absent.contains(&node.id))
     }
@@ -151,19 +151,19 @@ impl Rollout {
         serving(&self.revoked, plan, Some(tenant))
     }
 
-    /// Leaves out the ended tokens of one client, for a command that reports them itself.
+    /// Omits the invalidated tokens of one client, for a command that reports them itself.
     pub(crate) fn without_tokens_of(mut self, tenant: &TenantId, agent: &NodeId) -> Self {
         let start = format!("{tenant}/");
         self.ended.retain(|token| token.by != Some(agent.to_string()) || !token.purpose.name.starts_with(&start));
         self
     }
 
-    /// Returns true if a token has ended, or if a broker may run without the change.
+    /// Returns true if a token was invalidated, or if a broker may be running without the change.
     pub(crate) const fn needs_attention(&self) -> bool {
         !self.ended.is_empty() || !self.lacking.is_empty() || !self.pending.is_empty()
     }
 
-    /// Returns the lines that say which tokens have ended, and which brokers have the bundle.
+    /// Returns the output lines that list the invalidated tokens and the state of the brokers.
     pub(crate) fn lines(&self) -> Vec<String> {
         let version = self.version;
         let mut lines: Vec<_> = self.ended.iter().map(ended_line).collect();
@@ -206,7 +206,7 @@ impl Rollout {
     }
 }
 
-/// Returns the names of those brokers that have a tenant's section, or all names.
+/// Returns the names of the `nodes` that receive the section of `tenant`, or of all `nodes` if `tenant` is `None`.
 fn serving(nodes: &[NodeId], plan: &Plan, tenant: Option<&TenantId>) -> Vec<String> {
     let serves = |node: &&NodeId| tenant.is_none_or(|tenant| sections_of(plan, node).contains(tenant));
     nodes.iter().filter(serves).map(NodeId::to_string).collect()

@@ -27,7 +27,8 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Adds the sites to a draft that has the broker: for the `named` tenants, or else for all that it has.
+    /// Adds the sites to a draft that already contains the broker. Each `named` tenant gets a site. If `named` is
+    /// empty, every tenant that the broker serves in its own region gets one.
     pub(crate) fn add(
         &self,
         control: &Control,
@@ -38,7 +39,7 @@ impl Args {
         if !self.is_site {
             return Ok(());
         }
-        // A site needs a broker that the plan already has.
+        // Parse the draft again, because a site can only be added to a broker that is in the parsed plan.
         let text = draft.text();
         let plan = control.directory.parse(&text).map_err(controller::advised)?;
         *draft = Draft::new(&text, plan.clone())?;
@@ -59,9 +60,12 @@ impl Args {
         Ok(())
     }
 
-    /// Tells the sites of the broker.
+    /// Prints the broker's sites, if `--site` is given.
     pub(crate) fn tell(&self, plan: &Plan, broker: &NodeId) {
-        for tenant in plan.tenants.iter().filter(|_| self.is_site) {
+        if !self.is_site {
+            return;
+        }
+        for tenant in &plan.tenants {
             if let Some(site) = tenant.site_at(broker) {
                 let size = show_size(site.terms.stream_bytes);
                 note(&format!("site {} of {}: on {broker}, at most {size}", site.name, tenant.id));

@@ -1,7 +1,7 @@
 //! Starts a broker as a background process, on machines without the package's system service.
 //!
-//! The command waits for a line on the broker's standard output. So it succeeds only when all ports are open, and
-//! learns of a failed start or a long wait.
+//! The command waits for a line on the broker's standard output. It therefore succeeds only when all ports are open,
+//! and detects a failed start or a long wait for the controller.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
@@ -20,10 +20,10 @@ use crate::shared::terminal::output::note;
 const LOG: &str = "broker.log";
 /// Maximum wait for the start. A broker with expired files waits for its controller without a limit.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// Line of a broker that waits for its controller. An empty line means that it is ready.
+/// Line that a broker prints while it waits for its controller. An empty line means that the broker is ready.
 const WAITING: &str = "waiting";
 
-/// Starts `glocal run` as `broker` describes it, and returns when it is ready.
+/// Spawns `broker`, a prepared `glocal run` command, and returns when the broker is ready.
 pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow::Result<()> {
     let path = installation.dir.join(LOG);
     let log_name = quoted(&path);
@@ -44,7 +44,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     let mut line = receiver.recv_timeout(START_TIMEOUT);
     if line.as_deref() == Ok(WAITING) {
         installation.refuse_waiting()?;
-        // The wait has just ended.
+        // `refuse_waiting` succeeded, so the broker has just stopped waiting. Its next line reports readiness.
         line = receiver.recv_timeout(START_TIMEOUT);
     }
     if line == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -58,7 +58,7 @@ pub(super) fn start(installation: &Installation, mut broker: Command) -> anyhow:
     if line.is_err() {
         let status = child.wait()?;
         let mut text = text_from(&mut log, earlier_bytes)?;
-        // The start may have filled the file, and then its last lines are in a new one.
+        // The log may have been rotated during startup. Its last lines are then in a new file.
         let mut newest = installation.as_owner(open)?;
         if newest.metadata()?.ino() != log.metadata()?.ino() {
             text += &text_from(&mut newest, 0)?;
@@ -77,20 +77,20 @@ fn text_from(log: &mut File, offset: u64) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Tells the command that has started this broker that it is ready.
+/// Notifies the parent command that this broker is ready.
 pub(crate) fn report_ready() {
     report("");
 }
 
-/// Tells that command that this broker waits for its controller.
+/// Notifies the parent command that this broker is waiting for its controller.
 pub(crate) fn report_waiting() {
     report(WAITING);
 }
 
-/// Makes this broker leave its terminal, and sends a line to the command.
+/// Detaches this broker from its terminal, and sends a line to the parent command.
 fn report(line: &str) {
-    // Until here, Ctrl-C ends both processes. The call fails only if the broker has left already.
+    // Before this call, Ctrl-C stops both processes. The call fails only if the broker has already detached.
     let _ = rustix::process::setsid();
-    // The command may have given up.
+    // Ignore a write error, because the parent command may have timed out and exited.
     let _ = writeln!(std::io::stdout(), "{line}");
 }

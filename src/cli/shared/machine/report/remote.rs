@@ -1,7 +1,7 @@
-//! `--broker`: asks another broker for a report, through the controller on this machine.
+//! `--broker`: requests a report from another broker, through the controller on this machine.
 //!
-//! The other broker may be hostile. Its answer is only parsed as the wanted report, and printed with the same escaping
-//! as any other.
+//! The other broker may be hostile. Its response is only parsed as the requested report, and is escaped like any other
+//! output.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -20,7 +20,8 @@ use crate::shared::terminal::output::{complain, escape};
 /// Longest part of another broker's text that an error quotes, in characters.
 const QUOTED_CHARS_MAX: usize = 300;
 
-/// Returns the report of `broker`. It waits for as long as the controller expects an answer, and says why.
+/// Returns the report of `broker`. Polls for as long as the controller expects a response, and prints the reason for
+/// the wait.
 pub(crate) fn ask<T: DeserializeOwned>(
     controller: &Broker,
     broker: &NodeId,
@@ -28,20 +29,20 @@ pub(crate) fn ask<T: DeserializeOwned>(
 ) -> anyhow::Result<Received<T>> {
     let id = RandomState::new().hash_one(broker);
     let request = Request::Remote(Remote { broker: broker.to_string(), id, query });
-    let mut told = String::new();
+    let mut last_reason = String::new();
     loop {
         match controller.clone().ask(&request, DEADLINE).map_err(explain)?.report {
             Progress::Answered(text) => return read(broker, &text),
-            Progress::Waiting(reason) if reason == told => {}
+            Progress::Waiting(reason) if reason == last_reason => {}
             Progress::Waiting(reason) => {
                 complain("waiting", &reason);
-                told = reason;
+                last_reason = reason;
             }
         }
     }
 }
 
-/// Adds the next step to a refusal of the controller.
+/// Adds a hint to a refusal by the controller.
 fn explain(error: anyhow::Error) -> anyhow::Error {
     let Some(Refused(Refusal { error: text, code })) = error.downcast_ref() else { return error };
     let hint = match code {
@@ -56,7 +57,7 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
 }
 
 fn read<T: DeserializeOwned>(broker: &NodeId, text: &str) -> anyhow::Result<Received<T>> {
-    // An error prints each line of its text as one of its own.
+    // Escape line breaks, because each line of an error's text is printed as a separate error.
     let quoted = |text: &str| escape(text.chars().take(QUOTED_CHARS_MAX).collect::<String>().as_bytes());
     let malformed =
         |error: serde_json::Error| anyhow!("the answer of {broker} is malformed: {}", quoted(&error.to_string()));

@@ -1,5 +1,5 @@
-//! Lets a command wait while its broker or the tenant's stream store (*home*) is unreachable. It tells the user once
-//! about each change.
+//! Lets a command wait while its broker or the tenant's stream store (*home*) is unreachable. Each change of the state
+//! is reported to the user once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use glocal_client::StreamError;
 use super::{Home, NO_HOME, NO_SITE};
 use crate::shared::terminal::output::complain;
 
-/// Pause before a request that found no home is repeated.
+/// Pause before a request is retried during an outage.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// State of a command that waits for the end of an outage.
 #[derive(Default)]
 pub(super) struct Outage {
-    /// Cause that the user was last told; `None` while the home answers.
+    /// Cause that was last reported to the user; `None` while the home responds.
     cause: Cell<Option<Cause>>,
     has_answered: Cell<bool>,
 }
@@ -27,7 +27,7 @@ enum Cause {
 }
 
 impl Outage {
-    /// Pauses and returns true if the error may pass.
+    /// Pauses before a retry and returns true if the error is an outage and the client is still open.
     pub(super) async fn outlasts(&self, home: &Home, error: &StreamError) -> bool {
         if !error.is_outage() || home.client.is_closed() {
             return false;
@@ -37,7 +37,7 @@ impl Outage {
         true
     }
 
-    /// Records a failed request, and tells the user if its cause is new.
+    /// Records a failed request, and reports its cause to the user if the cause has changed.
     pub(super) fn note(&self, home: &Home) {
         let cause = if home.client.is_connected() { Cause::Home } else { Cause::OwnBroker };
         if self.cause.replace(Some(cause)) != Some(cause) {
@@ -45,7 +45,7 @@ impl Outage {
         }
     }
 
-    /// Records an answer of the home.
+    /// Records a response from the home, and reports the end of the outage if there was one.
     pub(super) fn end(&self, home: &Home) {
         self.has_answered.set(true);
         if self.cause.take().is_some() {
@@ -60,10 +60,10 @@ impl Outage {
             return;
         }
         complain("note", &format!("{}; waiting for it", home.silence()));
-        if let Some(cut) = client.take_cut_of_last_request() {
-            complain("note", &cut.cause());
+        if let Some(partition) = client.take_cut_of_last_request() {
+            complain("note", &partition.cause());
         } else if !self.has_answered.get() {
-            // A broker before 0.6.0 gives the same answer for a tenant without a home as for one whose home is down.
+            // Before release 0.6.0, a broker responds alike for a tenant without a home and for one whose home is down.
             complain("hint", if home.site().is_some() { NO_SITE } else { NO_HOME });
         }
     }

@@ -5,9 +5,9 @@
 //! tenant itself. A request cannot express any other change. The re-signer (the broker that renews the signed rules)
 //! verifies each request, signs the changed section, and spreads it like every newer bundle.
 //!
-//! A change names the digest of the section that it replaces. Each change gives the section another revision, so this
-//! digest was in force only once. A request therefore takes effect at most once, and never undoes the change of another
-//! administrator. By the same revision, `glocal fabric apply` recognises that it must keep the tenant's rules.
+//! A change names the digest of the section that it replaces. Each change increases the section's revision, so no
+//! digest is ever in force twice. A request therefore takes effect at most once, and never undoes the change of another
+//! administrator. `glocal fabric apply` also uses the revision to recognise that it must keep the tenant's rules.
 
 use std::collections::HashSet;
 
@@ -29,16 +29,16 @@ const PREPARATION_SECONDS: i64 = 5;
 pub struct Administrators {
     /// Agents of the tenant, `<region>/<agent>`.
     pub agents: Vec<NodeId>,
-    /// Number that grows with each of their changes. No two versions of the section are therefore equal, so that no
-    /// request can be repeated. The lower 32 bits count the changes, and the upper ones are the
+    /// Number that grows with each change by an administrator. No two versions of the section are therefore equal, so a
+    /// request cannot be replayed. The lower 32 bits count the changes, and the upper 32 bits hold
     /// [`Self::revocation_bytes`].
     pub revision: u64,
 }
 
 impl Administrators {
-    /// Returns the size of the revocations that administrators have added. The list does not say who has added an
-    /// entry. The sum is part of the revision, because every release keeps the revision together with the tenant's
-    /// part.
+    /// Returns the total size of the revocations that administrators have added. The list of revocations does not
+    /// record who added an entry, so the sum is stored separately. It is packed into the revision, because every
+    /// release preserves the revision together with the tenant's part.
     #[must_use]
     pub const fn revocation_bytes(&self) -> u64 {
         self.revision >> u32::BITS
@@ -53,13 +53,13 @@ impl Administrators {
 /// Part of a section that its tenant's administrators may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenantPart {
-    /// Rights of other tenants on the tenant's names.
+    /// Permissions of other tenants for the tenant's subjects.
     pub grants: Vec<Grant>,
     /// Rules for the tenant's own agents.
     pub rules: Vec<AgentRule>,
     /// True if only the agent itself may subscribe to its reply subjects.
     pub owner_only_replies: bool,
-    /// Revoked certificates of the tenant's agents. A change can only add some.
+    /// Revoked client certificates of the tenant. A change can only add entries.
     pub revocations: Vec<Revocation>,
 }
 
@@ -68,7 +68,7 @@ pub struct TenantPart {
 pub struct TenantRequest {
     /// Time of the request.
     pub at: UnixTime,
-    /// Wanted change, or `None` to read the section only.
+    /// Requested change, or `None` to only read the section.
     pub change: Option<TenantChange>,
 }
 
@@ -85,14 +85,14 @@ impl TenantChange {
     /// Base of a change that the re-signer only checks, against the section in force. No section has this digest.
     pub const CHECK_ONLY: SectionDigest = [0; 32];
 
-    /// Returns true for such a change.
+    /// Returns true if the change is a dry run, whose base is [`Self::CHECK_ONLY`].
     #[must_use]
     pub fn is_check(&self) -> bool {
         self.base == Self::CHECK_ONLY
     }
 }
 
-/// Answer of the re-signer to a request: the section that is now in force.
+/// Response of the re-signer to a request: the section that is now in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantAnswer {
     /// Version of the bundle.
@@ -135,9 +135,11 @@ impl Section {
     /// Returns true if a principal is an administrator of this tenant.
     #[must_use]
     pub fn is_administrator(&self, principal: &Principal) -> bool {
-        let named = principal.named().filter(|_| self.tenant == *principal.tenant());
-        let agents = &self.administrators.agents;
-        named.is_some_and(|(region, agent)| agents.iter().any(|one| one.region() == region && one.agent() == agent))
+        if self.tenant != *principal.tenant() {
+            return false;
+        }
+        let Some((region, agent)) = principal.named() else { return false };
+        self.administrators.agents.iter().any(|listed| listed.region() == region && listed.agent() == agent)
     }
 }
 
@@ -154,8 +156,9 @@ impl TenantRequest {
         if is_timely { Ok(()) } else { Err(TenantRefusal::Time(self.at)) }
     }
 
-    /// Returns the new revocations that mean all certificates so far, one for each name. Their date has reached the
-    /// sender's clock. It leaves out the regions that the tenant lacks, so that nobody searches them for certificates.
+    /// Returns the new revocations that are meant to cover all certificates issued so far, one for each client
+    /// identity. These are the revocations whose date is about the time of the request or later. Regions that the
+    /// tenant lacks are omitted, so that the caller does not search them for certificates.
     #[must_use]
     pub fn revocations_until_now(&self, section: &Section) -> Vec<Revocation> {
         let Some(change) = &self.change else { return Vec::new() };
@@ -174,8 +177,8 @@ impl TenantRequest {
         found
     }
 
-    /// Returns true if the change counts against its tenant's rate even if it is refused, because its check is much
-    /// work.
+    /// Returns true if the change is so expensive to check that it counts against its tenant's rate limit even if it is
+    /// refused.
     #[must_use]
     pub fn is_costly(&self, section: &Section) -> bool {
         let Some(change) = &self.change else { return false };
@@ -212,17 +215,17 @@ impl Section {
         section
     }
 
-    /// Returns the revocations of a list that the section does not have, each of them once.
+    /// Returns the entries of `revocations` that the section does not have yet, without duplicates.
     pub fn lacking<'s>(&'s self, revocations: &'s [Revocation]) -> impl Iterator<Item = &'s Revocation> {
-        // A list from a CRL can have thousands of entries.
+        // Use a set, because a list from a CRL can have thousands of entries.
         let mut known: HashSet<&Revocation> = self.revocations.iter().collect();
         revocations.iter().filter(move |revocation| known.insert(revocation))
     }
 }
 
 impl Bundle {
-    /// Returns the section of the administrator's tenant after a change. The re-signer adds the `further` revocations
-    /// itself, so they may end in the future.
+    /// Returns the section of the administrator's tenant after a change. The `further` revocations come from the
+    /// re-signer itself, so their dates may be in the future.
     ///
     /// # Errors
     /// The reason to refuse the change.
@@ -233,10 +236,11 @@ impl Bundle {
         further: &[Revocation],
         now: UnixTime,
     ) -> Result<Section, TenantRefusal> {
-        let entry = self.tenant(administrator.tenant()).filter(|entry| entry.digest == change.base);
-        // An old section may await its successor here.
-        let entry =
-            entry.filter(|entry| self.head().section(&entry.digest).is_some()).ok_or(TenantRefusal::Outdated)?;
+        let entry = self.tenant(administrator.tenant()).ok_or(TenantRefusal::Outdated)?;
+        // The broker may still hold an old section that the head no longer lists, while it awaits the successor.
+        if entry.digest != change.base || self.head().section(&entry.digest).is_none() {
+            return Err(TenantRefusal::Outdated);
+        }
         change.part.check_placeholders(&entry.section)?;
         let mut part = change.part.clone();
         part.revocations.retain(|revocation| revocation.left_out().is_none());
@@ -257,14 +261,14 @@ impl Bundle {
 }
 
 impl Section {
-    /// Checks that an administrator can still send requests and read the answers.
+    /// Checks that an administrator can still send requests and read the responses.
     ///
     /// # Errors
     /// [`TenantRefusal::LockOut`].
     pub fn check_reach(&self, administrator: &Principal) -> Result<(), TenantRefusal> {
-        let replies = match administrator.named().filter(|_| self.owner_only_replies) {
-            Some((region, agent)) => format!("{REPLY_TOKEN}.{region}.{agent}."),
-            None => format!("{REPLY_TOKEN}."),
+        let replies = match administrator.named() {
+            Some((region, agent)) if self.owner_only_replies => format!("{REPLY_TOKEN}.{region}.{agent}."),
+            _ => format!("{REPLY_TOKEN}."),
         };
         let may = |write, name: &str| {
             let name = RawName::parse(name.as_bytes());
@@ -272,8 +276,8 @@ impl Section {
             self.check_rules(administrator, write, fits).is_ok()
         };
         // Rules do not apply to superusers.
-        let is_free = administrator.role() != Role::Tenant;
-        if is_free || (may(true, TENANT_REQUESTS) && may(false, &format!("{replies}x"))) {
+        let is_exempt = administrator.role() != Role::Tenant;
+        if is_exempt || (may(true, TENANT_REQUESTS) && may(false, &format!("{replies}x"))) {
             Ok(())
         } else {
             Err(TenantRefusal::LockOut(replies + ">"))

@@ -15,9 +15,9 @@ use crate::time::UnixTime;
 /// Kind of a connection. It decides how long an expired bundle still admits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
-    /// It is opened now, which needs a valid bundle.
+    /// The connection is being opened now, which requires a valid bundle.
     New,
-    /// It was admitted before. It may stay during the grace after the bundle's expiry.
+    /// The connection was admitted earlier. It may stay open during the grace period after the bundle's expiry.
     Existing,
 }
 
@@ -91,8 +91,8 @@ impl Bundle {
         Ok(node)
     }
 
-    /// Decides whether there may be sessions without a certificate as `tenant`. The tenant must be in the bundle, have
-    /// no issuers and be no superuser.
+    /// Decides whether sessions without a certificate may connect as `tenant`. The tenant must be in the bundle, must
+    /// have no issuers, and must not be a superuser.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -113,8 +113,9 @@ impl Bundle {
         if self.state(now) <= oldest { Ok(()) } else { Err(Deny::BundleExpired) }
     }
 
-    /// Checks the leaf of a broker. Its `O` is the broker's organisation, or with `for_tenant` a tenant of the bundle.
-    /// In both cases the issuer must be one of the broker's: the issuers of a tenant's agents cannot issue brokers.
+    /// Checks a broker certificate. Its `O` must be the broker's organisation, or a tenant of the bundle if
+    /// `for_tenant` is true. In both cases the issuer must be listed for the broker: the issuers of a tenant's clients
+    /// cannot issue broker certificates.
     fn check_node(
         &self,
         node: &NodeId,
@@ -146,9 +147,9 @@ impl TenantEntry {
     /// Returns true if the key may issue agents of this tenant in the region. Without a region in the leaf, any region
     /// of the key suffices.
     fn may_issue(&self, issuer: KeyId, region: Option<&Label>) -> bool {
-        let entry =
-            self.issuers.binary_search_by_key(&issuer, |(key, _)| *key).ok().and_then(|at| self.issuers.get(at));
-        entry.is_some_and(|(_, regions)| region.is_none_or(|region| regions.binary_search(region).is_ok()))
+        let Ok(index) = self.issuers.binary_search_by_key(&issuer, |(key, _)| *key) else { return false };
+        let Some((_, regions)) = self.issuers.get(index) else { return false };
+        region.is_none_or(|region| regions.binary_search(region).is_ok())
     }
 }
 

@@ -1,34 +1,34 @@
 //! Shortens the list of revoked certificates in a response to a tenant's administrator, so that the response keeps to
 //! its size limit.
 //!
-//! The operator can revoke far more certificates than fit into a response (an *answer*). A change only adds
-//! revocations, so an answer may leave some out. It then ends with a *marker*: a revocation by serial number whose
-//! issuer is no key, and whose number counts the missing entries. The commands of all releases can decode such an
-//! answer. They send the marker back, and the re-signer ignores it.
+//! The operator can revoke far more certificates than fit into a response ([`TenantAnswer`]). A change only adds
+//! revocations, so a response may safely omit some. The list then ends with a *marker*: a revocation by serial number
+//! whose issuer is not a real key, and whose serial number is the count of omitted entries. The commands of all
+//! releases can decode such a response. They send the marker back with their change, and the re-signer ignores it.
 
 use super::{Revocation, Section, TenantAnswer, TenantPart};
 use crate::access::identity::KeyId;
 
 /// Issuer of the marker.
 const MARKER: KeyId = KeyId(*b"revocations left out of answers.");
-/// Room for the marker, and for the longer count of the list, in bytes.
+/// Space reserved for the marker and for the list's length prefix, in bytes.
 const SPARE_BYTES: usize = 64;
 
 impl Revocation {
-    /// Returns an upper bound of its size in a section, in bytes.
+    /// Returns an upper bound on the revocation's size in a section, in bytes.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
         match self {
-            // The kind and the length.
+            // The kind and the serial's length take one byte each.
             Self::Serial { issuer, serial } => 2 + issuer.0.len() + serial.len(),
-            // The kind, two lengths, the flag of the agent, and the time.
+            // The fixed 13 bytes hold the kind, two lengths, the flag for the agent, and the time.
             Self::IssuedBefore { region, agent, .. } => {
                 13 + region.as_str().len() + agent.as_ref().map_or(0, |agent| agent.as_str().len())
             }
         }
     }
 
-    /// Returns the number in a marker, or `None` for a real revocation.
+    /// Returns the count of omitted entries if this is a marker, or `None` for a real revocation.
     pub(super) fn left_out(&self) -> Option<u64> {
         match self {
             Self::Serial { issuer: MARKER, serial } => Some(u64::from_be_bytes(*serial.first_chunk()?)),
@@ -48,8 +48,8 @@ impl Section {
         }
     }
 
-    /// Returns the revocations for an answer that has `room` bytes for them. If not all fit, those of names come before
-    /// those of serial numbers, and newer ones before older ones.
+    /// Returns the revocations that fit into `room` bytes of a response. If not all fit, revocations of client
+    /// identities are preferred over those of serial numbers, and newer ones over older ones.
     #[must_use]
     pub fn revocations_within(&self, room: usize) -> Vec<Revocation> {
         let is_serial = |revocation: &&Revocation| matches!(revocation, Revocation::Serial { .. });
@@ -72,12 +72,12 @@ impl Section {
 }
 
 impl TenantAnswer {
-    /// Returns the revocations that the answer lists.
+    /// Returns the revocations that the response lists, without the marker.
     pub fn revocations(&self) -> impl Iterator<Item = &Revocation> {
         self.part.revocations.iter().filter(|revocation| revocation.left_out().is_none())
     }
 
-    /// Returns the number of further revocations, which are in force but did not fit into the answer.
+    /// Returns the number of further revocations that are in force but did not fit into the response.
     #[must_use]
     pub fn left_out(&self) -> u64 {
         self.part.revocations.iter().find_map(Revocation::left_out).unwrap_or(0)

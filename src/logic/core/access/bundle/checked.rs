@@ -24,7 +24,7 @@ pub enum BundleState {
     Ageing,
     /// Expired for less than a day: existing sessions stay, new ones are refused.
     Grace,
-    /// Expired for a day or more: all sessions end.
+    /// Expired for a day or more: all sessions are closed.
     Dead,
 }
 
@@ -67,8 +67,8 @@ impl Bundle {
         Self::assemble_with_earlier(head, sections, Vec::new())
     }
 
-    /// As [`Bundle::assemble`], with sections of an earlier head that await their successors. Edges that the head does
-    /// not have are removed from them.
+    /// Like [`Bundle::assemble`], but also keeps `earlier` sections, which belong to a previous head and await their
+    /// successors. Edges that the new head does not list are removed from them.
     ///
     /// # Errors
     /// As [`Bundle::assemble`].
@@ -79,7 +79,9 @@ impl Bundle {
     ) -> Result<Self, BundleError> {
         check_head(&head)?;
         let nodes = index_nodes(&head)?;
-        if let Some(resigner) = head.resigner.as_ref().filter(|r| !nodes.contains_key(*r)) {
+        if let Some(resigner) = &head.resigner
+            && !nodes.contains_key(resigner)
+        {
             return Err(BundleError::UnknownResigner(resigner.clone()));
         }
         let edges = index_edges(&head, &nodes)?;
@@ -102,7 +104,8 @@ impl Bundle {
             return Err(BundleError::PrivilegedOwnCa(entry.section.tenant.clone()));
         }
         for (digest, mut section) in earlier {
-            // The old section of a tenant that has become a superuser must not make superusers of its CA's agents.
+            // Drop the old section of a tenant that has become a superuser. Otherwise the tenant's own CA could issue
+            // superuser certificates.
             if has_forbidden_ca(&section) {
                 continue;
             }
@@ -117,7 +120,7 @@ impl Bundle {
         Ok(Self { head, nodes, node_revocations, edges, edges_of, superusers, tenants })
     }
 
-    /// The head.
+    /// Returns the head.
     pub const fn head(&self) -> &Head {
         &self.head
     }
@@ -128,13 +131,13 @@ impl Bundle {
         self.tenants.get(tenant).map(|entry| &*entry.section)
     }
 
-    /// The digest of a tenant's section.
+    /// Returns the digest of a tenant's section.
     #[must_use]
     pub fn section_digest(&self, tenant: &str) -> Option<SectionDigest> {
         self.tenants.get(tenant).map(|entry| entry.digest)
     }
 
-    /// All sections held, by tenant in ascending order.
+    /// Returns all sections that this broker holds, by tenant in ascending order.
     pub fn sections(&self) -> impl ExactSizeIterator<Item = &Arc<Section>> {
         self.tenants.values().map(|entry| &entry.section)
     }
@@ -150,18 +153,18 @@ impl Bundle {
         })
     }
 
-    /// Returns the number of tenants besides superusers, as far as the head shows it.
+    /// Returns the number of tenants that are not superusers, as derived from the head.
     pub fn ordinary_tenants(&self) -> usize {
         self.head.sections.len().saturating_sub(self.superusers.len())
     }
 
-    /// A broker's entry.
+    /// Returns a broker's entry.
     #[must_use]
     pub fn node(&self, node: &NodeId) -> Option<&NodeEntry> {
         self.nodes.get(node)
     }
 
-    /// The edges of a broker, by name in ascending order.
+    /// Returns the edges of a broker, by name in ascending order.
     pub fn edges_of(&self, node: &NodeId) -> impl Iterator<Item = &EdgeEntry> {
         self.edges_of.get(node).into_iter().flatten().filter_map(|name| self.edges.get(name))
     }
@@ -317,7 +320,9 @@ fn index_section(
     if !section.terms.is_valid() {
         return Err(BundleError::Terms(tenant.clone()));
     }
-    if let Some(bytes) = section.memory_bytes.filter(|bytes| !is_memory(*bytes)) {
+    if let Some(bytes) = section.memory_bytes
+        && !is_memory(bytes)
+    {
         return Err(BundleError::Memory(tenant.clone(), bytes));
     }
     if section.weight == 0 || section.weight > TENANT_WEIGHT_MAX {

@@ -1,16 +1,20 @@
-//! A tenant's setting in the signed rules that says whether brokers may compress its data: the batches between stores,
-//! and the heads of messages on metered edges.
+//! A tenant's setting in the signed rules that controls whether brokers may compress its data: the batches between
+//! stores, and the heads of messages on metered edges.
 
 use super::extensions::COMPRESSION;
 use super::{Extension, Section};
 
 impl Section {
-    /// Returns true if brokers may compress what they send each other for the tenant.
+    /// Returns true if brokers may compress the tenant's data that they send to each other.
     ///
-    /// Sizes then tell something about the contents, also to a relay. So the default is off for a sealed tenant.
+    /// Compressed sizes leak information about the contents, even to a relay. The default is therefore off for a sealed
+    /// tenant.
     #[must_use]
     pub fn compresses(&self) -> bool {
-        self.extension(COMPRESSION).map_or(!self.is_sealed(), |bytes| bytes.first() == Some(&1))
+        match self.extension(COMPRESSION) {
+            Some(bytes) => bytes.first() == Some(&1),
+            None => !self.is_sealed(),
+        }
     }
 
     /// Sets [`Self::compresses`]. `None` stands for the default, which needs no extension.

@@ -1,11 +1,12 @@
-//! Limits a tenant's sites to the rights of their own clients, so that a stolen site harms only itself.
+//! Limits a tenant's sites to the permissions of their own clients, so that a stolen site harms only itself.
 //!
-//! A *confined region* is the region of such a site, unless the tenant's home is there, too. It is one principal, with
-//! all that the tenant's rules let any of its clients write and read. A thief picks the client's name, so `{agent}`
-//! stands for every name that the rule selects, and a deny rule for some names does not count.
+//! A *confined region* is the region of such a site, unless the tenant's home is also in that region. The region acts
+//! as one principal, with the union of the permissions that the tenant's rules give to its clients. A thief can choose
+//! any client name, so `{agent}` stands for every name that the rule selects, and a deny rule that covers only some
+//! names is ignored.
 //!
-//! The plan confines by an extension. A tenant's file does so by a rule that gives no right, because the part that
-//! administrators change has no room for a further field. Earlier releases pass both on, and ignore them.
+//! The plan turns confinement on with an extension. A tenant file uses a marker rule that grants no permission, because
+//! the part that administrators change has no space for another field. Earlier releases pass both on, and ignore them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +21,10 @@ mod allowance;
 
 pub use allowance::Allowance;
 
-/// Filter of the rule that confines. No client can read it.
+/// Filter of the marker rule that turns confinement on. No client can read this subject.
 const MARK: &str = "$JS.FC.CONFINED";
-/// Region and client of that rule. One for all clients would end the rights of those without any other.
+/// Region and client name of the marker rule. An allow rule for all clients would remove the default permissions of the
+/// clients that have no other rule.
 const MARK_OWNER: &str = "confine-sites";
 
 /// The confined regions of one tenant, with its rules.
@@ -34,7 +36,7 @@ pub struct Confinement {
     sites: BTreeMap<SiteName, Label>,
 }
 
-/// Rights of all clients of one region together.
+/// Combined permissions of all clients of one region.
 #[derive(Clone, Copy, Debug)]
 pub struct Region<'c> {
     tenant: &'c TenantId,
@@ -43,7 +45,7 @@ pub struct Region<'c> {
 }
 
 impl AgentRule {
-    /// Returns the rule for which `confine_sites = true` in a tenant's file stands.
+    /// Returns the marker rule that encodes `confine_sites = true` in a tenant file.
     #[must_use]
     pub fn confining() -> Option<Self> {
         let owner = Label::parse(MARK_OWNER).ok();
@@ -71,14 +73,15 @@ impl Section {
         self.extension(CONFINED_SITES).is_some() || self.rules.iter().any(AgentRule::is_confining)
     }
 
-    /// Confines the sites, whatever the tenant's file says.
+    /// Confines the sites, regardless of the tenant file.
     pub fn confine_sites(&mut self) {
         self.extensions.retain(|extension| extension.kind != CONFINED_SITES);
         self.extensions.push(Extension { kind: CONFINED_SITES, critical: false, bytes: Vec::new() });
         self.extensions.sort_by_key(|extension| extension.kind);
     }
 
-    /// Returns the sites that the key confines if it is set, each with its region.
+    /// Returns the sites outside the home's regions, each with its region. These are the sites that `confine_sites`
+    /// affects.
     pub fn distant_sites(&self) -> impl Iterator<Item = (&SiteName, &Label)> {
         let homes = self.streams.as_ref().map_or(&[][..], |terms| terms.home.brokers());
         let sites = self.sites.iter().filter_map(|site| Some((&site.name, site.broker()?.region())));
@@ -98,10 +101,10 @@ impl Section {
     #[must_use]
     pub fn confined_region(&self, name: &Label) -> Option<Region<'_>> {
         let (_, name) = self.distant_sites().find(|(_, region)| *region == name)?;
-        self.confines_sites().then(|| Region::new(&self.tenant, name, &self.rules))
+        if self.confines_sites() { Some(Region::new(&self.tenant, name, &self.rules)) } else { None }
     }
 
-    /// Returns `None` if no region is confined.
+    /// Returns the tenant's confined regions with its rules, or `None` if no region is confined.
     #[must_use]
     pub fn confinement(&self) -> Option<Confinement> {
         if self.sites.is_empty() || !self.confines_sites() {
@@ -109,23 +112,23 @@ impl Section {
         }
         let sites: BTreeMap<_, _> = self.distant_sites().map(|(site, region)| (site.clone(), region.clone())).collect();
         let regions: BTreeSet<_> = sites.values().cloned().collect();
-        (!regions.is_empty()).then(|| Confinement {
-            tenant: self.tenant.clone(),
-            rules: self.rules.clone(),
-            regions,
-            sites,
-        })
+        if regions.is_empty() {
+            return None;
+        }
+        Some(Confinement { tenant: self.tenant.clone(), rules: self.rules.clone(), regions, sites })
     }
 
-    /// Checks that a broker may serve a client of this tenant. Nothing that a stranger sends would leave a confined
-    /// region.
+    /// Checks that a broker may serve a client of this tenant. A broker in a confined region refuses clients of other
+    /// regions, because their messages could not leave the region.
     ///
     /// # Errors
     /// [`Deny::ConfinedRegion`].
     pub fn check_served_at(&self, broker: &NodeId, client: &Principal) -> Result<(), Deny> {
-        let is_unverified_client = client.region() != Some(broker.region());
-        let is_confined = || self.confined_region(broker.region()).is_some();
-        if is_unverified_client && is_confined() { Err(Deny::ConfinedRegion) } else { Ok(()) }
+        let is_from_other_region = client.region() != Some(broker.region());
+        if is_from_other_region && self.confined_region(broker.region()).is_some() {
+            return Err(Deny::ConfinedRegion);
+        }
+        Ok(())
     }
 }
 
@@ -144,31 +147,32 @@ impl Confinement {
 }
 
 impl<'c> Region<'c> {
-    /// Returns the rights that a region has under these rules, if it is confined.
+    /// Returns the permissions that a region would have under these rules if it were confined.
     #[must_use]
     pub const fn new(tenant: &'c TenantId, name: &'c Label, rules: &'c [AgentRule]) -> Self {
         Self { tenant, name, rules }
     }
 
-    /// Returns its name.
+    /// Returns the region's name.
     #[must_use]
     pub const fn name(self) -> &'c Label {
         self.name
     }
 
-    /// Returns true if some of its clients may write a name.
+    /// Returns true if any client of the region may publish to this subject.
     #[must_use]
     pub fn may_write(self, name: RawName<'_>) -> bool {
         self.permits(true, name)
     }
 
-    /// Returns true if its stores may show a stored message with this name as their own.
+    /// Returns true if the region's stores may present a stored message with this subject as their own.
     #[must_use]
     pub fn may_store(self, name: RawName<'_>) -> bool {
         self.may_write(name) || is_of_brokers(name.as_str())
     }
 
-    /// Returns true if a message with this name may enter the region unasked. Replies never do, whatever the rules say.
+    /// Returns true if a message with this subject may enter the region without a preceding request. Replies never may,
+    /// regardless of the rules.
     #[must_use]
     pub fn may_read(self, name: RawName<'_>) -> bool {
         match name.inbox_owner() {
@@ -178,14 +182,14 @@ impl<'c> Region<'c> {
         }
     }
 
-    /// Returns true for the name by which MQTT sessions of one of its clients find each other.
+    /// Returns true for the subject by which the MQTT sessions of one of the region's clients find each other.
     #[must_use]
     pub fn has_session(self, name: &str) -> bool {
         is_session_name(name) && name.split('.').nth(1) == Some(self.name.as_str())
     }
 
-    /// Returns true if a message from the region can match a filter. Answers need no filter, because they follow their
-    /// requests.
+    /// Returns true if a message from the region can match a filter. Replies need no filter, because they follow the
+    /// route of their requests.
     #[must_use]
     pub fn may_serve(self, filter: &RawFilter) -> bool {
         let text = filter.as_str();
@@ -196,37 +200,38 @@ impl<'c> Region<'c> {
         is_for_events || (filter.tokens().next() != Some(REPLY_TOKEN) && self.may_write_some(filter))
     }
 
-    /// Returns true if its clients may write some name of a filter.
+    /// Returns true if the region's clients may publish to at least one subject that matches `filter`.
     #[must_use]
     pub fn may_write_some(self, filter: &RawFilter) -> bool {
         self.is_open(true) || self.allowed(true).any(|allowed| allowed.overlaps(filter))
     }
 
-    /// Returns true if one of its clients may subscribe to a filter.
+    /// Returns true if a client of the region may subscribe to `filter`.
     #[must_use]
     pub fn may_subscribe(self, filter: &RawFilter) -> bool {
         self.is_open(false) || self.allowed(false).any(|allowed| allowed.covers(filter))
     }
 
-    /// Returns true if its clients may write a name that those of `other` may read.
+    /// Returns true if the region's clients may publish to a subject that the clients of `other` may read.
     #[must_use]
     pub fn may_reach(self, other: Self) -> bool {
         other.is_open(false) || other.allowed(false).filter_map(Allowance::widened).any(|read| self.may_serve(&read))
     }
 
-    /// Returns true for `<region>/<agent>` of one of its clients.
+    /// Returns true if `name` is `<region>/<agent>` of a client of this region.
     #[must_use]
     pub fn has_client(self, name: &str) -> bool {
         NodeId::parse(name).is_ok_and(|client| client.region() == self.name)
     }
 
-    /// Returns true for `<tenant>/<region>/<agent>` of one of its clients.
+    /// Returns true if `name` is `<tenant>/<region>/<agent>` of a client of this region.
     #[must_use]
     pub fn has_sender(self, name: &str) -> bool {
         name.split_once('/').is_some_and(|(tenant, client)| tenant == self.tenant.as_str() && self.has_client(client))
     }
 
-    /// Returns true if a client of the region can have no allow rule for this access, and so may use every name.
+    /// Returns true if a client of the region could have no allow rule for this access. Such a client may use every
+    /// subject that is not denied.
     #[must_use]
     pub fn is_open(self, write: bool) -> bool {
         !self.applying(write).any(|rule| !rule.deny && rule.agent.is_none())
@@ -238,9 +243,9 @@ impl<'c> Region<'c> {
         !is_denied && (self.is_open(write) || self.allowed(write).any(|allowed| allowed.matches(name)))
     }
 
-    /// Returns the subjects that its allow rules give.
+    /// Returns the subjects that the region's allow rules permit.
     ///
-    /// Rules for reply subjects give a region nothing, because a reply crosses only as the answer to a request.
+    /// Rules for reply subjects are ignored, because a reply crosses the region's border only in response to a request.
     pub fn allowed(self, write: bool) -> impl Iterator<Item = Allowance<'c>> {
         let gives = |rule: &&AgentRule| !rule.deny && !rule.is_for_replies();
         self.applying(write).filter(gives).filter_map(move |rule| Allowance::of(rule, self.name))

@@ -29,14 +29,14 @@ impl fmt::Display for ClientAddresses {
 }
 
 impl Bundle {
-    /// Returns addresses of other brokers that serve `tenant`, for a client that is connected to `here`. They are those
-    /// of its own region. If that has none, they are those that the tenant's edges reach, among the nearest
-    /// [`OTHER_BROKERS_MAX`] brokers. Clients shuffle the list, so a mixed one would scatter them over the fabric at
-    /// each restart.
+    /// Returns the addresses of other brokers that serve `tenant`, for a client that is connected to `here`. Brokers in
+    /// the region of `here` are preferred. If there are none, the addresses are taken from the nearest
+    /// [`OTHER_BROKERS_MAX`] brokers that the tenant's edges reach. The two groups are never mixed, because clients
+    /// shuffle the list, and each restart would scatter them over the fabric.
     ///
-    /// Returns none if `here` is one of the tenant's sites, and never returns a site: a client that failed over would
-    /// store its messages elsewhere. Other confined regions are skipped, because they would refuse the client, and
-    /// relay nothing.
+    /// The list is empty if `here` is one of the tenant's sites, and never contains a site: a client that failed over
+    /// would store its messages elsewhere. Other confined regions are skipped, because they would refuse the client,
+    /// and relay nothing.
     pub fn addresses_elsewhere<'b>(
         &'b self,
         here: &'b NodeId,
@@ -67,8 +67,8 @@ impl Bundle {
         nearest.into_iter().filter_map(address_of).collect()
     }
 
-    /// Returns the other brokers in the region of `here`. Names sort by their region first, so these are its neighbours
-    /// in the map.
+    /// Returns the other brokers in the region of `here`. Broker names sort by region first, so these brokers are
+    /// adjacent to `here` in the map.
     fn brokers_in_region_of<'b>(&'b self, here: &'b NodeId) -> impl Iterator<Item = &'b NodeId> {
         let is_in_region = move |node: &&NodeId| node.region() == here.region();
         let before = self.nodes.range(..here).rev().map(|(node, _)| node).take_while(is_in_region);
@@ -76,8 +76,8 @@ impl Bundle {
         before.chain(after).filter(move |node| *node != here)
     }
 
-    /// Returns up to [`OTHER_BROKERS_MAX`] open brokers that the tenant's edges reach from `here`, by breadth-first
-    /// search.
+    /// Returns up to [`OTHER_BROKERS_MAX`] brokers that the tenant's edges reach from `here`, by breadth-first search.
+    /// The search visits only brokers for which `is_open` returns true.
     fn nearest<'b>(&'b self, here: &'b NodeId, tenant: &str, is_open: impl Fn(&NodeId) -> bool) -> Vec<&'b NodeId> {
         let mut seen = BTreeSet::from([here]);
         let mut queue = VecDeque::from([here]);

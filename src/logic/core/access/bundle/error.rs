@@ -129,7 +129,7 @@ pub enum BundleError {
     /// A site of a sealed tenant could not read the messages that it must store.
     #[error("a site of the sealed tenant '{0}' is on {1}, which is not in its sealed_at")]
     SealedSite(TenantId, NodeId),
-    /// A superuser tenant or the operator has an own CA.
+    /// A superuser tenant or the operator has its own CA.
     #[error("tenant '{0}' is a superuser or the operator, so it cannot have its own CA")]
     PrivilegedOwnCa(TenantId),
     /// A serial number that no certificate can have, so the revocation would have no effect.

@@ -1,12 +1,12 @@
 //! Typed extensions of a *section*, one tenant's part of the signed rules. This module also encodes two of them: the
 //! tenant's own CAs, and the brokers that do not serve it.
 //!
-//! A broker refuses a section with a critical extension that it does not know. It keeps other unknown extensions, also
-//! when it signs.
+//! A broker refuses a section with an unknown critical extension. It preserves other unknown extensions, even when it
+//! re-signs the section.
 //!
-//! A broker that refuses a section would use the tenant's old one while it awaits a successor. So a section gets
-//! another id when its set of critical types changes, and the old section ends with the new head. Both ids have the
-//! same [`SectionId::lineage`].
+//! A broker that refuses a section would keep using the tenant's old section while it awaits a successor. To prevent
+//! that, a section gets a new id when its set of critical types changes, so the new head invalidates the old section.
+//! Both ids have the same [`SectionId::lineage`].
 
 use std::collections::BTreeSet;
 
@@ -34,8 +34,8 @@ pub const EXCLUDED_BROKERS: u16 = 4;
 /// Type of the critical extension with a tenant's [sites](super::Site).
 pub const SITES: u16 = 5;
 
-/// Type of the extension with the tenants that have the name of a removed one. It is not critical, because only signers
-/// use it.
+/// Type of the extension that lists the tenants that reuse the name of a removed tenant. It is not critical, because
+/// only signers use it.
 pub const SUCCESSORS: u16 = 6;
 
 /// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical: a broker that
@@ -204,7 +204,7 @@ impl Section {
     }
 }
 
-/// Splits a row of DER values. Returns `None` if a byte belongs to none of them.
+/// Splits concatenated DER values. Returns `None` if any bytes are not part of a valid value.
 fn split_der(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let mut values = Vec::new();
     while !bytes.is_empty() {

@@ -4,11 +4,11 @@
 //! filter. So `allow write readings.{agent} by press-*` lets `press-7` write `readings.press-7`. Names in certificates
 //! are labels, and a label is one token and never a wildcard.
 //!
-//! A client never reaches the broker's own names by its name. So `{agent}.>` matches nothing for a client that is
-//! called `inbox`, and `*.{agent}.>` does not give `$JS.API.>` to one that is called `API`.
+//! A client's name never gives it access to the broker's reserved subjects. `{agent}.>` matches nothing for a client
+//! that is called `inbox`, and `*.{agent}.>` does not give `$JS.API.>` to a client that is called `API`.
 //!
-//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. So a section with such
-//! rules has the critical extension [`FLEETS`].
+//! A broker of an earlier release would ignore the prefix, and leave these clients unconfined. A section with such
+//! rules therefore has the critical extension [`FLEETS`].
 
 use std::fmt;
 
@@ -20,9 +20,10 @@ use crate::name::{Label, RawFilter, RawName, is_special, split_token, tokens};
 pub(super) const AGENT: &str = "{agent}";
 const REGION: &str = "{region}";
 
-/// Beginnings of the filter in the encoded form of a rule for a fleet, with and without a prefix. No client can use
-/// such names.
+/// Prefix of the encoded filter of a rule that selects clients by prefix. No client can use subjects that begin with
+/// it.
 const PREFIX_MARK: &str = "$JS.FC.FLEET.prefix.";
+/// Prefix of the encoded filter of any other rule for a fleet.
 const NAME_MARK: &str = "$JS.FC.FLEET.name.";
 
 /// Features for fleets that a rule uses. Without them, a placeholder is an ordinary token, as in rules of earlier
@@ -37,10 +38,10 @@ pub struct Fleet {
 /// Reason why a filter cannot have its placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceholderError {
-    /// A client without that name would escape the rule.
+    /// A deny rule has a placeholder. A client whose certificate lacks that name would escape the rule.
     #[error("a deny rule cannot have {{agent}} or {{region}}; allow each client its own names instead")]
     InDenyRule,
-    /// The names of another tenant's clients are that tenant's choice.
+    /// A grant has a placeholder. The other tenant chooses its clients' names, so they cannot restrict its access.
     #[error("a grant cannot have {{agent}} or {{region}}; they work only in allow rules")]
     InGrant,
     /// The placeholder is only a part of a token.
@@ -75,7 +76,8 @@ fn mentions_placeholder(text: &str) -> bool {
 }
 
 impl AgentRule {
-    /// Returns the rule with its placeholders in effect. With `is_prefix`, its agent is the beginning of names.
+    /// Returns the rule with its placeholders in effect. If `is_prefix` is true, its `agent` is a prefix of client
+    /// names.
     #[must_use]
     pub fn for_fleet(self, is_prefix: bool) -> Self {
         let has = |placeholder| !self.deny && self.filter.tokens().any(|token| token == placeholder);
@@ -90,18 +92,21 @@ impl AgentRule {
         self.fleet != Fleet::default()
     }
 
-    /// Returns true if clients of the same name in different regions get the same names by this rule.
+    /// Returns true if this rule gives the same subjects to clients of the same name in different regions.
     #[must_use]
     pub const fn ignores_region(&self) -> bool {
         self.fleet.has_agent && !self.fleet.has_region && self.region.is_none()
     }
 
-    /// Returns the beginning of the names for which `{agent}` stands, which is empty if the rule selects all. Returns
-    /// `None` if the rule has no such placeholder, or selects a single name.
+    /// Returns the prefix of the client names that `{agent}` stands for, which is empty if the rule selects all
+    /// clients. Returns `None` if the rule has no such placeholder, or selects a single client.
     #[must_use]
     pub fn agent_prefix(&self) -> Option<&str> {
-        let has_many = self.fleet.has_agent && (self.fleet.is_prefix || self.agent.is_none());
-        has_many.then(|| self.agent.as_ref().map_or("", Label::as_str))
+        let selects_many = self.fleet.is_prefix || self.agent.is_none();
+        if !self.fleet.has_agent || !selects_many {
+            return None;
+        }
+        Some(self.agent.as_ref().map_or("", Label::as_str))
     }
 
     /// Returns the agent as a plan writes it: a name, or a prefix and `*`.
@@ -111,8 +116,8 @@ impl AgentRule {
         self.agent.as_ref().map(|agent| format!("{agent}{star}"))
     }
 
-    /// Returns true if the rule applies to a client with these names. If the client lacks one, a deny rule that asks
-    /// for it applies, and an allow rule does not.
+    /// Returns true if the rule applies to a client with this region and name. If the rule selects by a part that the
+    /// client's identity lacks, a deny rule applies, and an allow rule does not.
     #[inline]
     #[must_use]
     pub fn selects(&self, region: Option<&str>, agent: Option<&str>) -> bool {
@@ -125,18 +130,21 @@ impl AgentRule {
         fits(&self.region, region, false) && fits(&self.agent, agent, self.fleet.is_prefix)
     }
 
-    /// Returns the filter with the names of a client. Returns `None` if it matches nothing for this client.
+    /// Returns the filter with its placeholders replaced by a client's region and name. Returns `None` if it matches
+    /// nothing for this client.
     #[inline]
     #[must_use]
     pub fn filled<'r>(&'r self, principal: &'r Principal) -> Option<Filled<'r>> {
         self.filled_with(principal.region().map(Label::as_str), principal.agent().map(Label::as_str))
     }
 
-    /// Returns the filter of all that the rule gives to the clients of a region together.
+    /// Returns the filter that covers every subject that the rule gives to any client of a region.
     pub(super) fn filled_for_all<'r>(&'r self, region: &'r Label) -> Option<Filled<'r>> {
-        let only = self.agent.as_ref().filter(|_| !self.fleet.is_prefix);
-        let filled = self.filled_with(Some(region.as_str()), Some(only.map_or("*", Label::as_str)))?;
-        let begins_with_any_name = only.is_none() && self.fleet.has_agent && self.filter.as_str().starts_with(AGENT);
+        let single_agent = if self.fleet.is_prefix { None } else { self.agent.as_ref() };
+        let agent = single_agent.map_or("*", Label::as_str);
+        let filled = self.filled_with(Some(region.as_str()), Some(agent))?;
+        let begins_with_any_name =
+            single_agent.is_none() && self.fleet.has_agent && self.filter.as_str().starts_with(AGENT);
         Some(Filled { skips_special: filled.skips_special || begins_with_any_name, ..filled })
     }
 
@@ -155,6 +163,7 @@ impl AgentRule {
         if !self.fleet.has_agent && !self.fleet.has_region {
             return Some(filled);
         }
+        // A client's name must not give it access to the broker's reserved subjects; see the module comment.
         match self.filter.as_str().as_bytes() {
             [b'*', b'.', ..] => filled.skips_special = true,
             [b'{', ..] if is_special(filled.fill(split_token(self.filter.as_str()).0)) => return None,
@@ -163,8 +172,8 @@ impl AgentRule {
         Some(filled)
     }
 
-    /// Returns the rule as it is encoded: one for a fleet has a mark in front of its filter. Returns `None` if the
-    /// filter is too long for that.
+    /// Returns the rule in its encoded form, in which the filter of a rule for a fleet has a marker prefix. Returns
+    /// `None` if the filter is too long for that prefix.
     #[must_use]
     pub fn encoded(&self) -> Option<Self> {
         if !self.is_for_fleet() {
@@ -178,10 +187,15 @@ impl AgentRule {
     /// Reverses [`Self::encoded`].
     #[must_use]
     pub fn decoded(self) -> Self {
-        let unmarked = |mark| RawFilter::parse(self.filter.as_str().strip_prefix(mark)?.as_bytes()).ok();
-        let decode = |mark| Some(Self { filter: unmarked(mark)?, ..self.clone() }.for_fleet(mark == PREFIX_MARK));
-        let decoded = [PREFIX_MARK, NAME_MARK].into_iter().find_map(decode);
-        decoded.filter(Self::is_for_fleet).unwrap_or(self)
+        for mark in [PREFIX_MARK, NAME_MARK] {
+            if let Some(unmarked) = self.filter.as_str().strip_prefix(mark)
+                && let Ok(filter) = RawFilter::parse(unmarked.as_bytes())
+            {
+                let decoded = Self { filter, ..self.clone() }.for_fleet(mark == PREFIX_MARK);
+                return if decoded.is_for_fleet() { decoded } else { self };
+            }
+        }
+        self
     }
 }
 
@@ -208,8 +222,8 @@ impl<'r> Filled<'r> {
         !self.skips(name.as_str()) && tokens::matches(self.tokens(), name.tokens())
     }
 
-    /// If `other` begins with a wildcard, the special names that it matches are ignored here. Each of its messages is
-    /// checked by [`Self::matches`].
+    /// Returns true if this filter covers `other`. If `other` begins with a wildcard, the special subjects that it
+    /// matches are ignored here, because [`Self::matches`] checks each delivered message.
     pub(crate) fn covers(self, other: &RawFilter) -> bool {
         !self.skips(other.as_str()) && tokens::covers(self.tokens(), other.tokens())
     }
@@ -218,10 +232,12 @@ impl<'r> Filled<'r> {
         !self.skips(other.as_str()) && tokens::overlaps(self.tokens(), other.tokens())
     }
 
-    /// Returns the filter of the names that both match, or `None` if there are none.
+    /// Returns the filter of the subjects that both filters match, or `None` if there are none.
     pub(crate) fn common(self, other: &RawFilter) -> Option<RawFilter> {
-        let text = self.overlaps(other).then(|| self.to_string())?;
-        RawFilter::parse(text.as_bytes()).ok()?.common(other)
+        if !self.overlaps(other) {
+            return None;
+        }
+        RawFilter::parse(self.to_string().as_bytes()).ok()?.common(other)
     }
 
     fn skips(self, text: &str) -> bool {
@@ -255,8 +271,8 @@ impl TenantPart {
         self.rules.iter().any(AgentRule::is_for_fleet)
     }
 
-    /// Checks the placeholders of the rules and grants that are not in force yet. Older ones must not prevent a
-    /// revocation.
+    /// Checks the placeholders of the rules and grants that are not in force yet. Entries that are already in force are
+    /// skipped, so that an invalid one cannot block a revocation.
     pub(super) fn check_placeholders(&self, in_force: &Section) -> Result<(), PlaceholderError> {
         let rules = self.rules.iter().filter(|rule| mentions_placeholder(rule.filter.as_str()));
         for rule in rules.filter(|rule| !in_force.rules.contains(rule)) {
@@ -283,8 +299,8 @@ impl Section {
 
     /// Adds the extension, and changes the section's id as for any other critical type.
     ///
-    /// The re-signer does this for an administrator, without the operator's salt. So the change depends only on the
-    /// nonce's secret half, and both get the same id.
+    /// The re-signer also does this for an administrator, and lacks the operator's salt. The new id therefore depends
+    /// only on the secret half of the nonce, so that the operator and the re-signer compute the same id.
     pub(super) fn add_fleets(&mut self) {
         if self.has_fleets() {
             return;

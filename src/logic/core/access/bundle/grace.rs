@@ -1,8 +1,8 @@
-//! Grace periods: how long a broker may be out of reach before that is a problem. They change no route and no
-//! permission.
+//! Grace periods: how long a broker may be unreachable before that is reported as a problem. They affect neither routes
+//! nor permissions.
 //!
-//! The bundle's head has no space for further fields, so each section has the fabric's period and those of its own
-//! brokers.
+//! The bundle's head has no space for further fields, so each section carries the fabric's period and the periods of
+//! its own brokers.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const ALL_BROKERS: &str = "*";
 /// Grace periods, in seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GracePeriods {
-    /// Period of each broker that has none of its own.
+    /// Default period, for brokers without an individual one.
     pub fabric_s: u32,
     /// Periods of single brokers, by `<region>/<name>`.
     pub brokers_s: BTreeMap<String, u32>,
@@ -34,7 +34,7 @@ impl GracePeriods {
         self.fabric_s == 0 && self.brokers_s.is_empty()
     }
 
-    /// Skips malformed entries, because a period is no reason to refuse a tenant.
+    /// Adds the periods in a section. Malformed entries are skipped, because they do not justify refusing the tenant.
     fn add(&mut self, section: &Section) {
         let text = section.extension(GRACE_PERIODS).and_then(|bytes| std::str::from_utf8(bytes).ok());
         for (name, seconds) in text.unwrap_or_default().split(',').filter_map(|entry| entry.split_once('=')) {

@@ -1,6 +1,6 @@
-//! `glocal fabric remove region`: closes a place with its brokers, sites and clients.
+//! `glocal fabric remove region`: removes a region with its brokers, sites and clients.
 //!
-//! The clients go first, so that nothing new arrives while the homes take the last messages of the sites.
+//! The clients are revoked first, so that no new messages arrive while the homes drain the sites.
 
 use std::process::ExitCode;
 
@@ -28,7 +28,7 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     let mut draft = turn.draft().map_err(advised)?;
     draft.remove_region(region)?;
     let old = draft.before();
-    // Nobody is revoked for a removal that would fail.
+    // Check the plan first, so that no client is revoked for a removal that would fail.
     turn.preview(Change { plan: Some(draft.text()), ..control.change() }).map_err(advised)?;
     drop(turn);
     let new = control.directory.parse(&draft.text()).map_err(advised)?;
@@ -45,18 +45,18 @@ pub(super) fn remove(control: &Control, region: &Label, args: &RemoveArgs) -> an
     drop(turn);
     let spread = control.spread(&changed)?;
     let last_usage = LastUsage::of(control, old, region, &spread);
-    let mut silent = spread.lacking(old, None);
-    silent.retain(|broker| broker.split('/').next() == Some(region.as_str()));
-    let left: Vec<_> = silent.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
+    let mut unconfirmed = spread.lacking(old, None);
+    unconfirmed.retain(|broker| broker.split('/').next() == Some(region.as_str()));
+    let blockers: Vec<_> =
+        unconfirmed.iter().map(|broker| format!("{broker} has not confirmed the revocation")).collect();
     let state = "the clients are revoked, and the brokers stay";
-    drain.require_none(&left, state)?;
+    drain.require_none(&blockers, state)?;
     // Clients of other regions, and those of a tenant's own CA, may still use these brokers.
-    if left.is_empty() {
+    if blockers.is_empty() {
         drain.run(state)?;
     }
-    last_usage.wait(&silent);
-
-    // A client may have joined meanwhile.
+    last_usage.wait(&unconfirmed);
+    // Compute the revocations again, because a client may have joined during the drain.
     let turn = control.turn()?;
     let mut draft = turn.draft().map_err(advised)?;
     draft.remove_region(region)?;
@@ -82,7 +82,8 @@ fn revocations(control: &Control, plan: &Plan, region: &Label) -> anyhow::Result
     control.decide(|issuer| {
         let mut revocations = Revocations::default();
         for tenant in plan.tenants.iter().filter(|tenant| tenant.regions.contains(region)) {
-            // With an own CA, a revocation of the whole region would also hit each certificate that names no region.
+            // If the tenant has its own CA, a revocation of the whole region would also match every certificate that
+            // names no region. Revoke the known clients individually instead.
             let all = if tenant.has_own_ca() {
                 let clients = issuer.clients(Some(&tenant.id))?;
                 let holders = clients.iter().filter_map(|client| Holder::agent(&client.name).ok());
@@ -105,15 +106,17 @@ fn sites_in<'p>(plan: &'p Plan, region: &'p Label) -> impl Iterator<Item = (&'p 
     sites.filter(move |(_, site)| site.terms.home.brokers().iter().any(|broker| broker.region() == region))
 }
 
-/// Says that the clients of a region outlast the removal of its last site or broker.
+/// Prints a note that the clients of a region keep working after a site or broker of the region is removed.
 pub(super) fn tell_of_clients(old: &Plan, new: &Plan) {
     let count = |plan: &Plan, region: &Label| {
         (plan.nodes.iter().filter(|node| node.id.region() == region).count(), sites_in(plan, region).count())
     };
-    let has_shrunk =
-        |region: &&Label| count(old, region) != count(new, region) && old.tenants.len() == new.tenants.len();
-    let is_of_controller = |region: &&Label| new.controller().is_some_and(|node| node.id.region() == *region);
-    for region in old.regions.iter().filter(has_shrunk).filter(|region| !is_of_controller(region)) {
+    for region in &old.regions {
+        let has_shrunk = count(old, region) != count(new, region) && old.tenants.len() == new.tenants.len();
+        let has_controller = new.controller().is_some_and(|node| node.id.region() == region);
+        if !has_shrunk || has_controller {
+            continue;
+        }
         let text = format!(
             "the clients of {region} keep working, at every broker of their tenant; if the place has closed, \
              'glocal fabric remove region {region}' ends them"

@@ -18,13 +18,13 @@ pub struct Allowance<'r> {
 }
 
 impl<'r> Allowance<'r> {
-    /// Returns `None` if the rule matches nothing in this region.
+    /// Returns the allowance that `rule` gives to `region`, or `None` if the rule matches nothing there.
     #[must_use]
     pub fn of(rule: &'r AgentRule, region: &'r Label) -> Option<Self> {
         Some(Self { rule, filled: rule.filled_for_all(region)? })
     }
 
-    /// Returns true if some subject is in both.
+    /// Returns true if at least one subject is in both allowances.
     #[must_use]
     pub fn intersects(self, other: Allowance<'_>) -> bool {
         let Some((own_filter, other_filter)) = self.widened().zip(other.widened()) else { return false };
@@ -45,7 +45,7 @@ impl<'r> Allowance<'r> {
         self.filled.overlaps(filter) && self.prefixes().zip(filter.tokens()).all(fits)
     }
 
-    /// Returns the narrowest filter that matches all its subjects.
+    /// Returns the narrowest filter that matches all subjects of the allowance.
     pub(super) fn widened(self) -> Option<RawFilter> {
         RawFilter::parse(self.filled.to_string().as_bytes()).ok()
     }
@@ -55,7 +55,7 @@ impl<'r> Allowance<'r> {
         self.rule.agent.is_none() || self.prefixes().zip(tokens).all(|(prefix, token)| token.starts_with(prefix))
     }
 
-    /// Returns the required beginning of each token.
+    /// Returns the required prefix of each token.
     fn prefixes(self) -> impl Iterator<Item = &'r str> {
         let prefix = self.rule.agent_prefix().unwrap_or_default();
         self.rule.filter.tokens().map(move |token| if token == AGENT { prefix } else { "" })
