@@ -25,7 +25,7 @@ pub enum Kind {
     State = 4,
     /// Position of a consumer: `a` is its number.
     Position = 5,
-    /// Messages that a consumer has looked at and that are not done: `a` is its number, `b` the block of sequences.
+    /// Unfinished messages of a consumer: `a` is its number, `b` the block of sequences.
     Open = 6,
     /// Message ids of the duplicate window in a block of sequences: `a` is the block.
     Ids = 7,
@@ -72,7 +72,7 @@ impl Kind {
         Self::Queued,
     ];
 
-    /// Returns the word for operators.
+    /// Returns the name of the kind that operators see.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Keys => "keys",
@@ -105,8 +105,8 @@ impl Kind {
         matches!(self, Self::Message | Self::Queued)
     }
 
-    /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant without
-    /// one.
+    /// Returns true if a home reads all rows of this kind when it opens a tenant. It cannot serve the tenant if one of
+    /// them is missing.
     pub const fn is_catalog(self) -> bool {
         (self as u8) < Self::Index as u8 || matches!(self, Self::Pending | Self::Source)
     }

@@ -8,10 +8,10 @@ use crate::store::{KeyRange, Row};
 
 /// Size from which the value of a message goes to a segment of the embedded store, in bytes.
 pub const LARGE_VALUE_BYTES: usize = 512;
-/// Size of such values in one commit from which they do not pass through the log, in bytes.
+/// Total size of the large values in one commit from which they bypass the write-ahead log, in bytes.
 pub const SEPARATED_BYTES: usize = 64 * 1024;
 
-/// Load of some changes. A memtable is full by either number.
+/// Checkpoint work for some changes. A memtable is full when either number reaches its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     /// Size of the values, in bytes.
@@ -21,7 +21,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Returns the load with these changes, as if they replaced nothing.
+    /// Returns this load plus that of the given changes, assuming that they replace nothing.
     #[must_use]
     pub fn with(mut self, deleted: &[KeyRange], written: &[Row]) -> Self {
         for range in deleted.iter().filter(|range| range.start < range.end) {

@@ -1,54 +1,56 @@
 //! Defines the replication protocol, with which a source or mirror (the *copy*) reads a stream (the *origin*) in any
 //! store of its tenant.
 //!
-//! Each message that the origin still holds is copied once and in order. A restore of either end can repeat messages,
-//! but skips none in silence. Requests and answers may be lost, late or repeated.
+//! Each message that the origin still holds is replicated once and in order. A restore of either side can duplicate
+//! messages, but never skips one silently. Requests and responses may be lost, delayed or duplicated.
 //!
 //! # Position
 //!
-//! The copy stores a [`Position`] in the same commit as the messages of a batch. The origin makes the positions. The
-//! copy only adjusts them, as when it has stored a part of a batch. A request leaves after the commit of the position
-//! in it, so it also confirms all messages up to there: a work queue or a stream with retention by interest deletes
-//! them only then.
+//! The copy stores a [`Position`] in the same commit as the messages of a batch. The origin creates the positions. The
+//! copy only adjusts them, for example when it has stored a part of a batch. A request is sent after its position is
+//! committed, so it also acknowledges all messages up to that position. Only then does a work queue or a stream with
+//! interest retention delete them.
 //!
 //! # Requests and batches
 //!
-//! The copy sends a [`Request`] to `$JS.<site>.API.GLOCAL.COPY.<stream>`. Each request is complete, so the origin may
-//! forget everything but its rows at any time. The origin answers with a *run* of [`CopyBatch`]es, each with the
-//! `number` of the request.
+//! The copy sends a [`Request`] to `$JS.<site>.API.GLOCAL.COPY.<stream>`. Each request is self-contained, so the origin
+//! may discard everything except its rows at any time. The origin responds with a *run* of [`CopyBatch`]es, each with
+//! the `number` of the request.
 //!
-//! | event at the copy | its reaction |
+//! | event at the copy | reaction of the copy |
 //! | --- | --- |
-//! | a batch has another number than the latest request | it drops the batch |
-//! | a batch [follows](Batch::follows) its position | it stores the batch, and sends the new position with the same number |
-//! | a batch does not follow, or cannot be decoded | a batch was lost: it asks with a new number |
-//! | it has stored nothing for lack of room, and has room again | it asks with a new number |
-//! | the mirror of a bucket has had no room for long | it asks with a new number and the window [`Request::NO_CAPACITY`] |
-//! | it has started, or has a new route to the origin | it asks with a number that it has not used lately |
-//! | silence for twice [`COPY_IDLE_MS`](crate::limits::COPY_IDLE_MS) | it repeats the request, with the same number, and keeps the parts that it has |
-//! | the parts of one batch take long to arrive | it repeats the request, so that the origin keeps the run |
-//! | a refusal | it shows the error, and asks with a new number after a pause |
+//! | a batch has another number than the latest request | drops the batch |
+//! | a batch [follows](Batch::follows) the position | stores it, and sends the new position with the same number |
+//! | a batch does not follow, or cannot be decoded | assumes a loss, and sends a request with a new number |
+//! | capacity is free again after a batch did not fit | sends a request with a new number |
+//! | a bucket's mirror has long been full | sends a new number with the window [`Request::NO_CAPACITY`] |
+//! | a start, or a new route to the origin | sends a request with a number that was not used recently |
+//! | silence for twice [`COPY_IDLE_MS`](crate::limits::COPY_IDLE_MS) | retransmits the request, and keeps its parts |
+//! | the parts of one batch arrive slowly | retransmits the request, so that the origin keeps the run |
+//! | a refusal | reports the error, and sends a request with a new number after a pause |
 //!
-//! The same number and reply subject continue the run, and anything else begins a new one at the position. One request
-//! may confirm several batches. A batch is stored whole or not at all, or else [in part](Batch::position_after).
+//! A request with the same number and reply subject continues the run. Any other request starts a new run at its
+//! position. One request may confirm several batches. A batch is stored whole, not at all, or [in
+//! part](Batch::position_after).
 //!
-//! **Window.** The origin stops when the unconfirmed batches fill its window. The window grows while confirmations come
-//! in time, and shrinks when they are late. A request can limit it. So a copy never holds more than its window and one
-//! batch of a run, and a full copy stops the origin by its silence.
+//! **Window.** The origin stops when the unconfirmed batches fill its window. The window grows while confirmations
+//! arrive in time, and shrinks when they are late. A request can limit the window. A copy therefore never buffers more
+//! than its window plus one batch, and a full copy stops the origin by not confirming.
 //!
-//! **Idle wait.** New messages leave at once. If the origin has sent nothing after a request, it sends an empty batch
-//! within `COPY_IDLE_MS`. That shows the copy that the origin lives, and if the batch before was lost. While nothing
-//! changes, the position stays equal, and neither end writes a row.
+//! **Idle wait.** New messages are sent at once. If the origin has sent nothing after a request, it sends an empty
+//! batch within `COPY_IDLE_MS`. The empty batch shows that the origin is alive, and reveals a loss of the previous
+//! batch. While nothing changes, the position stays the same, and neither side writes a row.
 //!
 //! **Metered edges.** A run with [`Request::METERED`] waits for `METERED_REST_MS` instead, while all its batches are
-//! confirmed and the copy has no lag. A repeated request still gets its batch within `COPY_IDLE_MS`. New messages for a
-//! source leave at most every `METERED_LINGER_MS`, unless they fill a batch. Those for a mirror never wait.
+//! confirmed and the copy has no lag. A retransmitted request still gets its batch within `COPY_IDLE_MS`. New messages
+//! for a source are sent at most every `METERED_LINGER_MS`, unless they fill a batch. Messages for a mirror are never
+//! delayed.
 //!
-//! **Interruptions.** A run begins with a batch at once, also an empty one. An origin that loses a run, as after a
-//! failed commit, sends a batch that follows no position.
+//! **Interruptions.** A run begins with an immediate batch, even an empty one. An origin that loses a run, for example
+//! after a failed commit, sends a batch that follows no position.
 //!
-//! **Parts.** A batch travels in several messages if it exceeds the largest payload of the mesh, or if the link may be
-//! too thin to carry it in a few seconds. An [`Assembly`] joins them. Each part shows the copy that the origin lives.
+//! **Parts.** A batch is split into several messages if it exceeds the largest payload of the mesh, or if the link may
+//! be too slow to carry it in a few seconds. An [`Assembly`] joins the parts. Each part shows that the origin is alive.
 //!
 //! **Compression.** If the number of the request has [`Request::TAKES_PACKED`], the origin may send any batch as
 //! [`Packed`].
@@ -57,52 +59,56 @@
 //!
 //! # Selection
 //!
-//! Only messages that match the `filters` are sent. `start` applies to a request without a position. After a restart a
-//! start time applies again, but a start sequence does not: it has named a message of the lost history.
+//! Only messages that match the `filters` are sent. `start` applies to a request without a position. After a restart, a
+//! start time applies again, but a start sequence does not, because it refers to the lost history.
 //!
 //! `lag` is the number of matching messages after a batch. `missed` is the number of matching messages that the origin
-//! has deleted before it could send them. The copy adds it up in the commit of the batch, so each such message counts
-//! once. If the origin has lost its count, it may not know if deleted messages have matched. The *origin's state*, a
-//! trailer of the batch, has their number. The count begins with the first request, or at a start sequence. A source
-//! gets no schedules, only the messages that they publish.
+//! has deleted before it could send them. The copy adds `missed` to its total in the commit of the batch, so each
+//! missed message counts once. If the origin has lost its count, it may be unable to determine whether deleted messages
+//! have matched. Their number is then in the *origin's state*, a trailer of the batch. Counting begins with the first
+//! request, or at a start sequence. A source gets no schedules, only the messages that they publish.
 //!
 //! # Restarts
 //!
-//! A stream begins a new *life* with its first message after its rows were read, so a restored stream never continues
-//! the life that it has lost. A position names the latest lives, each with the last sequence that the copy has of it.
-//! The origin continues after the last sequence that both have in a common life, or else at its first message. If the
-//! copy has more than that, the first batch has a [`Restart`]. A source counts it and goes on. A mirror gets nothing
-//! but this notice: it empties itself, and asks without a position and with a new number. A restored copy needs no
-//! restart. It names its old position, and the messages that the origin has deleted since are `missed`.
+//! A stream begins a new *life* with its first message after its rows were loaded, so a restored stream never continues
+//! the life that it has lost. A position lists the latest lives, each with the last sequence that the copy has from
+//! that life. The origin continues after the last sequence that both sides have in a common life, or else at its first
+//! message. If the copy has later messages, the first batch carries a [`Restart`]. A source counts the restart and
+//! continues. A mirror gets only this notice: it deletes its messages, and sends a request with a new number and
+//! without a position. A restored copy needs no restart. It sends its old position, and the messages that the origin
+//! has deleted since are `missed`.
 //!
-//! A position has room for few lives. The origin remembers many more, and the copy learns them from the *origin's
-//! state* of a batch. If a restored origin knows no life of the position, the copy puts a common one into it, and asks
-//! again.
+//! A position holds only a few lives. The origin remembers many more, and the copy learns them from the *origin's
+//! state* of a batch. If a restored origin recognises no life in the position, the copy adds a common life, and repeats
+//! its request.
 //!
-//! A restore can also lose only messages that the copy has heard of, but has not got. That is no restart. The origin's
-//! state says how many are left of those that the copy can know, and the copy counts the rest of its lag as missed.
+//! A restore may lose only messages that were reported to the copy as lag, but were not sent yet. That is not a
+//! restart. The origin's state says how many of the reported messages are left, and the copy counts the rest of its lag
+//! as missed.
 //!
 //! # Deletions
 //!
-//! With [`Mode::Bucket`], the origin notes where it has deleted messages, for whatever reason: a purge, a roll-up, a
-//! limit or an age. When it has sent all messages, it reports the ranges of sequences there in which it has none, as
-//! `deleted`. The mirror deletes what it has in these ranges. So no value vanishes before its successor has arrived,
-//! and a cut of any length needs no restart. Such a mirror misses nothing, because it ends with the contents of its
-//! origin. If the origin cannot tell which deletions the mirror has, or if a restore has undone one, the mirror gets
-//! [`Restart::Deletions`].
+//! With [`Mode::Bucket`], the origin records where it has deleted messages, for any reason: a purge, a roll-up, a limit
+//! or an age. After it has sent all messages, it reports the empty ranges of sequences at these places as `deleted`.
+//! The mirror deletes its messages in these ranges. No value therefore vanishes before its successor has arrived, and a
+//! partition of any length needs no restart. A bucket's mirror misses nothing, because it converges to the contents of
+//! its origin. If the origin cannot determine which deletions the mirror has applied, or if a restore has undone a
+//! deletion, the mirror gets [`Restart::Deletions`].
 //!
-//! Such a mirror deletes nothing for a client. It passes the purge of one subject on as [`RequestPurpose::Purge`], which belongs
-//! to no run and is never repeated. The origin checks the rights of that client, deletes only messages up to the
-//! position, and answers in JSON.
+//! A bucket's mirror does not delete messages for a client. It forwards the purge of one subject as
+//! [`RequestPurpose::Purge`], which belongs to no run and is never retransmitted. The origin checks the permissions of
+//! that client, deletes only messages up to the position, and responds in JSON.
 //!
-//! # Rights and the end
+//! # Permissions and clean-up
 //!
-//! Only a store of the tenant may ask. The request names the copy's `creator`, who must be allowed to read the filters,
-//! to create a consumer and to acknowledge. The origin checks that by its current rules, at each request and for each
-//! batch. At each request it also checks that the creator may write the subjects that the copy stores.
+//! Only a store of the tenant may send requests. A request names the copy's `creator`, who must be allowed to read the
+//! filters, to create a consumer and to acknowledge. The origin checks these permissions against its current rules, for
+//! each request and each batch. For each request, it also checks that the creator may write the subjects that the copy
+//! stores.
 //!
-//! The first request creates a consumer at the origin. [`RequestPurpose::End`] deletes it, and gets no answer. If that request is
-//! lost, the consumer stays until a client deletes it, or until a later stream of the same name and store asks.
+//! The first request creates a consumer at the origin. [`RequestPurpose::End`] deletes the consumer, and gets no
+//! response. If that request is lost, the consumer stays until a client deletes it, or until a later stream with the
+//! same name and store sends a request.
 
 use bytes::Bytes;
 
@@ -134,30 +140,30 @@ pub use request::{Mode, Request, RequestPurpose, Start};
 /// First byte of requests, parts of batches, and stored positions. No JSON begins with it.
 const VERSION: u8 = 1;
 
-/// Returns the name of a copy's consumer: `copy-<store>-<stream>-<number>`. Long names are cut, so the number depends
-/// on them, too.
+/// Returns the name of a copy's consumer: `copy-<store>-<stream>-<number>`. Long names are truncated, so the number is
+/// a hash that includes the full names.
 #[must_use]
 pub fn consumer_name(store: &str, stream: &str, copy: u64) -> String {
     const SHOWN_BYTES: usize = 100;
-    let cut = |name: &str| -> String {
+    let truncate = |name: &str| -> String {
         name.char_indices().take_while(|(index, _)| *index < SHOWN_BYTES).map(|(_, c)| c).collect()
     };
     let number = digest(format!("{store} {stream} {copy}").as_bytes()) >> 32;
-    format!("copy-{}-{}-{number:08x}", cut(store), cut(stream))
+    format!("copy-{}-{}-{number:08x}", truncate(store), truncate(stream))
 }
 
-/// Returns a reader for the rest of an encoding, if that has the known version.
+/// Returns a reader for the bytes after the version, or `None` if the version is unknown.
 fn open(encoded: &[u8]) -> Option<Read<'_>> {
     encoded.strip_prefix(&[VERSION]).map(Read)
 }
 
-/// Reads a list of at most `max` items after their number.
+/// Reads a count, followed by that many items. Returns `None` if the count exceeds `max`.
 fn list<'a, T>(read: &mut Read<'a>, max: usize, mut item: impl FnMut(&mut Read<'a>) -> Option<T>) -> Option<Vec<T>> {
     let count = usize::try_from(read.number()?).ok().filter(|count| *count <= max)?;
     (0..count).map(|_| item(read)).collect()
 }
 
-/// Returns a checksum. It tells values apart, and is no protection against a forger.
+/// Returns a checksum. It detects accidental differences, but does not protect against forgery.
 fn digest(bytes: &[u8]) -> u64 {
     siphasher::sip::SipHasher13::new().hash(bytes)
 }
@@ -167,7 +173,7 @@ fn write_position(out: &mut Vec<u8>, position: Option<&Position>) {
     out.bytes(&position.map(Position::encode).unwrap_or_default());
 }
 
-/// Reads bytes after their length, without a copy. `read` must be a part of `whole`.
+/// Reads length-prefixed bytes without copying them. `read` must be a part of `whole`.
 fn shared(read: &mut Read<'_>, whole: &Bytes) -> Option<Bytes> {
     read.bytes().map(|bytes| whole.slice_ref(bytes))
 }

@@ -1,8 +1,8 @@
 //! Encodes and decodes the values of *rows*, the key-value pairs in which streams, consumers and messages are stored.
 //! Every type has an encoding of its own, and a damaged value decodes to `None`.
 //!
-//! The rows of an import can contradict each other. So the keeper lowers stored counts with `Cache::lowered`, which
-//! stops at 0.
+//! The rows of an import can contradict each other. The keeper therefore lowers stored counts with `Cache::lowered`,
+//! which saturates at 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,6 +33,11 @@ pub(crate) const OPEN_BLOCK: u64 = 1024;
 /// Number of consecutively numbered consumers that share a row of pending messages.
 pub(crate) const PENDING_BLOCK: u32 = 64;
 
+/// Overhead that nats-server counts for each stored message, in bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 30;
+/// Additional overhead that nats-server counts for a message with headers, in bytes.
+const HEADERS_OVERHEAD_BYTES: usize = 4;
+
 /// Defines a row that consists of numbers.
 macro_rules! numbers {
     ($(#[$doc:meta])* struct $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
@@ -52,7 +57,7 @@ macro_rules! numbers {
             pub(crate) fn decode(value: &[u8]) -> Option<Self> {
                 let mut read = Read(value);
                 let row = Self { $($field: read.number()?.try_into().ok()?,)* };
-                read.is_over().then_some(row)
+                if read.is_over() { Some(row) } else { None }
             }
         }
     };
@@ -75,7 +80,7 @@ numbers! {
         published: u64,
         delivered: u64,
         acknowledged: u64,
-        /// Number of messages that were ever given up.
+        /// Number of messages that consumers have ever given up delivering.
         dead: u64,
         /// Halves of the key for hashes of subjects and message ids.
         secret_high: u64,
@@ -93,18 +98,18 @@ pub(crate) struct StreamRow {
     pub(crate) is_deleted: bool,
     #[serde(default, skip_serializing_if = "Summarized::is_none")]
     pub(crate) summarized: Summarized,
-    /// Latest places at which the stream went on after its rows were read, oldest first.
+    /// Latest positions at which the stream resumed after its rows were loaded, oldest first.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) resumed: Box<[Resumption]>,
-    /// Lives that have ended before the first of these.
+    /// Epochs (*lives*) that ended before the first entry of `resumed`.
     #[serde(default, skip_serializing_if = "Lives::is_empty")]
     pub(crate) earlier_lives: Lives,
-    /// Epochs (*lives*) of each origin that do not fit into the position of its source or mirror, by the number of that
-    /// copy. An entry also shows that the copy's lag counts only messages of the lives in its position. Release 0.6.0
-    /// has not ensured that.
+    /// Lives of each origin that do not fit into the position of its source or mirror, by the number of that source or
+    /// mirror. An entry also guarantees that the lag counts only messages of the lives in the position, which release
+    /// 0.6.0 did not ensure.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origin_lives: BTreeMap<u32, Lives>,
-    /// Number of messages that each copy may have missed besides those that its row counts, by the number of the copy.
+    /// Number of messages that each source or mirror may have missed besides those that its row counts, by its number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) maybe_missed: BTreeMap<u32, u64>,
     /// Latest expiry time among the messages that this mirror has expired without contact to its origin, or 0.
@@ -114,12 +119,13 @@ pub(crate) struct StreamRow {
     /// that store must compare the values when it starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_followed: bool,
-    /// True if a copy has asked for this stream of a site. Until then, the stream deletes nothing for lack of interest.
+    /// True once a source or mirror has requested this stream of a site. Until then, interest retention deletes
+    /// nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) was_copied: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) migration: Option<Box<Migration>>,
-    /// Agent with whose rights `subject_transform` and `republish` apply.
+    /// Agent with whose permissions `subject_transform` and `republish` run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mapped_by: Option<Box<str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,28 +137,28 @@ pub(crate) struct StreamRow {
     pub(crate) quarantine: Option<Box<Quarantine>>,
 }
 
-/// Counts of the writers of a site's log, as of some time. They are stored only now and then.
+/// Snapshot of the counts for the writers of a site's log. It is stored only occasionally.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Written {
-    /// Last sequence of the stream at that time.
+    /// Last sequence of the stream at the time of the snapshot.
     pub(crate) seq: u64,
-    /// Number of the running period since 1970.
+    /// Number of the current period since 1970.
     pub(crate) period: u64,
-    /// For each writer: its account, its uncollected bytes, and its bytes in each period, the running one first.
+    /// For each writer: its account, its uncollected bytes, and its bytes in each period, the current period first.
     pub(crate) writers: Vec<(u64, u64, [u64; RESERVE_PERIODS])>,
 }
 
-/// State of the definition of a stream that exists at every site. A site keeps only its time.
+/// State of the definition of a stream that exists at every site. A site stores only `changed_ns`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Defined {
-    /// Time of the last change of the settings that the sites take.
+    /// Time of the last change of the settings that are sent to the sites.
     pub(crate) changed_ns: u64,
     /// Agent that has last changed the stream.
     pub(crate) author: String,
-    /// Sites that had these settings at their last answer.
+    /// Sites whose last response has confirmed these settings.
     pub(crate) confirmed: BTreeSet<String>,
-    /// Subjects that the stream has had ever since all sites had confirmed it. It is `None` unless the subjects have
-    /// changed since then.
+    /// Subjects that the stream has had continuously since all sites last confirmed it. It is `None` unless the
+    /// subjects have changed since then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steady_subjects: Option<Vec<String>>,
 }
@@ -161,21 +167,21 @@ const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Facts about a stream that comes from another server.
+/// State of a stream that was migrated from another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Migration {
-    /// Text that tells the stream there from an earlier one with its name.
+    /// Text that distinguishes the stream on the other server from an earlier stream with the same name.
     pub(crate) origin: String,
     /// Last sequence when the stream was opened to clients, or `None` while it is closed.
     pub(crate) opened_at: Option<u64>,
-    /// Time of that sequence. The other server has run all schedules that were due until then.
+    /// Time of the sequence `opened_at`. The other server has run all schedules that were due until then.
     pub(crate) served_ns: u64,
     /// `None` unless the stream comes from an export of Glocal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) import: Option<Import>,
 }
 
-/// Facts about a stream that comes from an export.
+/// State of a stream that was imported from an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Import {
     /// [`StreamRow::foreign_seq`] of the exported stream.
@@ -205,7 +211,7 @@ impl StreamRow {
         }
     }
 
-    /// Returns the last sequence whose headers another server may have taken from any client, or 0.
+    /// Returns the last sequence that was stored by another server, or 0. Headers up to this sequence are unverified.
     pub(crate) fn foreign_seq(&self) -> u64 {
         let Some(Migration { opened_at: Some(last), import, .. }) = self.migration.as_deref() else { return 0 };
         import.map_or(*last, |import| import.foreign_seq.min(*last))
@@ -232,9 +238,9 @@ pub(crate) struct Resumption {
 /// Spans of a stream that may have summaries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summarized {
-    /// First span from which on there are none.
+    /// First span from which on there are no summaries.
     pub(crate) end: u64,
-    /// First span from which on their counts include no deleted messages, except at the front of the stream.
+    /// First span from which on the summaries count no deleted messages, except at the front of the stream.
     pub(crate) counted_from: u64,
 }
 
@@ -252,7 +258,7 @@ pub(crate) struct ConsumerRow {
     /// Source or mirror to which the consumer belongs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) copy: Option<Box<CopyRow>>,
-    /// Agent with whose rights the consumer writes its dead letters. Releases up to 0.6.0 have not stored it.
+    /// Agent with whose permissions the consumer writes its dead letters. Releases up to 0.6.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) letters_by: Option<Box<str>>,
     /// Losses of the forward that uses the consumer. Releases up to 0.9.0 ignore it.
@@ -266,7 +272,7 @@ pub(crate) struct ConsumerRow {
 pub(crate) struct ForwardRow {
     /// Number of messages that retention has deleted. It starts again after a day without a loss.
     pub(crate) missed: u64,
-    /// Time of the last such deletion.
+    /// Time of the last deletion by retention.
     pub(crate) missed_ns: u64,
     /// Number of dead letters that the consumer's list had no capacity for, and their lowest and highest sequence.
     pub(crate) unlisted: u64,
@@ -274,23 +280,23 @@ pub(crate) struct ForwardRow {
     pub(crate) unlisted_last: u64,
 }
 
-/// State of an origin for one copy, besides the position of its consumer.
+/// State that an origin keeps for one source or mirror (the *copy*), besides the position of its consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CopyRow {
-    /// Store, name and time of creation of the stream that copies.
+    /// Store, name and creation time of the replicating stream.
     pub(crate) store: String,
     pub(crate) stream: String,
     pub(crate) created_ns: u64,
     pub(crate) mode: Mode,
-    /// Number that tells the consumer's count of messages from earlier ones.
+    /// Number that distinguishes the consumer's count of messages from earlier counts.
     #[serde(rename = "tally")]
     pub(crate) count_id: u64,
-    /// True if the copy had passed messages before that count began.
+    /// True if the copy had already replicated messages before the current count began.
     #[serde(default, rename = "is_tally_late")]
     pub(crate) is_count_late: bool,
-    /// Life of the origin in which the last batch was made.
+    /// Life of the origin in which the last batch was created.
     pub(crate) served: u64,
-    /// Earlier lives in which the copy may stand. The first one is forgotten first.
+    /// Earlier lives in which the copy's position may lie, oldest first. The oldest is dropped first.
     pub(crate) lives: Vec<HistoryEpoch>,
     pub(crate) deletions: Deletions,
 }
@@ -344,7 +350,7 @@ numbers! {
 numbers! {
     /// Position of a consumer.
     struct PositionRow {
-        /// Last sequence that the consumer has looked at. All later messages are new to it.
+        /// Last sequence that the consumer has examined. All later messages are new to it.
         looked: u64,
         /// Number of messages after `looked` that match. A row of pending messages overrides the stored value.
         pending: u64,
@@ -356,11 +362,11 @@ numbers! {
     }
 }
 
-/// Matching messages that a consumer has not looked at.
+/// Matching messages that a consumer has not examined yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pending {
     pub(crate) messages: u64,
-    /// Lower bound for the sequence of the first one.
+    /// Lower bound for the sequence of the first of these messages.
     pub(crate) from: u64,
 }
 
@@ -383,13 +389,13 @@ pub(crate) fn decode_pending(value: &[u8]) -> Option<Vec<(u32, Pending)>> {
     Some(consumers)
 }
 
-/// Message of a consumer that is not done.
+/// Message that a consumer has examined, but not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Open {
     /// Number of deliveries so far.
     pub(crate) deliveries: u32,
-    /// Number of the latest delivery. An earlier one can at most finish the message, and only if the consumer is not
-    /// fenced.
+    /// Number of the latest delivery. An acknowledgement of an earlier delivery can at most finish the message, and
+    /// only if the consumer is not fenced.
     pub(crate) delivery: u64,
     /// Hash of the subject, if the consumer delivers each subject in order. Otherwise 0.
     pub(crate) order: u32,
@@ -401,13 +407,13 @@ pub(crate) struct Open {
 pub(crate) enum Phase {
     /// An earlier message of its subject is leased or due.
     Held,
-    /// A client has it until this time.
+    /// The message is leased to a client until this time.
     Leased(Time),
-    /// It becomes due at this time.
+    /// The message becomes due at this time.
     Delayed(Time),
-    /// The next pull gets it.
+    /// The message is delivered to the next pull.
     Due,
-    /// It was given up, and did not become a dead letter.
+    /// The consumer has given up delivering the message, which did not become a dead letter.
     Dead,
 }
 
@@ -418,7 +424,7 @@ impl Phase {
     }
 }
 
-/// Encodes the open messages of one block. Sequences and delivery numbers are differences to the entry before.
+/// Encodes the open messages of one block. Sequences and delivery numbers are delta-encoded.
 pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, clock: &Clock) -> Vec<u8> {
     let mut out = Vec::new();
     let mut last = 0;
@@ -431,7 +437,7 @@ pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, c
             Phase::Due => 3,
             Phase::Dead => 4,
         };
-        // A repeated delivery has a higher number than the next message, so the difference can be negative.
+        // A redelivery has a higher number than the next message, so the difference can be negative.
         let step = open.delivery.wrapping_sub(number).cast_signed();
         out.number(seq - last).number(u64::from(open.deliveries) << 3 | phase);
         out.number(zigzag(step)).number(open.order.into());
@@ -444,7 +450,7 @@ pub(crate) fn encode_open<'o>(open: impl Iterator<Item = (&'o u64, &'o Open)>, c
     out
 }
 
-/// Decodes open messages. A lease begins again, with `lease` as its end for a number of deliveries.
+/// Decodes open messages. Leases restart: `lease` returns the new expiry time for a given number of deliveries.
 pub(crate) fn decode_open(value: &[u8], clock: &Clock, lease: impl Fn(u32) -> Time) -> Option<Vec<(u64, Open)>> {
     let mut read = Read(value);
     let mut open = Vec::new();
@@ -498,12 +504,13 @@ pub(crate) fn encode_block(entries: &[Entry]) -> Vec<u8> {
     out
 }
 
-/// Decodes the block with this key. A walk through the index would never end with a sequence that is repeated or in
-/// another block.
+/// Decodes the block with this key. A duplicate sequence, or one of another block, counts as damage, because a walk
+/// through the index would never end.
 pub(crate) fn decode_block_at(key: Key, value: &[u8]) -> Option<Vec<Entry>> {
     let entries = decode_block(value)?;
     let is_in_place = entries.iter().all(|entry| entry.seq / INDEX_BLOCK == key.a);
-    (is_in_place && entries.is_sorted_by(|a, b| a.seq < b.seq)).then_some(entries)
+    let is_ascending = entries.is_sorted_by(|a, b| a.seq < b.seq);
+    if is_in_place && is_ascending { Some(entries) } else { None }
 }
 
 pub(crate) fn decode_block(value: &[u8]) -> Option<Vec<Entry>> {
@@ -574,14 +581,14 @@ pub(crate) struct Stored {
 impl Stored {
     /// Returns the size of the message as nats-server counts it.
     pub(crate) fn size(&self) -> u64 {
-        let headers = if self.headers.is_empty() { 0 } else { self.headers.len() + 4 };
-        (self.subject.len() + headers + self.payload.len() + 30) as u64
+        let headers = if self.headers.is_empty() { 0 } else { self.headers.len() + HEADERS_OVERHEAD_BYTES };
+        (self.subject.len() + headers + self.payload.len() + MESSAGE_OVERHEAD_BYTES) as u64
     }
 
-    /// Encodes a message. If it has the header `Glocal-Sender`, a store must have written that.
+    /// Encodes a message. If it has the header `Glocal-Sender`, a store must have written that header.
     ///
-    /// Such headers get a padded length. Earlier releases read it and never write it, so no publisher could choose this
-    /// mark.
+    /// The length of these headers is padded to mark the sender as verified. Earlier releases can read a padded length
+    /// but never write one, so no publisher can have forged the mark.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = self.subject.len() + self.headers.len() + self.payload.len();
         let mut out = Vec::with_capacity(bytes + 20);

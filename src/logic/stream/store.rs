@@ -12,7 +12,7 @@ use crate::key::{Key, Kind};
 /// Weight of a deleted range besides its rows, in rows. It keeps the pages that one checkpoint copies well below the
 /// reserve.
 const RANGE_WEIGHT: u64 = 4;
-/// Assumed number of rows in a deleted range whose keys do not tell it.
+/// Assumed number of rows in a deleted range if the number cannot be derived from its keys.
 const UNCOUNTED_RANGE_ROWS: u64 = 64;
 
 /// Database for rows. It has one writer for each tenant: the broker that called [`Store::own`] last.
@@ -46,9 +46,9 @@ pub trait Store: Send + Sync + 'static {
 /// Space of an embedded store on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskUse {
-    /// Bytes that its rows take, without those in the log.
+    /// Size of the rows, excluding those that are only in the log, in bytes.
     pub used_bytes: u64,
-    /// Bytes by which they can grow before the disk counts as full.
+    /// Size by which the rows can grow before the disk counts as full, in bytes.
     pub room_bytes: u64,
 }
 
@@ -105,7 +105,7 @@ impl KeyRange {
         } else {
             UNCOUNTED_RANGE_ROWS
         };
-        // The bound keeps sums from overflow.
+        // The cap keeps sums of weights from overflowing.
         RANGE_WEIGHT + rows.min(u32::MAX.into())
     }
 }
@@ -115,7 +115,7 @@ impl KeyRange {
 pub struct Row {
     /// Key among the tenant's rows.
     pub key: Key,
-    /// Value, as plain text on this side of the encryption.
+    /// Decrypted value.
     pub value: Bytes,
 }
 
@@ -168,7 +168,7 @@ pub enum OwnError {
     /// The entry that leads to the tenant's rows is damaged.
     #[error("{0}")]
     Damaged(String),
-    /// The database does not answer.
+    /// The database is unreachable or does not respond.
     #[error("the store is not available")]
     Unavailable(#[source] Source),
 }
@@ -185,7 +185,7 @@ pub enum ReadError {
     /// The structure that leads to the rows is damaged.
     #[error("{0}")]
     Corrupted(String),
-    /// The database does not answer.
+    /// The database is unreachable or does not respond.
     #[error("the store is not available")]
     Unavailable(#[source] Source),
 }
@@ -196,14 +196,14 @@ pub enum CommitError {
     /// Certainly nothing was stored: the disk is full.
     #[error("the disk is full")]
     Full,
-    /// Certainly nothing was stored: this broker is not the writer of these tenants any more, or has called `own`
-    /// again. It is also the error if their keys or rows are unusable. The next `own` then tells the reason.
+    /// Certainly nothing was stored: this broker is no longer the writer of these tenants, or has called `own` again.
+    /// The error also occurs if their keys or rows are unusable. The next `own` then reports the reason.
     #[error("another term has begun for {} tenants", .0.len())]
     Deposed(Vec<TenantId>),
     /// Certainly nothing was stored, for another reason.
     #[error("nothing was stored")]
     Refused(#[source] Source),
-    /// The changes may be stored or not. [`Store::own`] and a new read tell which.
+    /// The changes may or may not be stored. The caller must call [`Store::own`] and read the rows to find out.
     #[error("it is unknown if the changes were stored")]
     Unknown(#[source] Source),
 }

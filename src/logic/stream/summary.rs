@@ -1,13 +1,14 @@
-//! Builds and reads *summaries*: stored rows that tell a search how many messages in a fixed range of sequences (a
-//! *span*) match a subject filter, without a look at the index.
+//! Builds and reads *summaries*: stored rows from which a search can compute how many messages in a fixed range of
+//! sequences (a *span*) match a subject filter, without reading the index.
 //!
 //! A summary sorts the messages of [`SPAN`] sequences into a few *groups*, and counts each group. With few subjects,
-//! each subject is a group. With many, the positions that have the most different tokens are left *blank*, until few
+//! each subject is a group. With many subjects, the positions with the most distinct tokens are left *blank*, until few
 //! patterns remain: `orders.17.paid` and `orders.52.paid` then form the group `orders..paid`.
 //!
-//! A group has a *table* for each blank position, with the count of each token. Tokens that do not fit into tables go
-//! into a Bloom filter, and so do whole subjects. So the count for a filter is known if it names no blank position, one
-//! with a table, or a token that is absent. Otherwise the search must scan the span.
+//! A group has a *table* for each blank position, with the count of each token. Tokens that do not fit into tables are
+//! added to a Bloom filter, as are whole subjects. The count for a filter is therefore exact in three cases: the filter
+//! has no literal token at a blank position, it has one literal at a position with a table, or it names a token that is
+//! absent. Otherwise, the search must scan the span.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -23,20 +24,20 @@ use crate::limits::{
 };
 use crate::rows::Entry;
 
-/// Maximum number of tokens in the different subjects of a summary: one step sorts them all.
+/// Maximum number of tokens in the distinct subjects of a summary: one step sorts them all.
 const SUMMARY_TOKENS_MAX: usize = 16 * 1024;
-/// Maximum size of these subjects, in bytes. Searches scan messages with larger ones.
+/// Maximum total size of the distinct subjects of a summary, in bytes. A span with more gets no summary.
 const SUMMARY_SUBJECTS_BYTES_MAX: usize = 256 * 1024;
 
 /// Number of sequences in a span.
 pub(crate) const SPAN: u64 = 1024;
-/// With these two numbers, a Bloom filter errs for less than 1 % of the absent texts.
+/// Bits per entry of a Bloom filter. With [`BLOOM_PROBES`] probes, the false positive rate is below 1 %.
 const BLOOM_BITS_PER_TEXT: usize = 10;
 const BLOOM_PROBES: u64 = 7;
-/// Position under which a Bloom filter has whole subjects. No token has it.
+/// Pseudo-position under which a Bloom filter stores whole subjects. No token has this position.
 const WHOLE: usize = usize::MAX;
 
-/// Different subjects of a span, from which its summary is made.
+/// Distinct subjects of a span, from which its summary is built.
 #[derive(Debug)]
 pub(crate) struct SpanSubjects<'e> {
     subjects: Vec<Subject<'e>>,
@@ -69,10 +70,10 @@ impl<'e> SpanSubjects<'e> {
         let subject = |(text, messages)| Subject { text, tokens: tokens(text).collect(), messages };
         let subjects = counts.into_iter().map(subject).collect();
         let span_subjects = Self { subjects, latest_ns: entries.iter().map(|entry| entry.ns).max()? };
-        (span_subjects.token_count() <= SUMMARY_TOKENS_MAX).then_some(span_subjects)
+        if span_subjects.token_count() <= SUMMARY_TOKENS_MAX { Some(span_subjects) } else { None }
     }
 
-    /// Returns the number of tokens in all different subjects, to which the work of [`Self::encode`] is proportional.
+    /// Returns the number of tokens in all distinct subjects. The work of [`Self::encode`] is proportional to it.
     pub(crate) fn token_count(&self) -> usize {
         self.subjects.iter().map(|subject| subject.tokens.len()).sum()
     }
@@ -81,15 +82,15 @@ impl<'e> SpanSubjects<'e> {
     pub(crate) fn encode(&self, hasher: SipHasher13) -> Vec<u8> {
         let (blanks, groups) = self.group();
         let mut tables = vec![Vec::new(); groups.len()];
-        let mut room_bytes = SUMMARY_TABLES_BYTES_MAX;
+        let mut free_bytes = SUMMARY_TABLES_BYTES_MAX;
         let mut hashed = Vec::new();
-        // The positions with the fewest tokens come first: filters for them match in most spans, so only counts can
-        // save scans.
+        // The positions with the fewest tokens get tables first. Filters on these positions match in most spans, so a
+        // Bloom filter would not save a scan, but counts do.
         for &position in blanks.iter().rev() {
             let column: Vec<_> = groups.values().map(|group| table(group.iter().copied(), position)).collect();
-            match room_bytes.checked_sub(column.iter().map(Vec::len).sum()) {
+            match free_bytes.checked_sub(column.iter().map(Vec::len).sum()) {
                 Some(left_bytes) => {
-                    room_bytes = left_bytes;
+                    free_bytes = left_bytes;
                     for (out, table) in tables.iter_mut().zip(column).filter(|(_, table)| !table.is_empty()) {
                         out.number(position as u64).bytes(&table);
                     }
@@ -109,7 +110,7 @@ impl<'e> SpanSubjects<'e> {
         out
     }
 
-    /// Returns the blank positions, from the one with the most different tokens on, and the groups that result.
+    /// Returns the blank positions, in descending order of their distinct tokens, and the resulting groups.
     fn group(&self) -> (Vec<usize>, Groups<'_>) {
         let length = self.subjects.iter().map(|subject| subject.tokens.len()).max().unwrap_or(0);
         let mut positions: Vec<_> = (0..length).collect();
@@ -172,13 +173,13 @@ fn sum_by_token<'t>(counts: impl Iterator<Item = (&'t [u8], u64)>) -> Vec<(&'t [
     counts
 }
 
-/// Returns the different tokens at a position, in order, each with its number of messages.
+/// Returns the distinct tokens at a position, in order, each with its number of messages.
 fn tokens_at<'c>(subjects: impl IntoIterator<Item = &'c Subject<'c>>, position: usize) -> Vec<(&'c [u8], u64)> {
     sum_by_token(subjects.into_iter().filter_map(|subject| Some((*subject.tokens.get(position)?, subject.messages))))
 }
 
-/// Encodes the tokens at a position with front coding: each leaves out the beginning that it shares with the one
-/// before.
+/// Encodes the tokens at a position with front coding: each token omits the prefix that it shares with the previous
+/// one.
 fn table<'c>(subjects: impl Iterator<Item = &'c Subject<'c>>, position: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut before: &[u8] = &[];
@@ -210,6 +211,7 @@ fn probes(length: usize, position: usize, text: &[u8], mut hasher: SipHasher13) 
     hasher.write(&[u8::try_from(position).unwrap_or(u8::MAX)]);
     hasher.write(text);
     let (start, step) = hasher.finish128().as_u64();
+    // Double hashing derives all probes from one hash. A multiplication maps each probe to a bit of the filter.
     (0..BLOOM_PROBES).map(move |probe| {
         let hash = start.wrapping_add(probe.wrapping_mul(step));
         let bit = ((hash >> 32) * 8 * length as u64) >> 32;
@@ -235,7 +237,7 @@ struct Group<'v> {
     tables: Read<'v>,
 }
 
-/// Number of messages in a summary, with the address of its encoding.
+/// Message count in a summary, with the memory address of its encoding, so that [`without`] can update it in place.
 #[derive(Clone, Copy, Debug)]
 struct Counter {
     value: u64,
@@ -254,8 +256,8 @@ impl<'v> Summary<'v> {
         Some(summary)
     }
 
-    /// Returns the number of messages that match, or `None` if only the index can tell. Without filters, all messages
-    /// match. A message counts once for each filter that matches it.
+    /// Returns the number of messages that match, or `None` if that needs a scan of the index. Without filters, all
+    /// messages match. A message counts once for each filter that matches it.
     pub(crate) fn count(&self, filters: &[RawFilter], hasher: SipHasher13) -> Option<u64> {
         if filters.is_empty() {
             return Some(self.messages);
@@ -302,13 +304,16 @@ impl<'v> Summary<'v> {
     }
 }
 
-/// Returns the value of a summary without one of its messages, or `None` if it does not count such a message.
+/// Returns the encoded summary with one message of `subject` subtracted, or `None` if it counts no such message.
 pub(crate) fn without(value: &[u8], subject: &str) -> Option<Vec<u8>> {
     let subject = subject.as_bytes();
     let group = Summary::decode(value)?.groups().find(|group| group.fits(subject))?;
     let mut out = value.to_vec();
     let mut lower = |counter: Counter| {
-        let bytes = out.get_mut(counter.address - value.as_ptr().addr()..).filter(|_| counter.value > 0)?;
+        if counter.value == 0 {
+            return None;
+        }
+        let bytes = out.get_mut(counter.address - value.as_ptr().addr()..)?;
         decrement(bytes);
         Some(())
     };
@@ -321,7 +326,7 @@ pub(crate) fn without(value: &[u8], subject: &str) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Subtracts 1 from the positive number at the beginning of `bytes`. Its encoding keeps its length.
+/// Subtracts 1 from the positive varint at the beginning of `bytes`, without changing the length of its encoding.
 fn decrement(bytes: &mut [u8]) {
     for byte in bytes {
         if *byte & 0x7f != 0 {
@@ -339,12 +344,12 @@ impl<'v> Group<'v> {
 
     /// Returns true if a filter matches the group's subjects, apart from their blank positions.
     fn fits(&self, filter: &[u8]) -> bool {
-        let mut own = tokens(self.pattern);
+        let mut pattern = tokens(self.pattern);
         let mut wanted = tokens(filter);
         loop {
-            match (wanted.next(), own.next()) {
+            match (wanted.next(), pattern.next()) {
                 (Some(b">"), Some(_)) | (None, None) => return true,
-                (Some(wanted), Some(own)) if wanted == b"*" || own.is_empty() || wanted == own => {}
+                (Some(wanted), Some(token)) if wanted == b"*" || token.is_empty() || wanted == token => {}
                 _ => return false,
             }
         }
@@ -353,7 +358,7 @@ impl<'v> Group<'v> {
     /// Returns the tokens of a filter or subject at the blank positions.
     fn blanks<'t>(&self, text: &'t [u8]) -> impl Iterator<Item = (usize, &'t [u8])> {
         let pairs = tokens(self.pattern).zip(tokens(text)).enumerate();
-        pairs.filter(|(_, (own, _))| own.is_empty()).map(|(position, (_, token))| (position, token))
+        pairs.filter(|(_, (in_pattern, _))| in_pattern.is_empty()).map(|(position, (_, token))| (position, token))
     }
 
     fn table(&self, position: usize) -> Option<Read<'v>> {
@@ -378,16 +383,16 @@ fn is_wildcard(token: &[u8]) -> bool {
     token == b"*" || token == b">"
 }
 
-/// Finds a token in a table, without putting the other tokens together.
+/// Finds a token in a front-coded table, without reconstructing the other tokens.
 fn look_up(mut table: Read<'_>, token: &[u8]) -> Option<Counter> {
-    // Length of the beginning that `token` shares with the entry before, which is less than `token`.
+    // Length of the prefix that `token` shares with the previous entry, which sorts before `token`.
     let mut matched = 0;
     loop {
         let shared = table.number()?;
         let rest = table.bytes()?;
         let counter = Counter::read(&mut table)?;
         match shared.cmp(&(matched as u64)) {
-            // The entry differs from the token in the same byte as the one before.
+            // This entry differs from `token` in the same byte as the previous entry, so it cannot match.
             Ordering::Greater => {}
             Ordering::Less => return None,
             Ordering::Equal => {

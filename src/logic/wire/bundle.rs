@@ -46,7 +46,7 @@ pub struct Envelope {
     /// Encoded sections, see [`decode_section`]. The head contains the SHA-256 of each.
     pub sections: Vec<Vec<u8>>,
     /// Broker for which the file was made, if any. The file then has exactly the sections of this broker. The name is
-    /// not signed and grants nothing: a broker may also start from the file of another one.
+    /// not signed and grants nothing: a broker may also start from another broker's file.
     pub node: Option<String>,
     /// Sections of earlier heads that a broker keeps until it receives the new versions.
     pub earlier: Vec<EarlierSections>,
@@ -64,7 +64,7 @@ struct SignedParts {
 /// Sections that are still in use until new versions arrive, with the last head that listed them.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EarlierSections {
-    /// End of their use, in seconds since 1970.
+    /// Time at which these sections expire, in seconds since 1970.
     pub until: i64,
     /// As in [`Envelope`].
     pub bundle_key_cert: Vec<u8>,
@@ -237,7 +237,8 @@ impl Envelope {
         let config = limit::<{ BUNDLE_BYTES_MAX * 2 }>();
         let (signed, rest): (SignedParts, _) = decode(body, part, BUNDLE_BYTES_MAX, config)?;
         let mut envelope = Self::new(signed.bundle_key_cert, signed.head, signed.signature, signed.sections);
-        // A file of the second layout that is cut off here would lose its earlier sections in silence.
+        // A file of the second layout must continue. If it were truncated here, it would silently lose its earlier
+        // sections.
         if !rest.is_empty() || !has_first_layout(&envelope.head) {
             let ((node, earlier), rest) = decode(rest, part, BUNDLE_BYTES_MAX, config)?;
             check_end(part, rest)?;
@@ -329,7 +330,7 @@ fn decode<'b, T: Decode<()>>(
 
 fn malformed(part: &'static str, source: bincode::error::DecodeError) -> BundleCodecError {
     match source {
-        // bincode prints this error in the syntax of Rust.
+        // bincode's text for this error is Rust debug syntax, so it gets its own variant.
         bincode::error::DecodeError::UnexpectedEnd { .. } => BundleCodecError::Truncated { part },
         source => BundleCodecError::Malformed { part, source },
     }

@@ -46,8 +46,8 @@ use crate::{EncodeError, FrameError};
 /// Protocol version of this crate, as offered in a `Hello`.
 pub const PROTOCOL_VERSION: u16 = 1;
 
-/// Bit of [`Hello::features`] and [`Welcome::features`]: the client learns of publishes that miss a broker, see
-/// [`Unreached`].
+/// Bit of [`Hello::features`] and [`Welcome::features`]: the client is notified of publishes that do not reach a
+/// broker, see [`Unreached`].
 pub const FEATURE_UNREACHED: u64 = 1;
 
 /// Bit of [`Hello::features`] and [`Welcome::features`]: the broker reports delays with [`PONG_IN_TRANSIT`] and
@@ -62,19 +62,19 @@ pub const PONG_SENDING: u64 = u64::MAX - 1;
 /// Bit of [`BridgeHello::features`]: on the sender's edge, each tenant has its own connection. Both sides must agree.
 pub const FEATURE_DEDICATED: u64 = 1;
 
-/// Bit of [`BridgeHello::features`]: the sender answers probes in data streams.
+/// Bit of [`BridgeHello::features`]: the sender responds to probes in data streams.
 pub const FEATURE_PATH_PROBE: u64 = 2;
 
-/// Bit of [`BridgeHello::features`]: the dialler asks for the timing of a metered edge, or the accepter agrees.
+/// Bit of [`BridgeHello::features`]: the dialler requests the timing of a metered edge, or the accepter agrees.
 pub const FEATURE_METERED: u64 = 4;
 
 /// Bit of [`BridgeHello::features`]: the sender reads [delta slices](crate::slice::DeltaWriter).
 pub const FEATURE_DELTAS: u64 = 8;
 /// Bit in [`BridgeHello::features`]: the sender reads [`LinkInventory`].
 pub const FEATURE_INVENTORY: u64 = 16;
-/// Bit in [`BridgeHello::features`]: the sender takes a head or a section as a patch against the one that it holds.
+/// Bit in [`BridgeHello::features`]: the sender accepts a head or a section as a patch against its current version.
 pub const FEATURE_PATCHES: u64 = 32;
-/// Bit in [`BridgeHello::features`]: the dialler asks for the timing of a calm edge, or the accepter agrees.
+/// Bit in [`BridgeHello::features`]: the dialler requests the timing of a calm edge, or the accepter agrees.
 pub const FEATURE_CALM: u64 = 64;
 /// Bit in [`BridgeHello::features`]: a [`Ping`] from the sender's controller makes the sender call that controller.
 pub const FEATURE_WAKE: u64 = 128;
@@ -86,6 +86,7 @@ pub const FEATURE_LINES: u64 = 512;
 /// Bit in [`BridgeHello::features`]: the sender reads a [`Pong`] on the control stream as a report of the peer's load.
 pub const FEATURE_LOAD: u64 = 1024;
 
+/// Defines [`Control`] from a table of bodies and their kinds.
 macro_rules! control {
     ($($body:ident = $kind:literal;)*) => {
         /// Body of a control frame.

@@ -36,7 +36,7 @@ pub const HEAD_BYTES_MAX: usize = PREFIX_BYTES + SEQ_BYTES + TTL_BYTES;
 /// Class byte of a publish in the session's default class.
 pub const CLASS_DEFAULT: u8 = 0xff;
 
-/// Length of each field into which [`Prefix::field_lengths`] cuts a mark.
+/// Length of the fields into which [`Prefix::field_lengths`] splits the mark in the headers of an MQTT live copy.
 const MARK_FIELD_BYTES: usize = 4;
 
 const FLAG_SEQ: u8 = 0x01;
@@ -66,11 +66,11 @@ impl Prefix {
     pub(crate) fn read(bytes: &[u8; PREFIX_BYTES]) -> Result<Self, FrameError> {
         let [l0, l1, l2, l3, kind, flags, class, hops, n0, n1, r0, r1, h0, h1, e0, e1] = *bytes;
         let kind = DataKind::from_code(kind).ok_or(FrameError::UnknownKind(kind))?;
-        // A flag adds a field, so the parts after an unknown one could not be found.
+        // Each flag adds a field, so the parts after an unknown flag's field could not be located.
         if flags & !(FLAG_SEQ | FLAG_TTL) != 0 {
             return Err(FrameError::UnknownFlags(flags));
         }
-        // Only a publish may leave its class open: the session has a default, and the broker fills it in.
+        // Only a publish may omit its class: the session has a default, and the broker fills it in.
         let class = match Class::from_code(class) {
             None if class != CLASS_DEFAULT || kind != DataKind::Publish => return Err(FrameError::BadClass(class)),
             class => class,
@@ -106,9 +106,11 @@ impl Prefix {
         self.flags & FLAG_SEQ != 0
     }
 
-    /// Returns the lengths of the fields before the payload, in order. Numbers that seldom change count as one field.
-    /// Counters, which are `seq` and the mark of a live copy, count as several. The list ends at an extension that is
-    /// not whole in `head`, the frame's beginning.
+    /// Returns the lengths of the fields before the payload, in order, for delta encoding.
+    ///
+    /// Adjacent numbers that seldom change form one field. Counters (`seq`, and the mark of a live copy) are split into
+    /// several fields, because usually only one part changes. `head` is the beginning of the frame. The list stops at
+    /// an extension that is incomplete in `head`.
     pub(crate) fn field_lengths(&self, head: &[u8]) -> Vec<usize> {
         // The fields are `len`, `kind` to `hops`, `name_len`, and the other lengths.
         let mut lengths = vec![LEN_BYTES, 4, 2, 6];

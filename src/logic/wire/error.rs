@@ -31,7 +31,7 @@ pub enum FrameError {
         max: usize,
     },
     /// The payload of a data frame exceeds the fabric's limit. All other sizes are valid so far, so the receiver may
-    /// answer before it closes, or skip `frame_bytes` bytes.
+    /// respond before it closes, or skip `frame_bytes` bytes.
     #[error("payload of {bytes} bytes, at most {max} allowed")]
     PayloadTooLarge {
         /// Announced size of the payload.
@@ -43,7 +43,7 @@ pub enum FrameError {
         /// Announced length of the whole frame, including the length field.
         frame_bytes: usize,
     },
-    /// This version does not know a flag.
+    /// A flag is unknown to this version.
     #[error("unknown data frame flags {0:#04x}")]
     UnknownFlags(u8),
     /// The class byte is unknown.
@@ -62,7 +62,7 @@ pub enum FrameError {
         /// Limit.
         max: usize,
     },
-    /// This version does not know an extension and may not skip it.
+    /// An extension is unknown to this version, and may not be skipped.
     #[error("unknown extension {0}")]
     UnknownExt(u8),
     /// An extension is not allowed in a frame of this kind.
@@ -94,7 +94,7 @@ pub enum FrameError {
     /// The length of a slice exceeds its limit or does not match its flags.
     #[error("slice of {0} bytes is out of range")]
     BadSliceLength(u32),
-    /// This version does not know a slice flag, or two flags exclude each other.
+    /// A slice flag is unknown to this version, or two flags exclude each other.
     #[error("unknown slice flags {0:#04x}")]
     BadSliceFlags(u8),
     /// A slice other than a probe has lane 0, or a probe has another lane.
@@ -103,7 +103,7 @@ pub enum FrameError {
     /// The open header of a lane does not contain a valid tenant id.
     #[error("lane opened for no tenant id")]
     BadLaneTenant,
-    /// The pieces of a delta slice are malformed, or make no head within its limit.
+    /// The pieces of a delta slice are malformed, or do not decode to a frame head within its limit.
     #[error("delta slice is malformed")]
     BadDelta,
 }

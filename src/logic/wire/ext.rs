@@ -45,17 +45,17 @@ pub const SENDER_TEXT: u8 = 10;
 pub const GROUPS_ONLY: u8 = 11;
 /// Lowest type that receivers skip when they do not know it.
 pub const SKIPPABLE_MIN: u8 = 64;
-/// For each target (u64 each, in the order of the targets): the incarnation for which the message is meant, 0 if the
-/// origin does not know it. A broker that has restarted thus never accepts copies for its earlier start. RELAY only.
+/// For each target (u64 each, in the order of the targets): the incarnation for which the message is meant, or 0 if it
+/// is unknown to the origin. A restarted broker thus never accepts copies for its earlier incarnation. RELAY only.
 pub const INCARNATIONS: u8 = 65;
 /// Subject of a stored message, which the client sees instead of the reply subject of its pull. RELAY and DELIVER. In
-/// RELAY it marks every answer of a home, and is empty if the answer has no subject of its own.
+/// RELAY it marks every response of a home, and is empty if the response has no subject of its own.
 pub const SHOWN: u8 = 66;
 /// Name of the broker of the first requester, in a request that a client has forwarded. It is outside the seal, so that
 /// earlier releases can open the message. Read only in RELAY.
 pub const REQUESTER: u8 = 67;
 
-/// Length of the type and the length before each value.
+/// Length of the type and length fields that precede each value.
 const ENTRY_BYTES: usize = 3;
 /// Length of the handle and the number of groups before the groups of each target.
 const TARGET_HEAD_BYTES: usize = 5;
@@ -109,8 +109,8 @@ impl<'a> ExtBlock<'a> {
     fn parse_some(kind: DataKind, bytes: &'a [u8]) -> Result<Self, FrameError> {
         let mut fields = ExtFields::default();
         let allowed = allowed(kind);
-        // One bit for each of the 256 types. Repeats of unknown types are refused too, so that no two releases can read
-        // different values from one frame.
+        // One bit for each of the 256 types. Duplicates of unknown types are refused too, so that no two releases can
+        // read different values from one frame.
         let mut seen = [0u64; 4];
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -231,7 +231,7 @@ impl<'a> ExtFields<'a> {
 fn shown(kind: DataKind, value: &[u8]) -> Result<&str, FrameError> {
     match (kind, value) {
         (DataKind::Publish, _) => Err(FrameError::MisplacedExt(SHOWN)),
-        // Between brokers the extension marks an answer of a home, even one without a subject.
+        // Between brokers, the extension marks a response of a home, even one without a subject.
         (DataKind::Relay, []) => Ok(""),
         _ => RawName::parse(value).map(RawName::as_str).map_err(|_| FrameError::BadExt(SHOWN)),
     }

@@ -1,6 +1,6 @@
 //! Finds the next frame in a receive buffer.
 //!
-//! [`next_frame`] checks the kind and size in the head of a frame before it asks for more bytes. It borrows from the
+//! [`next_frame`] checks the kind and size in the head of a frame before it requests more bytes. It borrows from the
 //! buffer and never allocates. If the frame is incomplete, it returns the number of bytes that the buffer must have.
 //! Readers should grow the buffer with the bytes received, not with the announced length.
 
@@ -58,8 +58,8 @@ pub fn next_frame<'a>(buffer: &'a [u8], limits: &FrameLimits) -> Result<Next<'a>
     }
 }
 
-/// Returns the length of the first frame of `buffer`, or the length that the buffer needs to show it. Decodes only the
-/// frame's head.
+/// Returns the length of the first frame of `buffer`, or, if the frame's head is incomplete, the number of bytes needed
+/// to read that head. Decodes only the head.
 ///
 /// # Errors
 /// [`FrameError`] as soon as the received bytes show it.
@@ -133,7 +133,7 @@ fn data_head(buffer: &[u8], kind: u8, limits: &FrameLimits) -> Result<FrameHead,
     Err(FrameError::PayloadTooLarge {
         bytes: prefix.payload_bytes,
         max,
-        seq: seq.filter(|_| prefix.has_seq()),
+        seq: if prefix.has_seq() { seq } else { None },
         frame_bytes: prefix.frame_bytes,
     })
 }

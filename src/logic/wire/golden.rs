@@ -1,7 +1,7 @@
 //! Compares the encoding of every frame, body and slice with the lines `name hex` of `golden/v1.txt`.
 //!
-//! After a difference, this release and the last one could not be neighbours: a changed body needs a new kind. Lines
-//! may only be added. To do so, run the test with `GLOCAL_GOLDEN_WRITE=1`.
+//! A difference means that this release cannot interoperate with the previous one: a changed body needs a new kind.
+//! Lines may only be added. To do so, run the test with `GLOCAL_GOLDEN_WRITE=1`.
 
 use bytes::{Bytes, BytesMut};
 use glocal_core::name::Class;

@@ -1,11 +1,11 @@
-//! MQTT 3.1.1 and 5 (OASIS), as a server reads and writes them. MQTT 3.1 counts as 3.1.1 with a few exceptions.
+//! Decodes and encodes MQTT 3.1.1 and 5 (OASIS) for a server. MQTT 3.1 is treated as 3.1.1 with a few exceptions.
 //!
-//! [`next_packet`] decodes the next packet in a receive buffer, and [`encode`] has the server's packets. [`names`] maps
-//! topics to names, and [`headers`] maps properties to headers.
+//! [`next_packet`] decodes the next packet in a receive buffer, and [`encode`] writes the server's packets. [`names`]
+//! maps topics to names, and [`headers`] maps properties to headers.
 //!
-//! Kind and size of a packet are checked before its body is requested. Packets borrow from the buffer, and decoding
+//! The kind and size of a packet are checked before its body is requested. Packets borrow from the buffer, and decoding
 //! allocates nothing. The result does not depend on the fragmentation of the input. Callers check the order of packets,
-//! topics and rights.
+//! topics and permissions.
 
 use glocal_core::limits::{HEADERS_BYTES_MAX, MQTT_CONTROL_BYTES_MAX, RAW_BYTES_MAX};
 
@@ -46,7 +46,7 @@ impl Limits {
     }
 }
 
-/// Front of a receive buffer.
+/// Result of decoding the front of a receive buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next<'b> {
     /// The packet is incomplete, and has at least this many bytes.
@@ -55,7 +55,7 @@ pub enum Next<'b> {
     Packet {
         /// The packet.
         packet: Packet<'b>,
-        /// Its size in bytes.
+        /// Size of the packet in bytes.
         bytes: usize,
     },
 }
@@ -63,7 +63,7 @@ pub enum Next<'b> {
 /// Decodes the packet at the front of `buffer`.
 ///
 /// # Errors
-/// The reason to end the connection.
+/// [`MqttError`], after which the caller must close the connection.
 #[inline]
 pub fn next_packet<'b>(buffer: &'b [u8], limits: &Limits) -> Result<Next<'b>, MqttError> {
     let Some((&first, rest)) = buffer.split_first() else { return Ok(Next::Need(0)) };

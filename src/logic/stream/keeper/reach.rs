@@ -1,6 +1,6 @@
 //! Authorisation of requests that search or filter a stream by subject.
 //!
-//! These checks use only the request, the stream's subjects and the rules. So a refusal never tells whether a message
+//! These checks use only the request, the stream's subjects and the rules, so a refusal never reveals whether a message
 //! exists.
 
 use glocal_core::access::bundle::Extent;
@@ -16,8 +16,8 @@ use crate::config::literal;
 impl Keeper {
     /// Checks that an agent may search a stream with some filters.
     ///
-    /// A search without a filter, or with `>`, asks about no subject. An agent may make it if it may read a part of the
-    /// stream. The caller must check the subject of each message that it returns.
+    /// A search without a filter, or with `>`, names no particular subject. It is allowed if the agent may read a part
+    /// of the stream. The caller must check the subject of each message that it returns.
     pub(super) fn check_search(
         &mut self,
         stream: StreamId,
@@ -25,8 +25,8 @@ impl Keeper {
         permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         self.copies_view().check_bucket_name(stream, filters)?;
-        let is_blind = filters.is_empty() || filters.iter().any(is_everything);
-        if is_blind {
+        let is_unfiltered = filters.is_empty() || filters.iter().any(is_everything);
+        if is_unfiltered {
             let subjects = &self.catalog.stream(stream)?.filters;
             self.cache.visit(subjects.len());
             if let Some(first) = subjects.first()
@@ -77,7 +77,7 @@ impl Keeper {
         self.cache.visit(4 * subjects.len());
         let mut parts = subjects.iter().filter(|subject| subject_overlaps(subject, filter)).peekable();
         let is_readable = |subject: &RawFilter| subject.common(filter).is_some_and(|part| sees(&part));
-        // Outside its subjects, a stream can still have the messages of former ones.
+        // A filter outside the stream's subjects is refused, because it can match messages of former subjects.
         Ok(parts.peek().is_some() && parts.all(is_readable))
     }
 }
@@ -94,8 +94,8 @@ pub(super) fn check_filters_in(
     if filters.iter().all(may_read) { Ok(()) } else { Err(ApiError::not_permitted()) }
 }
 
-/// Returns the names of MQTT whose retained messages a filter matches in a stream. Rules see these names without their
-/// prefix, so a filter such as `*.*.a` also needs the right on the name `a`.
+/// Returns the MQTT topics whose retained messages a filter matches in a stream. Rules apply to these topics without
+/// their prefix, so a filter such as `*.*.a` also needs permission to read `a`.
 fn retained_in(stream: &Stream, filter: &RawFilter) -> Option<RawFilter> {
     let config = &stream.row.config;
     let has_retained = config.name == RETAINED_STREAM || config.origins().any(|origin| origin.name == RETAINED_STREAM);
@@ -106,7 +106,7 @@ fn is_everything(filter: &RawFilter) -> bool {
     filter.as_str() == ">"
 }
 
-/// Returns the refusal of a filter, and has it counted and logged.
+/// Returns the error for a denied filter. The check is run only so that the denial is counted and logged.
 fn refusal(stream: &Stream, permissions: &dyn Permissions, filter: &RawFilter) -> ApiError {
     let _ = check_filters_in(stream, permissions, std::slice::from_ref(filter));
     ApiError::not_permitted()

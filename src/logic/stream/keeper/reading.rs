@@ -1,4 +1,4 @@
-//! Searches a stream, and answers reads that need no consumer.
+//! Searches a stream, and serves reads that need no consumer.
 
 pub(super) mod batch;
 pub(super) mod count;

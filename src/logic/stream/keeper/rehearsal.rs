@@ -1,7 +1,7 @@
-//! Tries changes of streams and consumers on a keeper without a store. A command uses this *rehearsal* where it cannot
-//! ask the home to check a set of changes: the home has an earlier release, or the client may only read.
+//! Dry-runs changes of streams and consumers on a keeper without a store. A command uses this *rehearsal* when the home
+//! cannot check a set of changes, because it runs an earlier release or the client has only read permission.
 //!
-//! The checks are the home's own. They know neither the client's rights nor the stored messages.
+//! The checks are the same as at the home, but ignore the client's permissions and the stored messages.
 
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ pub struct Rehearsal {
     keeper: Keeper,
 }
 
+/// Permissions that allow everything.
 struct Owner;
 
 impl Permissions for Owner {
@@ -56,20 +57,20 @@ impl Rehearsal {
         rehearsal
     }
 
-    /// Adds a stream with the configuration that the home has shown. No limit applies to it.
+    /// Adds a stream with the configuration that the home has reported. No limit applies to it.
     ///
     /// # Errors
-    /// A setting that this release does not know.
+    /// Fails if the configuration has a setting that this release does not support.
     pub fn add_stream(&mut self, config: &Value) -> Result<(), ApiError> {
         let (config, filters) = StreamConfig::read(config.to_string().as_bytes())?;
         let id = self.keeper.put_new_stream(StreamRow::new(config, 0), filters)?;
         self.keeper.copies().plan_sources(id, None)
     }
 
-    /// The same for a consumer.
+    /// Adds a consumer with the configuration that the home has reported.
     ///
     /// # Errors
-    /// Also a missing stream.
+    /// Fails if the stream does not exist, or if the configuration has a setting that this release does not support.
     pub fn add_consumer(&mut self, stream: &str, config: &Map<String, Value>) -> Result<(), ApiError> {
         let catalog = &mut self.keeper.catalog;
         let id = ConsumerId { stream: catalog.stream_id(stream)?, number: catalog.next_number()? };
@@ -80,12 +81,12 @@ impl Rehearsal {
         Ok(())
     }
 
-    /// Carries out a request of the API, and returns its answer. `request` is the subject after `$JS.API.`.
+    /// Executes an API request, and returns its response. `request` is the subject after `$JS.API.`.
     pub fn ask(&mut self, request: &str, body: String) -> Value {
         self.send(request, Bytes::new(), body)
     }
 
-    /// Checks a set of changes, and returns the answer. `request` is the first of them.
+    /// Checks a set of changes, and returns the response. `request` is the subject of the first change.
     pub fn check(&mut self, request: &str, body: String) -> Value {
         self.send(request, format!("NATS/1.0\r\n{CHANGES_HEADER}: check\r\n\r\n").into(), body)
     }
@@ -106,7 +107,7 @@ impl Rehearsal {
         answer.and_then(|answer| serde_json::from_slice(&answer.payload).ok()).unwrap_or_default()
     }
 
-    /// Makes steps until the keeper rests. The clock stands still, and the store has no rows.
+    /// Runs steps until the keeper is idle. The clock does not advance, and the store has no rows.
     fn run(&mut self, mut operation: Option<&Operation>) {
         loop {
             match self.keeper.step(operation, Now { time: Time::default(), unix_ns: 1 }) {

@@ -1,4 +1,4 @@
-//! Handles the requests that manage streams and consumers, and builds their answers.
+//! Handles the requests that manage streams and consumers, and builds their responses.
 
 pub(super) mod advisory;
 pub(super) mod answers;

@@ -1,8 +1,8 @@
 //! Stores and reads MQTT's retained messages: one for each topic, in a stream that is created at first use.
 //!
-//! The broker of an MQTT session asks for its client without any right on `$JS`. So the keeper checks the true sender's
-//! right to write each name, and to read each message. Rules see these names without their prefix, see
-//! [`glocal_core::mqtt`].
+//! The broker of an MQTT session sends these requests on behalf of its client, which needs no permission on `$JS`. The
+//! keeper therefore checks the client's own permission to write each topic and to read each message. Rules apply to the
+//! topics without their prefix, see [`glocal_core::mqtt`].
 
 use bytes::Bytes;
 use glocal_core::home::subjects_collide;
@@ -35,13 +35,14 @@ pub(super) struct Collected {
 }
 
 impl Operation {
-    /// Returns true if an MQTT session waits for the answer. It must get one even where NATS clients get none.
+    /// Returns true if an MQTT session waits for the response. It needs a response even where NATS clients get none.
     pub(super) fn is_of_device(&self) -> bool {
         self.reply.as_ref().is_some_and(|to| to.inbox.starts_with(ANSWER_PREFIX))
     }
 }
 
-/// Refuses a configuration for the stream of retained messages. With sources, for example, an agent could forge them.
+/// Refuses a client's configuration of the stream of retained messages. By adding sources, for example, an agent could
+/// forge retained messages.
 pub(super) fn check_configurable(name: &str) -> Result<(), ApiError> {
     if name != RETAINED_STREAM {
         return Ok(());
@@ -67,7 +68,7 @@ impl Keeper {
         self.retain_for_broker(&message, Provenance::decode(rest), request)
     }
 
-    /// Returns the stream, and creates it if it is missing.
+    /// Returns the stream of retained messages, and creates it if it is missing.
     pub(super) fn ensure_retained_stream(&mut self) -> Result<StreamId, ApiError> {
         if let Ok(stream) = self.catalog.stream_id(RETAINED_STREAM) {
             return Ok(stream);
@@ -77,26 +78,22 @@ impl Keeper {
         Ok(stream)
     }
 
-    /// Creates the stream, in one step.
+    /// Creates the stream of retained messages in one step.
     fn create_retained_stream(&mut self) -> Result<StreamId, ApiError> {
         let (config, filters) = retained_config()?;
         if self.catalog.stream_count() >= self.quota.streams as usize {
             return Err(ApiError::too_many_streams());
         }
         self.cache.visit(self.catalog.filters.len());
-        if self
-            .catalog
-            .filters
-            .iter()
-            .any(|stored| filters.iter().any(|filter| subjects_collide(filter, &stored.filter)))
-        {
+        let collides = |taken: &RawFilter| filters.iter().any(|filter| subjects_collide(filter, taken));
+        if self.catalog.filters.iter().any(|stored| collides(&stored.filter)) {
             return Err(ApiError::stream_config(format!("another stream has subjects below '{RETAINED_PREFIX}'")));
         }
         self.check_config(&config, 0)?;
         self.put_new_stream(StreamRow::new(config, self.clock.ns), filters)
     }
 
-    /// Answers with the next retained messages that match some filters, and that the sender may read.
+    /// Responds with the next page of retained messages that match the request's filters, and that the sender may read.
     pub(super) fn read_retained(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let request = PageRequest::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
         // A filter that is too long with the prefix matches no stored name.
@@ -131,13 +128,13 @@ impl Keeper {
         filters: &[RawFilter],
         permissions: &dyn Permissions,
     ) -> Result<Progress<Collected>, StepError> {
-        // Until then, a subject may still have its older message.
+        // Until the stream is settled, a subject may still have its replaced message.
         done!(self.settle(stream)?);
         let mut unread = Unread { first: asked.first.max(1), last: asked.last.min(self.state(stream)?.last) };
         if let [only] = filters
             && literal(only.as_str()).is_some()
         {
-            // The answer has this sequence, so a denied name must look like one without a message.
+            // The response reveals this sequence, so a denied topic must look like a topic without a message.
             let seq = if permissions.may_read(only) { done!(self.last_of(stream, only.as_str(), true)?) } else { None };
             let seq = seq.unwrap_or(0);
             unread = Unread { first: unread.first.max(seq), last: unread.last.min(seq) };
@@ -160,9 +157,10 @@ impl Keeper {
                 break;
             };
             let stored = self.message(stream, entry.seq, READ_AHEAD.min(page.unread.last - entry.seq + 1))?;
-            // A message that the sender may not read must not even end a page.
+            // A message that the sender may not read must not even affect where a page ends.
             if let Ok(stored) = self.release_to_request(stored, permissions) {
-                // No subscriber needs the writer, and a value of the largest size would not fit a page with it.
+                // Subscribers do not need the writer header, and a value of the maximum size would not fit a page with
+                // it.
                 let stored = Stored { headers: without(&stored.headers, &[WRITER_HEADER]), ..stored };
                 let message = self.as_retained(&stored);
                 let fits = page.messages.len() + message.page_bytes() <= self.quota.payload_bytes as usize;
@@ -188,9 +186,11 @@ impl Keeper {
         Retained { name: ruled_name(&stored.subject), headers: &stored.headers, payload: &stored.payload, age_seconds }
     }
 
-    /// Answers an operation, if it has a reply subject.
+    /// Sends a response to an operation, if it has a reply subject.
     pub(super) fn answer(&mut self, operation: &Operation, payload: Bytes) {
-        self.output.answers.extend(operation.reply.clone().map(|to| Answer::plain(to, payload)));
+        if let Some(to) = operation.reply.clone() {
+            self.output.answers.push(Answer::plain(to, payload));
+        }
     }
 }
 

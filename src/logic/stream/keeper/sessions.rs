@@ -7,28 +7,31 @@
 //!   another store ─────┘
 //! ```
 //!
-//! Every receiver has one queue, and every message takes its place in all of them before the next message does. So each
-//! receiver sees the messages in the order in which they have changed the retained table. A clean session has a queue,
-//! too, for the messages that must keep this order. It ends with the connection.
+//! Every receiver has one queue, and a message is appended to all its queues before the next message is. Each receiver
+//! therefore sees the messages in the order in which they have changed the retained table. A clean session also has a
+//! queue, for the messages that must keep this order. That queue is deleted when the connection closes.
 //!
 //! Each site and the home keep a queue for each other, see `peers`. Two sites exchange their messages through the home.
 //!
-//! The store works in the keeper's steps and commits, so an event or a batch leaves only after its rows are stored.
+//! The store works in the keeper's steps and commits, so an event or a batch is sent only after its rows are stored.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `host` | the calls of the keeper |
-//! | `rows`, `entry` | stored forms |
+//! | `host` | the interface to the keeper |
+//! | `rows`, `entry` | storage formats |
 //! | `queues`, `trim`, `authors` | the queues, and their limits |
-//! | `filters`, `unused`, `table` | the filters with their holders; those without subscribers; the retained messages |
-//! | `accounts` | the memory that each name holds |
+//! | `filters`, `unused` | the index of filters; filters without subscribers |
+//! | `table` | the retained messages |
+//! | `accounts` | the memory that each client identity holds |
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
-//! | `ending` | their end by an operator or an administrator |
-//! | `publish`, `fan_out`, `scan` | a new message; its way into the queues; retained messages for a new filter |
-//! | `wills`, `debts` | wills; those that wait for room |
-//! | `stale`, `transit` | retained messages that arrive after those of a later connection; their time on a link |
+//! | `ending` | deletion of sessions by an operator or an administrator |
+//! | `publish`, `fan_out` | accepts a message; appends it to the queues |
+//! | `scan` | retained messages for a new filter |
+//! | `wills`, `debts` | wills; deferred wills |
+//! | `stale` | retained messages that arrive after those of a later connection |
+//! | `transit` | the time that messages spend on a link |
 //! | `peers` | sessions of other stores |
-//! | `maintenance` | work without a request |
+//! | `maintenance` | background work |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -92,9 +95,9 @@ type Number = u32;
 #[derive(Debug)]
 pub(super) struct Sessions {
     terms: MqttTerms,
-    /// True if the store ends when the keeper begins again. Its rows stay.
+    /// True if the session store is dropped when the keeper next resets. Its rows are kept.
     is_switched_off: bool,
-    /// State that the broker was told last.
+    /// State that was last reported to the broker.
     state: StoreState,
     /// Latest time of a publish that the store may have failed to queue.
     gap_at: Option<Time>,
@@ -105,7 +108,7 @@ pub(super) struct Sessions {
     peers: BTreeMap<Number, Box<Peer>>,
     /// Sites whose filters a restored home may lack, see `peers::unchecked`.
     unchecked: BTreeSet<Number>,
-    /// Rights of the confined sites at the last comparison of filters with them.
+    /// Permissions of the confined sites when their filters were last checked.
     confinement: Option<std::sync::Arc<glocal_core::access::bundle::Confinement>>,
     last_number: Number,
     queues: Queues,
@@ -116,13 +119,13 @@ pub(super) struct Sessions {
     debts: Debts,
     newcomers: Newcomers,
     scans: BTreeMap<Number, Scans>,
-    /// Scans that the rows name, until the start begins them again.
+    /// Unfinished scans that were loaded from the rows, and that the start has yet to resume.
     owed: Vec<(Number, OwedValues)>,
     /// Sessions that may be able to send.
     ready: BTreeSet<Number>,
-    /// Sessions that wait until their account has less in flight.
+    /// Sessions that are blocked until their account has fewer bytes in flight.
     waiting: BTreeSet<(AccountId, Number)>,
-    /// Peers with entries that this store has not taken yet.
+    /// Peers with received entries that this store has not processed yet.
     inbound: BTreeSet<Number>,
     timers: Timers<Number>,
     maintenance: Maintenance,
@@ -158,9 +161,9 @@ impl Sessions {
         }
     }
 
-    /// Makes one step of a request of a connection.
+    /// Runs one step of a connection's request.
     fn serve(&mut self, keeper: &mut Keeper, request: &Request, operation: &Operation) -> Result<Progress, StepError> {
-        // A publish waits for its own fan-out, too, so it must tell the two waits apart.
+        // A publish catches up by itself, because it must distinguish earlier fan-outs from its own.
         if !matches!(request, Request::Publish(_)) {
             done!(self.catch_up(keeper)?);
         }
@@ -185,7 +188,8 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
-    /// Makes one step towards the state in which all messages are in their queues, and all queues keep their limits.
+    /// Runs one step of pending fan-outs and trims. Returns `Done` when all messages are queued, and all queues are
+    /// within their limits.
     fn catch_up(&mut self, keeper: &mut Keeper) -> Result<Progress, MissingRows> {
         if !self.is_behind() && self.pay_debt(keeper)? {
             return Ok(Progress::More);
@@ -203,7 +207,7 @@ impl Sessions {
         !self.fan_outs.is_empty() || self.trimming.is_due()
     }
 
-    /// Returns a number that no session and no queue has.
+    /// Returns a number that no session or queue uses.
     fn next_number(&mut self) -> Number {
         loop {
             self.last_number = self.last_number.wrapping_add(1).max(1);
@@ -214,9 +218,9 @@ impl Sessions {
         }
     }
 
-    /// Tells the broker of a new state.
+    /// Reports the store's state to the broker if it has changed.
     fn announce_state(&mut self, keeper: &mut Keeper) {
-        // A home of an earlier release has no peer sessions. Its sites must go on as that release did.
+        // A home of an earlier release refuses peer sessions. Its sites must then behave as in that release.
         let state = if self.peers.values().any(|peer| peer.has_refused && !peer.has_answered) {
             StoreState::Off
         } else if keeper.is_full {
@@ -229,13 +233,14 @@ impl Sessions {
         }
     }
 
-    /// Returns the notices for the broker when the keeper forgets its state.
+    /// Returns the notices that detach all connections, for when the keeper discards its state.
     fn closing_notices(&self) -> impl Iterator<Item = Notice> {
         self.attached.keys().map(|attachment| Notice::Event(*attachment, Event::Detached))
     }
 }
 
-/// Turns a refusal into `None`. Such an error comes from a damaged row, and timed work has no client to tell.
+/// Turns a refusal into `None`. The refusal comes from a damaged row, and background work has no client to report it
+/// to.
 fn tolerate<T>(result: Result<T, StepError>) -> Result<Option<T>, MissingRows> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -1,10 +1,9 @@
-//! Charges each retained MQTT message to its writer, whichever protocol has brought it, and whether or not sessions are
-//! stored.
+//! Charges each retained MQTT message to its writer, for every protocol, and whether or not sessions are stored.
 //!
-//! The gate names the writer in the header [`WRITER_HEADER`]. So the deletion of a message credits the one who has
-//! written it, also if another client replaces it. After a start, the messages are counted in the background.
+//! The gate names the writer in the header [`WRITER_HEADER`]. Deleting a message therefore credits its original writer,
+//! even if another client replaces it. After a restart, the messages are counted in the background.
 //!
-//! A message of an earlier release may lack the header. It is nobody's, and counts only for the limit of all.
+//! A message of an earlier release may lack the header. It has no owner, and counts only towards the total limit.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,6 +26,9 @@ use crate::rows::{Entry, Stored};
 /// Header with four hexadecimal numbers: the writer's account, a hash of its client id, its connection, and the
 /// beginning of that connection in milliseconds. Other protocols than MQTT leave the last three 0.
 pub(super) const WRITER_HEADER: &str = "Glocal-Mqtt-Writer";
+
+/// Estimated memory of a retained message that waits for another store, without its topic, in bytes.
+const PENDING_BASE_BYTES: u64 = 160;
 
 /// State of the accounting of retained messages.
 #[derive(Debug, Default)]
@@ -81,7 +83,7 @@ impl Keeper {
         self.writers.terms = terms;
     }
 
-    /// Begins to count the messages that a start has found.
+    /// Begins to count the retained messages that were stored before the start.
     pub(super) fn open_writers(&mut self) {
         let state = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
         self.writers.uncounted = state.map_or(0..0, |state| state.first..state.last + 1);
@@ -100,8 +102,8 @@ impl Keeper {
         self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.name == RETAINED_STREAM)
     }
 
-    /// Returns the size of the queues of MQTT sessions that counts for the tenant's quota. Entries in flight can exceed
-    /// the queues' limit for a while, but they take no room from streams.
+    /// Returns the size of the MQTT sessions' queues that counts towards the tenant's quota. Entries in flight can
+    /// exceed the queues' limit for a while, but the excess does not reduce the capacity of streams.
     #[inline]
     pub(super) fn queued_bytes(&self) -> u64 {
         let Some(terms) = &self.writers.sessions else { return 0 };
@@ -114,7 +116,7 @@ impl Keeper {
         RetainedLimits { all, one_writer: percent_of(all, terms.agent_percent) }
     }
 
-    /// Checks that the writer of a message of this store's clients has room for it, if it is a retained one.
+    /// Checks the limits of the writer, if a message from a client of this store is a retained message.
     #[inline]
     pub(super) fn check_writer(&mut self, stream: StreamId, message: &Stored) -> Result<(), StepError> {
         if !self.has_writers(stream, &message.subject) {
@@ -126,10 +128,10 @@ impl Keeper {
         Err(self.refuse_writer(writer_in(&message.headers), excess.is_within_share, excess.reason).into())
     }
 
-    /// Checks the limits of retained messages for a new value. Returns the form in which they admit it.
+    /// Checks the limits of retained messages for a new value. Returns the message as it must be stored.
     ///
-    /// Values without a writer may be above the limits, and their devices must still be able to change them. So a value
-    /// that is no larger replaces such a one in any case, and stays nobody's.
+    /// Values without a writer may exceed the limits, and their devices must still be able to update them. A value that
+    /// is no larger may therefore always replace an unowned value. It is then stored without a writer, too.
     pub(super) fn fit_value(&mut self, stream: StreamId, message: Stored) -> Result<Stored, StepError> {
         let replaced = self.replaced_by(stream, &message)?;
         let Some(excess) = self.excess_of(stream, &message, replaced)? else { return Ok(message) };
@@ -144,11 +146,12 @@ impl Keeper {
     }
 
     fn replaced_by(&mut self, stream: StreamId, message: &Stored) -> Result<Replaced, StepError> {
-        let old_seq = self.subject(stream, &message.subject)?.newest.last().copied();
-        let old = old_seq.map(|seq| self.entry(stream, seq)).transpose()?.flatten().cloned();
-        old.map(|old| self.writer_of(stream, &old).map(|writer| (writer, old.bytes))).transpose()
+        let Some(old_seq) = self.subject(stream, &message.subject)?.newest.last().copied() else { return Ok(None) };
+        let Some(old) = self.entry(stream, old_seq)?.cloned() else { return Ok(None) };
+        Ok(Some((self.writer_of(stream, &old)?, old.bytes)))
     }
 
+    /// Returns the limit that a retained message would exceed, if there is one.
     fn excess_of(&self, stream: StreamId, message: &Stored, replaced: Replaced) -> Result<Option<Excess>, StepError> {
         let writer = writer_in(&message.headers);
         let old_writer = replaced.map(|(writer, _)| writer);
@@ -157,7 +160,7 @@ impl Keeper {
         let more = if old_writer == Some(writer) { more_in_all } else { message.size() };
 
         let RetainedLimits { all, one_writer } = self.retained_limits();
-        // An operator who lets one writer have more than half wants no room to be kept for others.
+        // If the operator lets one writer use more than half, no capacity is reserved for the others.
         let leaves_capacity = one_writer > all / 2 || self.ledger.admits(writer, Resource::Retained, more_in_all, all);
         let exceeds_own = more > 0 && self.ledger.held(writer, Resource::Retained) + more > one_writer;
         let reason = if exceeds_own {
@@ -173,15 +176,15 @@ impl Keeper {
         Ok(Some(Excess { reason, is_within_share }))
     }
 
-    /// At a site, checks that a retained message or a deletion has room to wait for the home. No limit may drop it
-    /// later.
+    /// At a site, checks that there is capacity to queue a retained message or a deletion for the home. No limit may
+    /// drop it later.
     pub(super) fn check_pending(&mut self, message: &Stored) -> Result<(), ApiError> {
         if self.site().is_none() || self.writers.sessions.is_none() {
             return Ok(());
         }
         let writer = writer_in(&message.headers);
         let bytes = message.size();
-        // With twice the limits, a writer at its limit can still change each of its values in a cut.
+        // With twice the limits, a writer at its limit can still change each of its values during a partition.
         let RetainedLimits { all, one_writer } = self.retained_limits();
         let has_capacity = self.ledger.held(writer, Resource::Pending) + bytes <= 2 * one_writer
             && self.ledger.total(Resource::Pending) + bytes <= 2 * all;
@@ -200,7 +203,7 @@ impl Keeper {
         ApiError { description, ..ApiError::resource_limits() }
     }
 
-    /// Charges a message that was appended, if it is a retained one.
+    /// Charges an appended message to its writer, if it is a retained message.
     #[inline]
     pub(super) fn charge_writer(&mut self, stream: StreamId, message: &Stored) {
         if self.has_writers(stream, &message.subject) {
@@ -208,7 +211,7 @@ impl Keeper {
         }
     }
 
-    /// Returns the account that has paid for a stored message, if one has.
+    /// Returns the account that was charged for a stored message, if any.
     #[inline]
     pub(super) fn payer_of(&mut self, stream: StreamId, entry: &Entry) -> Result<Option<AccountId>, StepError> {
         if self.has_writers(stream, &entry.subject) && !self.writers.uncounted.contains(&entry.seq) {
@@ -217,7 +220,7 @@ impl Keeper {
         Ok(None)
     }
 
-    /// Returns the writer of a retained message. That of a damaged one is nobody.
+    /// Returns the writer of a retained message, or [`AccountId::NOBODY`] if the message is damaged.
     fn writer_of(&mut self, stream: StreamId, entry: &Entry) -> Result<AccountId, StepError> {
         self.read_writer(stream, entry.seq, 1)
     }
@@ -230,7 +233,7 @@ impl Keeper {
         }
     }
 
-    /// Credits all writers, if a stream that has lost all its messages is that of the retained ones.
+    /// Credits all writers after all messages of a stream were deleted, if it is the stream of retained messages.
     pub(super) fn credit_all_writers(&mut self, stream: StreamId) {
         if self.is_retained_stream(stream) {
             self.writers.uncounted = 0..0;
@@ -239,8 +242,8 @@ impl Keeper {
         }
     }
 
-    /// Charges the retained messages in a tenant's rows to a ledger that has none of them, as far as the start has
-    /// counted them.
+    /// Charges the retained messages in a tenant's rows to a ledger that does not include them yet. Messages that the
+    /// background count has not reached are skipped.
     pub(super) fn recount_writers(&self, rows: &BTreeMap<Key, Bytes>, ledger: &mut Ledger) {
         let Ok(stream) = self.catalog.stream_id(RETAINED_STREAM) else { return };
         // A purge leaves rows before the first sequence for later steps.
@@ -252,12 +255,12 @@ impl Keeper {
         }
     }
 
-    /// Returns true if the start has not counted all retained messages yet.
+    /// Returns true if the background count has not reached all retained messages yet.
     pub(super) fn has_uncounted_retained(&self) -> bool {
         !self.writers.uncounted.is_empty()
     }
 
-    /// Charges one more of the messages that were there at the start. A damaged index ends the count.
+    /// Charges the next uncounted message. A damaged index stops the count.
     pub(super) fn count_retained(&mut self) -> Result<(), MissingRows> {
         let uncounted = self.writers.uncounted.clone();
         self.writers.uncounted.start = match self.count_first(&uncounted) {
@@ -281,5 +284,5 @@ impl Keeper {
 
 /// Returns the estimated memory of a retained message that waits for another store, in bytes.
 pub(super) const fn pending_memory_bytes(name: &str) -> u64 {
-    160 + name.len() as u64
+    PENDING_BASE_BYTES + name.len() as u64
 }

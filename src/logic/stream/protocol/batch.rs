@@ -12,12 +12,15 @@ use super::{OriginState, Position, list, shared, write_position};
 use crate::codec::{Read, Write};
 use crate::limits::COPY_BATCH_ITEMS_MAX;
 
-/// Messages and deletions that a copy stores in one commit with its new position.
+/// Upper bound for the encoded sequence, time and lengths of one message, in bytes.
+const MESSAGE_HEAD_BYTES: usize = 30;
+
+/// Messages and deletions that a source or mirror (the *copy*) stores in one commit with its new position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyBatch {
     /// Number of the request.
     pub number: u64,
-    /// Mark of the position before the batch.
+    /// Checksum of the position before the batch, see [`Position::mark`].
     pub(crate) previous: u64,
     /// Position after the batch.
     pub position: Position,
@@ -25,16 +28,16 @@ pub struct CopyBatch {
     pub restart: Option<Restart>,
     /// Number of matching messages that the origin has after the batch.
     pub lag: u64,
-    /// Number of matching messages that the origin has deleted since the position before, and that the copy never gets.
+    /// Number of matching messages that the origin has deleted since the previous position, and that the copy never
+    /// gets.
     pub missed: u64,
-    /// Streams whose messages the origin has as a mirror, each as `stream@site`. The copy finds loops through mirrors
-    /// with them.
+    /// Streams that the origin mirrors, each as `stream@site`. The copy uses them to detect loops through mirrors.
     pub upstream: Vec<String>,
-    /// Messages, with rising sequences up to that of the position.
+    /// Messages, with ascending sequences up to that of the position.
     pub messages: Vec<Message>,
-    /// Rising ranges of sequences in which the origin has no message. A batch has either these or messages.
+    /// Ascending ranges of sequences in which the origin has no message. A batch has either ranges or messages.
     pub deleted: Vec<RangeInclusive<u64>>,
-    /// State of the origin, unless one of the two ends has release 0.6.0.
+    /// State of the origin, unless one of the two sides runs release 0.6.0.
     pub(crate) origin_state: Option<OriginState>,
 }
 
@@ -60,12 +63,12 @@ pub enum Restart {
     Restored,
     /// The origin is another stream with the same name.
     Replaced,
-    /// The origin does not know which of its deletions the mirror has repeated.
+    /// The origin cannot determine which of its deletions the mirror has applied.
     Deletions,
 }
 
 impl Restart {
-    /// Returns the word for advisories.
+    /// Returns the name of the reason in advisories.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -76,6 +79,7 @@ impl Restart {
     }
 }
 
+/// Values of [`CopyBatch::restart`], in the order of their encodings.
 const RESTARTS: [Option<Restart>; 4] =
     [None, Some(Restart::Restored), Some(Restart::Replaced), Some(Restart::Deletions)];
 
@@ -83,7 +87,7 @@ impl Message {
     /// Returns an upper bound for the size of the message in a batch.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.subject.len() + self.headers.len() + self.payload.len() + 30
+        self.subject.len() + self.headers.len() + self.payload.len() + MESSAGE_HEAD_BYTES
     }
 }
 
@@ -95,8 +99,8 @@ impl CopyBatch {
     }
 
     /// Returns the position of a copy that has stored the first `count` messages, and has counted `missed` and
-    /// `restart`. Returns `None` if the batch has fewer messages. Unless it stores the rest, too, the copy must then
-    /// ask with a new number.
+    /// `restart`. Returns `None` if the batch has fewer messages. If the copy does not store the rest, too, its next
+    /// request must have a new number.
     #[must_use]
     pub fn position_after(&self, count: usize) -> Option<Position> {
         let through = match count.checked_sub(1) {
@@ -148,9 +152,10 @@ impl CopyBatch {
             messages: list(&mut read, COPY_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
             origin_state: if read.is_over() { None } else { Some(OriginState::read(&mut read)?) },
         };
-        (read.is_over() && batch.is_ordered()).then_some(batch)
+        if read.is_over() && batch.is_ordered() { Some(batch) } else { None }
     }
 
+    /// Returns true if the messages and the deleted ranges are ascending, and do not lie after the position.
     fn is_ordered(&self) -> bool {
         let passed = 1..=self.position.through;
         let is_passed = |range: &RangeInclusive<u64>| passed.contains(range.start()) && passed.contains(range.end());

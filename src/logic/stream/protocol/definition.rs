@@ -1,6 +1,6 @@
-//! Encodes the *definition* of a stream, which the home sends to each site, and the site's answer.
+//! Encodes the *definition* of a stream, which the home sends to each site, and the site's response.
 //!
-//! It travels like the request of a copy. Releases up to 0.7.0 refuse it as unreadable.
+//! A definition is sent like a replication request. Releases up to 0.7.0 refuse it as unreadable.
 
 use std::collections::BTreeMap;
 
@@ -13,39 +13,43 @@ use super::{VERSION, open};
 use crate::codec::Write;
 use crate::limits::{COPY_CREATOR_BYTES_MAX, MOVING_STREAMS_MAX};
 
-/// Number that stands where a [`super::Request`] has its purpose.
+/// Tag of a definition. It takes the place of the purpose in a [`super::Request`].
 const PURPOSE: u8 = 4;
 
-/// Key among the settings that has the companions. A site of release 0.8.0 ignores it, like any setting that it does
-/// not know.
+/// Key under which the settings carry [`Definition::companions`]. A site of release 0.8.0 ignores it, like any unknown
+/// setting.
 const COMPANIONS_KEY: &str = "glocal_companions";
-/// Key among the settings that marks a definition for such sites only.
+/// Key under which the settings carry [`Definition::is_yielding`].
 const YIELDING_KEY: &str = "glocal_yielding";
 
-/// Settings that a stream of the home asks of its namesake at a site.
+/// Maximum size of the settings with their companions, in bytes. The site adds its own settings, and the total must fit
+/// into a request.
+const SETTINGS_BYTES_MAX: usize = STREAM_REQUEST_BYTES_MAX / 4 * 3;
+
+/// Settings that a stream of the home requires of the stream with the same name at a site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Definition {
     /// Time of the last change in nanoseconds since 1970, or later if a clock was wrong.
     pub(crate) changed_ns: u64,
-    /// Agent with whose rights the site makes or changes its stream.
+    /// Agent with whose permissions the site creates or updates its stream.
     pub(crate) author: String,
     /// Merge patch for the stream's configuration.
     pub(crate) settings: Map<String, Value>,
-    /// Definitions of other streams, by name, that the site takes in the same step.
+    /// Definitions of other streams, by name, that the site applies in the same step.
     #[serde(skip)]
     pub(crate) companions: BTreeMap<String, Self>,
-    /// True if it only makes room for other definitions at a site that knows no companions.
+    /// True if the definition only releases subjects for other definitions, at a site that does not support companions.
     #[serde(skip)]
     pub(crate) is_yielding: bool,
 }
 
-/// Answer of a site that has no error, in JSON.
+/// Successful response of a site, in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
     /// The site's stream has these settings.
     Taken,
-    /// The site has other settings from a definition of this time.
+    /// The site has other settings from a later definition, which has this time.
     HasLater(u64),
     /// The site has a stream of that name without the mark.
     HasOwn,
@@ -60,16 +64,17 @@ impl Definition {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION, PURPOSE];
         let mut settings = self.settings.clone();
-        settings.extend(self.is_yielding.then(|| (YIELDING_KEY.to_owned(), true.into())));
+        if self.is_yielding {
+            settings.insert(YIELDING_KEY.to_owned(), true.into());
+        }
         if !self.companions.is_empty() {
             settings.insert(COMPANIONS_KEY.to_owned(), serde_json::to_value(&self.companions).unwrap_or_default());
         }
-        // The site adds its own settings, and the sum must fit into a request. Without companions, it takes one stream
-        // after the other.
-        let settings = serde_json::to_vec(&settings)
-            .ok()
-            .filter(|json| self.is_yielding || json.len() <= STREAM_REQUEST_BYTES_MAX / 4 * 3);
-        let settings = settings.unwrap_or_else(|| serde_json::to_vec(&self.settings).unwrap_or_default());
+        let settings = match serde_json::to_vec(&settings) {
+            Ok(json) if self.is_yielding || json.len() <= SETTINGS_BYTES_MAX => json,
+            // The companions are omitted, so the site applies one stream after the other.
+            _ => serde_json::to_vec(&self.settings).unwrap_or_default(),
+        };
         out.number(self.changed_ns).bytes(self.author.as_bytes()).bytes(&settings);
         out
     }
@@ -77,7 +82,9 @@ impl Definition {
     /// Returns `None` if the payload is malformed, or exceeds a limit.
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         let mut read = open(payload)?;
-        read.number().filter(|purpose| *purpose == u64::from(PURPOSE))?;
+        if read.number()? != u64::from(PURPOSE) {
+            return None;
+        }
         let changed_ns = read.number()?;
         let author = text(&mut read, COPY_CREATOR_BYTES_MAX)?;
         let settings = read.bytes().filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
@@ -85,12 +92,9 @@ impl Definition {
         let is_yielding = settings.remove(YIELDING_KEY).is_some();
         let companions = settings.remove(COMPANIONS_KEY).map(serde_json::from_value).transpose().ok()?;
         let companions: BTreeMap<_, _> = companions.unwrap_or_default();
-        (read.is_over() && companions.len() < MOVING_STREAMS_MAX).then_some(Self {
-            changed_ns,
-            author,
-            settings,
-            companions,
-            is_yielding,
-        })
+        if !read.is_over() || companions.len() >= MOVING_STREAMS_MAX {
+            return None;
+        }
+        Some(Self { changed_ns, author, settings, companions, is_yielding })
     }
 }

@@ -10,19 +10,20 @@ use super::batch::{read_message, write_message};
 use super::{Message, VERSION, digest, list, open};
 use crate::codec::Write;
 
-/// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. A repetition changes
-/// nothing.
+/// Body of `MIGRATE.STORE`: changes that make a closed stream equal to the one on another server. Applying a batch is
+/// idempotent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MigrationBatch {
-    /// Sequence that the stream must have reached. So a lost batch leaves no gap.
+    /// Sequence that the stream must have reached, so that a lost batch cannot leave a gap.
     pub after: u64,
-    /// [`Self::checksum`] of the first message's payload, if `MIGRATE.HOLD` has brought that payload. Otherwise 0.
+    /// [`Self::checksum`] of the first message's payload, if `MIGRATE.HOLD` has sent that payload ahead. Otherwise 0.
     ///
-    /// The largest message leaves no room in a request for its sequence, time and subject.
+    /// A payload of the maximum size must be sent separately, because it leaves no space in a request for its sequence,
+    /// time and subject.
     pub held: u64,
     /// Ranges of sequences to delete.
     pub deleted: Vec<RangeInclusive<u64>>,
-    /// Messages, with rising sequences.
+    /// Messages, with ascending sequences.
     pub messages: Vec<Message>,
 }
 
@@ -63,6 +64,7 @@ impl MigrationBatch {
             deleted: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| Some(read.number()?..=read.number()?))?,
             messages: list(&mut read, MIGRATION_BATCH_ITEMS_MAX, |read| read_message(read, encoded))?,
         };
-        (read.is_over() && batch.messages.is_sorted_by(|a, b| a.seq < b.seq)).then_some(batch)
+        let is_ascending = batch.messages.is_sorted_by(|a, b| a.seq < b.seq);
+        if read.is_over() && is_ascending { Some(batch) } else { None }
     }
 }

@@ -1,28 +1,28 @@
 //! Encodes the *origin's state*, an optional trailer of a replication batch with the state of the replicated stream
 //! (the *origin*).
 //!
-//! Release 0.6.0 refuses a batch with a report of the origin's state. So the origin adds it only if the number of the
-//! request has [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK), which an origin of that release takes for a
+//! Release 0.6.0 refuses a batch with this trailer. The origin therefore adds it only if the number of the request has
+//! the bit [`Request::TAKES_OUTLOOK`](super::Request::TAKES_OUTLOOK). An origin of release 0.6.0 treats the bit as a
 //! part of the number.
 
 use super::Lives;
 use crate::codec::{Read, Write};
 
-/// State of the origin when it made a batch.
+/// State of the origin when it created a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OriginState {
     /// Time of the clock by which the origin expires its messages, in nanoseconds since 1970.
     pub(crate) clock_ns: u64,
     /// Upper bound for the matching messages after the request's position that the origin still has from the epochs
-    /// (*lives*) in that position. If the copy awaits more, a restore has lost the rest. Only the first batch of a run
-    /// has it.
+    /// (*lives*) in that position. If the copy expects more, a restore has lost the rest. It is set only in the first
+    /// batch of a run.
     pub(crate) kept: Option<u64>,
-    /// Number of deleted messages of which the origin cannot tell if they have matched the filters. Only a first batch
-    /// has some.
+    /// Number of deleted messages for which the origin cannot determine whether they matched the filters. It is nonzero
+    /// only in the first batch of a run.
     pub(crate) gaps: u64,
     /// Number of messages that the mirror of a bucket may have, if deletions are yet to be reported.
     pub(crate) holds: Option<u64>,
-    /// All lives that the origin remembers, if the position before the batch has other ones than the position after it.
+    /// All lives that the origin remembers. It is set only if the batch changes the lives in the position.
     pub(crate) lives: Lives,
 }
 

@@ -1,10 +1,10 @@
 //! Compresses the replication batches between stores with Zstandard (RFC 8878).
 //!
-//! A *packed* batch is its unpacked size, and one frame. Each batch is packed alone, so a loss affects no other one,
-//! and no state is shared between tenants.
+//! A *packed* batch consists of its unpacked size and one frame. Each batch is packed independently, so a loss affects
+//! no other batch, and no state is shared between tenants.
 //!
-//! The receiver knows the cost before it unpacks. The size bounds the memory. Together with the number of blocks it
-//! bounds the time: each block can make the decoder build new tables, however little it contains.
+//! The receiver can limit the cost before it unpacks. The size bounds the memory. The size and the number of blocks
+//! bound the time: each block can make the decoder build new tables, however little it contains.
 
 use bytes::Bytes;
 
@@ -13,20 +13,22 @@ use crate::limits::COPY_ENCODED_BYTES_MAX;
 
 /// Smallest batch that is compressed, in bytes. Smaller ones consist mostly of ids, which do not shrink.
 const PACKED_BYTES_MIN: usize = 256;
-/// Least saving for which a batch travels compressed, in percent.
+/// Minimum saving for which a batch is sent compressed, in percent.
 const PACKED_SAVING_PERCENT_MIN: usize = 10;
-/// Maximum number of batches that are not tried after one that has not shrunk. It bounds the work for random payloads.
+/// Maximum number of batches that are skipped after a batch that did not shrink. The pause bounds the work for random
+/// payloads.
 const PACKED_PAUSE_BATCHES_MAX: usize = 31;
-/// Unpacked bytes for each further block of a compressed batch. It bounds the time to unpack. Zstandard makes no
+/// Minimum unpacked size for each block after the first, in bytes. It bounds the time to unpack. Zstandard creates no
 /// smaller blocks.
 const PACKED_BLOCK_BYTES_MIN: usize = 8 * 1024;
 
-/// The fastest level that also codes by entropy, which digits need.
+/// Compression level: the fastest one with entropy coding, which digits need.
 const LEVEL: i32 = 1;
-/// Beginning of a frame.
+/// Magic number at the beginning of a frame.
 const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
-/// Number of bytes that are packed, and that are unpacked, for the cost of one written byte.
+/// Number of bytes that can be packed for the cost of writing one byte.
 const PACKED_BYTES_PER_COST: u64 = 2;
+/// Number of bytes that can be unpacked for the cost of writing one byte.
 const UNPACKED_BYTES_PER_COST: u64 = 4;
 /// Cost of the library's state for one batch.
 const START_COST: u64 = 512;
@@ -36,7 +38,8 @@ const START_COST: u64 = 512;
 pub(crate) struct Packer {
     /// Length of the pause after the next failure, in batches of the size of the failed one.
     pause_batches: usize,
-    /// Rest of the pause in bytes. So the failure of a small batch does not leave a large one unpacked.
+    /// Remaining pause. It is counted in bytes, so that the failure of a small batch does not leave a large one
+    /// unpacked.
     pause_bytes: usize,
     cost: u64,
 }
@@ -49,7 +52,7 @@ pub struct Packed {
 }
 
 impl Packer {
-    /// Returns the packed form of some bytes, or `None` if they must travel as they are.
+    /// Returns the packed form of `plain`, or `None` if it must be sent uncompressed.
     pub(crate) fn pack(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
         if plain.len() < PACKED_BYTES_MIN {
             return None;
@@ -83,7 +86,10 @@ impl Packed {
     pub(crate) fn parse(encoded: &Bytes) -> Option<Self> {
         let mut read = Read(encoded);
         let unpacked_bytes = usize::try_from(read.number()?).ok()?;
-        is_within_limits(read.0, unpacked_bytes).then(|| Self { unpacked_bytes, frame: encoded.slice_ref(read.0) })
+        if !is_within_limits(read.0, unpacked_bytes) {
+            return None;
+        }
+        Some(Self { unpacked_bytes, frame: encoded.slice_ref(read.0) })
     }
 
     /// Returns the size after unpacking, in bytes. It is above the packed size.
@@ -98,14 +104,14 @@ impl Packed {
 
     /// Returns the contents, or `None` if the frame is malformed or has another size.
     pub(crate) fn unpack(&self) -> Option<Bytes> {
-        // This call uses the output as its window, so the frame cannot ask for more memory.
+        // This call uses the output as its window, so the frame cannot cause a larger allocation.
         let mut plain = Vec::with_capacity(self.unpacked_bytes);
         let bytes = zstd_safe::decompress(&mut plain, &self.frame).ok()?;
-        (bytes == self.unpacked_bytes).then(|| plain.into())
+        if bytes == self.unpacked_bytes { Some(plain.into()) } else { None }
     }
 }
 
-/// Returns `None` if the saving is not worth the receiver's work.
+/// Compresses a batch. Returns `None` if the saving is not worth the receiver's work.
 fn shrink(plain: &[u8]) -> Option<Vec<u8>> {
     // The library stops at the end of the capacity.
     let mut frame = Vec::with_capacity(plain.len() - plain.len() * PACKED_SAVING_PERCENT_MIN / 100);
@@ -124,11 +130,12 @@ fn is_within_limits(frame: &[u8], unpacked_bytes: usize) -> bool {
     is_smaller && unpacked_bytes <= COPY_ENCODED_BYTES_MAX && after_frame(frame, blocks_max) == Some(&[])
 }
 
-/// Returns the bytes after a frame, if it has no more blocks than these, and neither a dictionary nor a checksum (RFC
-/// 8878, 3.1.1).
+/// Returns the bytes after a frame, if the frame has at most `blocks_max` blocks, and neither a dictionary nor a
+/// checksum (RFC 8878, 3.1.1).
 fn after_frame(frame: &[u8], blocks_max: usize) -> Option<&[u8]> {
     const REPEATED_BYTE: u32 = 1;
     let (descriptor, rest) = frame.strip_prefix(&MAGIC)?.split_first()?;
+    // The low five bits are the dictionary flag, the checksum flag, and two bits that must be unused.
     if descriptor & 0b1_1111 != 0 {
         return None;
     }
@@ -142,6 +149,7 @@ fn after_frame(frame: &[u8], blocks_max: usize) -> Option<&[u8]> {
     for _ in 0..blocks_max {
         let (&[low, middle, high], contents) = rest.split_first_chunk()?;
         let header = u32::from_le_bytes([low, middle, high, 0]);
+        // A block header has the last-block flag in bit 0, the type in bits 1 and 2, and the size in the rest.
         let bytes = if (header >> 1) & 0b11 == REPEATED_BYTE { 1 } else { header >> 3 };
         rest = contents.get(bytes as usize..)?;
         let is_last = header & 1 == 1;

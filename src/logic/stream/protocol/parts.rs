@@ -1,9 +1,9 @@
 //! Splits large replication batches into messages that brokers can carry, and reassembles them. It also recognises
 //! whole batches and refusals.
 //!
-//! After the version, a payload has the size of its batch and its own offset in it. A size of 0 stands for a whole
-//! batch, which follows at once. The parts of a batch have its checksum in front of their contents, so parts of two
-//! batches never mix.
+//! After the version, a payload has the size of its batch. A size of 0 means that the whole batch follows. Otherwise,
+//! the payload is a part, and continues with its offset, the checksum of the batch, and its contents. The checksum
+//! keeps the parts of two batches from being mixed.
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
@@ -21,6 +21,9 @@ const WHOLE_HEAD_BYTES: usize = 2;
 /// Upper bound for the bytes in front of the contents of a part.
 const PART_HEAD_BYTES: usize = 20;
 
+/// Estimated size of a batch without its messages, in bytes.
+const BATCH_HEAD_BYTES: usize = 256;
+
 /// Meaning of a message from the origin.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly every reply is a batch, and none is kept")]
@@ -29,9 +32,9 @@ pub enum Reply {
     Batch(CopyBatch),
     /// A complete batch that is yet to be unpacked.
     Packed(Packed),
-    /// A part of a batch. It shows that the origin lives.
+    /// A part of a batch. It shows that the origin is alive.
     Part,
-    /// A refusal of the origin, or of a broker on the way.
+    /// A refusal of the origin, or of a broker on the route.
     Refusal(ApiError),
     /// A malformed message, one of an unknown version, or a part whose predecessor was lost.
     Unreadable,
@@ -57,17 +60,17 @@ struct Error {
 }
 
 impl CopyBatch {
-    /// Returns the payloads of the batch, in order. None is larger than `payload_bytes_max`, if that leaves room for a
-    /// part.
+    /// Returns the payloads of the batch, in order. No payload is larger than `payload_bytes_max`, provided that this
+    /// exceeds the header of a part.
     #[must_use]
     pub fn encode(&self, payload_bytes_max: usize) -> Vec<Bytes> {
         self.encode_with(None, payload_bytes_max)
     }
 
-    /// Does the same as [`Self::encode`], and packs the batch if the packer agrees.
+    /// Same as [`Self::encode`], but compresses the batch if `packer` finds that worthwhile.
     pub(crate) fn encode_with(&self, packer: Option<&mut Packer>, payload_bytes_max: usize) -> Vec<Bytes> {
         let bytes: usize = self.messages.iter().map(Message::bytes).sum();
-        let mut plain = Vec::with_capacity(bytes + 256);
+        let mut plain = Vec::with_capacity(bytes + BATCH_HEAD_BYTES);
         plain.extend([VERSION, 0]);
         self.write(&mut plain);
         let (_, contents) = plain.split_at(WHOLE_HEAD_BYTES);
@@ -91,14 +94,14 @@ impl CopyBatch {
         parts.collect()
     }
 
-    /// Returns `None` if the contents are no batch.
+    /// Decompresses and decodes a batch. Returns `None` if it is malformed.
     pub(crate) fn unpack(packed: &Packed) -> Option<Self> {
         Self::decode(&packed.unpack()?)
     }
 }
 
 impl Assembly {
-    /// Takes the payload of the next message from the origin.
+    /// Processes the payload of the next message from the origin.
     pub fn take(&mut self, payload: &Bytes) -> Reply {
         if payload.starts_with(b"{") {
             return refusal(payload).map_or(Reply::Unreadable, Reply::Refusal);
@@ -141,7 +144,7 @@ impl Assembly {
             return Some(Reply::Part);
         }
         let contents = Bytes::from(std::mem::take(&mut self.contents));
-        complete(version, &contents).filter(|_| digest(&contents) == checksum)
+        if digest(&contents) == checksum { complete(version, &contents) } else { None }
     }
 }
 
@@ -153,9 +156,11 @@ fn complete(version: u8, contents: &Bytes) -> Option<Reply> {
     }
 }
 
-/// Returns the error in a store's answer, if the answer is one.
+/// Returns the error in a store's response, or `None` if the response is not an error.
 pub(crate) fn refusal(payload: &[u8]) -> Option<ApiError> {
-    let json = Some(payload).filter(|json| json.len() <= STREAM_REQUEST_BYTES_MAX)?;
-    let Error { code, err_code, description } = serde_json::from_slice::<Refusal>(json).ok()?.error;
+    if payload.len() > STREAM_REQUEST_BYTES_MAX {
+        return None;
+    }
+    let Error { code, err_code, description } = serde_json::from_slice::<Refusal>(payload).ok()?.error;
     Some(ApiError { code, err_code, description })
 }

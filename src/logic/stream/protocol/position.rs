@@ -9,25 +9,27 @@ use super::{VERSION, digest, list, open};
 use crate::codec::{Read, Write};
 use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 
-/// Place of a copy in the history of its origin. The copy stores it, and sends it back.
+/// Exclusive upper bound for the sequences and counts in a position. It keeps their sums from overflowing.
+const NUMBER_BOUND: u64 = 1 << 62;
+
+/// Position of a source or mirror (the *copy*) in the history of its origin. The copy stores it, and sends it back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Last sequence that the copy needs no more. A start sequence can put it ahead of the stream.
+    /// Last sequence that the copy no longer needs. A start sequence can put it ahead of the stream.
     pub(crate) through: u64,
-    /// Number that tells the stream from others of its name.
+    /// Number that distinguishes the origin from other streams with the same name.
     pub(crate) stream: u64,
-    /// Latest lives of the stream, oldest first, each up to the last sequence that the copy has of it.
+    /// Latest epochs (*lives*) of the stream, oldest first, each up to the last sequence that the copy has from it.
     pub(crate) lives: Vec<HistoryEpoch>,
     pub(crate) match_count: MatchCount,
     pub(crate) report: Report,
-    /// Number of the origin's deletions so far, for the mirror of a bucket. The position has passed over their
-    /// messages. Other copies with filters have their [`Horizon`] in these two numbers, which release 0.6.0 keeps and
-    /// ignores.
+    /// For a bucket's mirror: the number of the origin's deletions whose messages the position has skipped. Other
+    /// copies with filters store their [`Horizon`] in these two numbers, which release 0.6.0 preserves and ignores.
     pub(crate) erased: Erased,
 }
 
-/// Epoch in the history of a stream, up to the sequence `end`. A new one begins with the first message after the
-/// stream's rows were read, as after a start or a restore.
+/// Epoch (*life*) in the history of a stream, up to the sequence `end`. A new epoch begins with the first message after
+/// the stream's rows were loaded, for example after a restart or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HistoryEpoch {
     pub(crate) id: u64,
@@ -38,32 +40,32 @@ pub(crate) struct HistoryEpoch {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Lives(pub(crate) Vec<HistoryEpoch>);
 
-/// Number of matching messages that a copy has got or missed, as one consumer counts them.
+/// Number of matching messages that a copy has received or missed, as counted by one consumer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MatchCount {
-    /// Number that tells the count from those of earlier consumers.
+    /// Number that distinguishes this count from those of earlier consumers.
     pub(crate) id: u64,
     pub(crate) messages: u64,
 }
 
-/// Number of deletions that one run of a keeper has noted for a mirror.
+/// Number of deletions that a keeper has recorded for a mirror since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Erased {
-    /// Time at which the keeper has read the consumer's rows, or 0 if it has created the consumer.
+    /// Time at which the keeper loaded the consumer's rows, or 0 if this keeper created the consumer.
     pub(crate) since_ns: u64,
     pub(crate) count: u64,
 }
 
-/// State of an origin when a copy with filters has last heard of a new matching message.
+/// State of an origin when it last reported a new matching message to a copy with filters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Horizon {
     /// Last sequence of the stream.
     pub(crate) last: u64,
-    /// Value of the [`MatchCount`] once the copy has got or missed all messages up to it.
+    /// Value that the [`MatchCount`] has once the copy has received or missed all messages up to `last`.
     pub(crate) matched: u64,
 }
 
-/// Latest report of deletions of which a mirror has got a part.
+/// Latest report of deletions that a mirror has received, completely or in part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     pub(crate) id: u64,
@@ -80,15 +82,14 @@ impl Position {
     /// Returns the horizon. It has no meaning for the mirror of a bucket.
     pub(crate) fn horizon(&self) -> Option<Horizon> {
         let Erased { since_ns: last, count: matched } = self.erased;
-        // The bound keeps sums from overflowing.
-        (last > 0 && matched < 1 << 62).then_some(Horizon { last, matched })
+        if last > 0 && matched < NUMBER_BOUND { Some(Horizon { last, matched }) } else { None }
     }
 
     pub(crate) const fn set_horizon(&mut self, Horizon { last, matched }: Horizon) {
         self.erased = Erased { since_ns: last, count: matched };
     }
 
-    /// Makes the origin answer with a restart: it has no history in common with such a position.
+    /// Invalidates the position. It then has no history in common with the origin, which responds with a restart.
     pub(crate) fn void(&mut self) {
         self.lives.clear();
     }
@@ -97,7 +98,7 @@ impl Position {
         self.lives.is_empty()
     }
 
-    /// Returns true if both name the same lives, whatever their ends are.
+    /// Returns true if both positions list the same lives, ignoring their ends.
     pub(crate) fn has_lives_of(&self, other: &Self) -> bool {
         self.lives.iter().map(|life| life.id).eq(other.lives.iter().map(|life| life.id))
     }
@@ -119,8 +120,7 @@ impl Position {
     #[must_use]
     pub fn decode(encoded: &[u8]) -> Option<Self> {
         let mut read = open(encoded)?;
-        // The bound keeps sums of sequences and of counts from overflowing.
-        let is_small = |number: &u64| *number < 1 << 62;
+        let is_small = |number: &u64| *number < NUMBER_BOUND;
         let through = read.number().filter(is_small)?;
         let stream = read.number()?;
         let match_count = MatchCount { id: read.number()?, messages: read.number().filter(is_small)? };
@@ -128,10 +128,10 @@ impl Position {
         let erased = Erased { since_ns: read.number()?, count: read.number()? };
         let lives =
             list(&mut read, RESUMPTIONS_MAX, |read| Some(HistoryEpoch { id: read.number()?, end: read.number()? }))?;
-        read.is_over().then_some(Self { through, stream, lives, match_count, report, erased })
+        if read.is_over() { Some(Self { through, stream, lives, match_count, report, erased }) } else { None }
     }
 
-    /// Returns the number by which a batch names the position before it.
+    /// Returns the checksum by which a batch identifies the position that it follows, or 0 for no position.
     pub(crate) fn mark(position: Option<&Self>) -> u64 {
         position.map_or(0, |position| digest(&position.encode()))
     }

@@ -8,19 +8,19 @@ use super::{Position, VERSION, list, open, write_position};
 use crate::codec::{Read, Write};
 use crate::limits::{CONFIG_FILTERS_MAX, COPY_CREATOR_BYTES_MAX};
 
-/// Request of a copy to its origin.
+/// Request of a source or mirror (the *copy*) to its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// Purpose.
+    /// Purpose of the request.
     pub want: RequestPurpose,
     /// Store of the copy: the name of its site, or `home`.
     pub store: String,
-    /// Name of the stream that copies.
+    /// Name of the replicating stream.
     pub stream: String,
-    /// Time at which that stream was created. The origin deletes the consumers of earlier streams with the same name
-    /// and store.
+    /// Time at which the replicating stream was created. The origin deletes the consumers of earlier streams with the
+    /// same name and store.
     pub created_ns: u64,
-    /// Number that tells the copy from the other sources of its stream. It stays the same for the life of the copy.
+    /// Number that distinguishes the copy from the other sources of its stream. It never changes.
     pub copy: u64,
     /// Number of the run.
     pub number: u64,
@@ -31,11 +31,11 @@ pub struct Request {
     pub creator: String,
     /// Kind of the copy.
     pub mode: Mode,
-    /// Subjects to copy, which must not overlap. An empty list means all.
+    /// Filters of the subjects to replicate, which must not overlap. An empty list means all subjects.
     pub filters: Vec<String>,
-    /// Subjects that the messages get in the copy. An empty list means that they keep theirs.
+    /// Subjects that the messages get in the copy. An empty list means that the subjects are unchanged.
     pub renamed: Vec<String>,
-    /// First message to copy.
+    /// First message to replicate.
     pub start: Start,
     /// Committed position, or `None` before the first batch.
     pub position: Option<Position>,
@@ -44,18 +44,19 @@ pub struct Request {
 /// Purpose of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RequestPurpose {
-    /// The messages after the position.
+    /// Requests the messages after the position.
     #[default]
     Messages,
-    /// The end of the copy. Only `store`, `stream` and `copy` count.
+    /// Deletes the copy's consumer. Only `store`, `stream` and `copy` are used.
     End,
-    /// A purge for a client of a bucket's mirror. `creator` is that client, and `filters` has the one subject.
+    /// Forwards the purge of a client of a bucket's mirror. `creator` is that client, and `filters` has the one
+    /// subject.
     Purge {
-        /// Number of newest messages that stay.
+        /// Number of newest messages to keep.
         keep: u64,
     },
-    /// A site's question to the home whether the client `creator` may give a stream of that site the subjects in
-    /// `filters`. Releases up to 0.6.0 refuse it.
+    /// Queries the home whether the client `creator` may give the subjects in `filters` to a stream of the requesting
+    /// site. Releases up to 0.6.0 refuse it.
     Claim,
 }
 
@@ -63,12 +64,12 @@ pub enum RequestPurpose {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// A source, which goes on after a restart.
+    /// A source, which continues after a [restart](super::Restart).
     #[default]
     Source,
     /// A mirror that keeps the messages which its origin deletes.
     Mirror,
-    /// A mirror of a bucket or object store, which repeats all deletions of its origin.
+    /// A mirror of a bucket or object store, which replicates all deletions of its origin.
     Bucket,
 }
 
@@ -85,20 +86,20 @@ pub enum Start {
 }
 
 impl Request {
-    /// Window of a bucket's mirror that has no room for its next message. A run that begins with it gets the deletions
-    /// first.
+    /// Window of a bucket's mirror that has no capacity for its next message. A run that begins with this window gets
+    /// the deletions first.
     pub const NO_CAPACITY: u64 = 1;
 
     /// Bit in the number of a run whose copy can read the origin's state of a batch. The numbers of release 0.6.0 are
     /// far lower.
     pub const TAKES_OUTLOOK: u64 = 1 << 62;
 
-    /// Bit in the number of a run whose copy takes packed batches. An origin of release 0.6.0 takes it for a part of
+    /// Bit in the number of a run whose copy accepts packed batches. An origin of release 0.6.0 treats it as a part of
     /// the number.
     pub const TAKES_PACKED: u64 = 1 << 59;
 
-    /// Bit in the number of a run over a metered edge. An origin that does not know it keeps the usual timing, which
-    /// such a copy bears.
+    /// Bit in the number of a run over a metered edge. An origin that does not support it keeps the usual timing, which
+    /// the copy tolerates.
     pub const METERED: u64 = 1 << 58;
 
     /// Bit in the number of a run for a stream of the home that exists at every site.
@@ -107,8 +108,8 @@ impl Request {
     /// Bit in the number of a run over a calm edge. While idle, its copy pauses between two requests.
     pub const CALM: u64 = 1 << 56;
 
-    /// Bit in the number of a run whose copy knows the header `Glocal-Origin`. Releases up to 0.8.0 count it for the
-    /// size of a message.
+    /// Bit in the number of a run whose copy supports the header `Glocal-Origin`. Releases up to 0.8.0 count that
+    /// header towards the size of a message.
     pub const TAKES_ORIGIN: u64 = 1 << 55;
 
     /// Returns the payload of the request.
@@ -173,11 +174,11 @@ impl Request {
                 encoded => Some(Position::decode(encoded)?),
             },
         };
-        read.is_over().then_some(request)
+        if read.is_over() { Some(request) } else { None }
     }
 }
 
-/// Reads one of some values, by its index.
+/// Reads an index, and returns that element of `values`.
 pub(super) fn choice<T: Copy>(read: &mut Read<'_>, values: &[T]) -> Option<T> {
     values.get(usize::try_from(read.number()?).ok()?).copied()
 }

@@ -1,24 +1,25 @@
-//! The stored facts about a quarantine, which holds the replicated messages that one stream has refused from one site.
+//! Defines the stored metadata of a quarantine, which holds the replicated messages that one stream has refused from
+//! one site.
 
 use glocal_core::access::bundle::{NodeEntry, Revocation};
 use glocal_core::hash::fnv1a;
 use serde::{Deserialize, Serialize};
 
-/// Marks a stream as a quarantine, and tells where its messages have come from.
+/// Marks a stream as a quarantine, and records where its messages came from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quarantine {
-    /// Number of the stream that has refused them.
+    /// Number of the stream that has refused the messages.
     pub(crate) stream: u32,
     /// Name of the stream at the site.
     pub(crate) origin: String,
     /// Name of the site, or `home`.
     pub(crate) site: String,
-    /// The site's broker when they arrived. It is `None` for the home.
+    /// The site's broker when the messages arrived. It is `None` for the home.
     pub(crate) broker: Option<SiteBroker>,
 }
 
-/// Broker of a site. Each revocation changes this value, so it tells a stolen machine from its replacement without a
-/// clock.
+/// Identity of a site's broker. Each revocation changes this value, so it distinguishes a stolen machine from its
+/// replacement without a clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteBroker {
     /// `<region>/<name>`.
@@ -30,7 +31,7 @@ pub struct SiteBroker {
 }
 
 impl SiteBroker {
-    /// Returns a broker with the revocations that may hit it.
+    /// Returns a broker with the revocations that may apply to it.
     #[must_use]
     pub fn of(entry: &NodeEntry, revocations: &[Revocation]) -> Self {
         let node = &entry.node;
@@ -60,7 +61,7 @@ impl SiteBroker {
         Self { revoked_before: self.revoked_before.max(certified_from), ..self.clone() }
     }
 
-    /// Returns true if this is still the broker that has sent a message, and no revocation since then can have hit it.
+    /// Returns true if this is still the broker that has sent a message, and no later revocation can apply to it.
     pub(crate) fn has_spared(&self, sender: &Self) -> bool {
         self.name == sender.name
             && self.revoked_before <= sender.revoked_before

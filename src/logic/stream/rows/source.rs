@@ -3,7 +3,7 @@
 use crate::codec::{Read, Write};
 use crate::protocol::Position;
 
-/// Stream of which a copy takes some messages. It tells the copy from the others of its own stream.
+/// Identity of the origin of a source or mirror (the *copy*). It distinguishes the copies of one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OriginKey {
     /// Name of the origin.
@@ -19,15 +19,15 @@ pub(crate) struct OriginKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SourceRow {
     pub(crate) origin: OriginKey,
-    /// Agent with whose rights the origin is read.
+    /// Agent with whose permissions the origin is read.
     pub(crate) creator: String,
     /// `None` before the first batch.
     pub(crate) position: Option<Position>,
     /// Number of messages that were ever stored.
     pub(crate) copied: u64,
-    /// Number of messages that the origin has deleted too early, or that have passed too many streams.
+    /// Number of messages that the origin deleted before they were replicated, or whose path was too long.
     pub(crate) missed: u64,
-    /// Number of messages that were skipped because the copy's stream has them by another way.
+    /// Number of messages that were skipped because the copy's stream has received them by another path.
     pub(crate) looped: u64,
     /// Number of times that the origin did not continue the history that the copy had.
     pub(crate) restarts: u64,
@@ -62,6 +62,6 @@ impl SourceRow {
             restarts: read.number()?,
             lag: if read.is_over() { 0 } else { read.number()? },
         };
-        read.is_over().then_some(row)
+        if read.is_over() { Some(row) } else { None }
     }
 }

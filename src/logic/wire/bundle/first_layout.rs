@@ -1,8 +1,10 @@
 //! The legacy encoding of the bundle: the layout that its head and sections had in release ccba7be.
 //!
-//! It has no addresses for clients, ids of sections, administrators or streams, and its grants never expire. Both
-//! layouts begin with form 1, so a reader tries the second layout first. Heads are still written in this layout: a
-//! renewal keeps the bytes of the sections, and cannot learn the ids of those that the re-signer does not hold.
+//! The first layout has no addresses for clients, ids of sections, administrators or streams, and its grants never
+//! expire. Both layouts begin with form 1, so a reader tries the second layout first.
+//!
+//! Heads are still written in the first layout when they are renewed. A renewal keeps the bytes of the sections, and
+//! cannot learn the ids of the sections that the re-signer does not hold.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -125,8 +127,8 @@ impl Layout for FirstSection {
     }
 }
 
-/// Returns a nonce that begins with the short one. The fabric tool derives the same first half for the second layout,
-/// so the section keeps its id, and stays in force until its successor arrives.
+/// Pads a nonce of the first layout with zeros. The fabric tool derives the same first half for the second layout, so
+/// the section keeps its id, and stays in force until its successor arrives.
 fn widened(short: [u8; 16]) -> [u8; 32] {
     let mut nonce = [0; 32];
     nonce[..16].copy_from_slice(&short);

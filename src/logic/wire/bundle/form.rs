@@ -14,7 +14,7 @@ use glocal_core::name::{HostPort, Label, NameError, NodeId, RawFilter, TenantId}
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::time::UnixTime;
 
-/// Encoding version of heads, requests, answers, and sections without extensions. Its bytes never change.
+/// Encoding version of heads, requests, responses, and sections without extensions. This encoding never changes.
 const PLAIN: u16 = 1;
 /// Encoding version of sections that end with a list of extensions. Sections of the first layout have the versions 1
 /// to 3.
@@ -48,7 +48,7 @@ pub(super) trait Form: Sized {
     fn read(from: &mut impl Decoder) -> Result<Self, Fault>;
 }
 
-/// One way to read the bytes after an encoding version.
+/// A value that is decoded according to the encoding version that precedes it.
 pub(super) trait Layout: Sized {
     /// Highest encoding version that this release reads. A higher one is from a later release.
     const NEWEST: u16;
@@ -121,7 +121,7 @@ impl Encode for Versioned<&TenantRequest> {
     }
 }
 
-/// A head or section behind its encoding version.
+/// A value that is preceded by its encoding version.
 pub(super) struct Versioned<T>(pub(super) T);
 
 impl<T: Form> Encode for Versioned<&T> {
@@ -186,7 +186,7 @@ macro_rules! fields {
 }
 pub(super) use fields;
 
-/// Defines how the fields are written and read that a section has in both of its forms.
+/// Defines the functions that write and read the fields which both forms of a section share.
 macro_rules! plain_section {
     ($($field:ident),*) => {
         fn write_plain_section(section: &Section, to: &mut impl Encoder) -> Result<(), EncodeError> {
@@ -229,7 +229,8 @@ fields! {
     TenantAnswer { version, digest, part }
 }
 
-/// A rule is read in its encoded form. Only its section knows whether a prefix of its filter marks a rule for a fleet.
+/// A rule is read in its encoded form. Only its section can determine whether a prefix of its filter marks a rule for a
+/// fleet.
 impl Form for AgentRule {
     fn write(&self, to: &mut impl Encoder) -> Result<(), EncodeError> {
         let rule = self.encoded().ok_or(EncodeError::Other("the filter of a rule is too long"))?;
@@ -323,7 +324,7 @@ impl<T: Form> Form for Option<T> {
     }
 
     fn read(from: &mut impl Decoder) -> Result<Self, Fault> {
-        bool::read(from)?.then(|| T::read(from)).transpose()
+        if bool::read(from)? { T::read(from).map(Some) } else { Ok(None) }
     }
 }
 

@@ -9,7 +9,8 @@ use super::form::Versioned;
 use super::{BundleCodecError, MEMORY_FACTOR, check_end, decode, encode, limit, read};
 
 const PART: &str = "request";
-/// First signed bytes. No other signature of an agent's key covers bytes that begin in this way.
+/// Prefix of the signed bytes, for domain separation. No other signature of an agent's key covers bytes with this
+/// prefix.
 const CONTEXT: &[u8] = b"glocal request of a tenant's administrator\0";
 
 /// A request with the signature of the administrator.
@@ -66,7 +67,7 @@ impl SignedRequest {
     }
 }
 
-/// Encodes the answer to a request, or the reason for its refusal.
+/// Encodes the response to a request, or the reason for its refusal.
 ///
 /// # Errors
 /// [`BundleCodecError::TooLarge`] if the tenant's part is too large.
@@ -74,7 +75,7 @@ pub fn encode_answer(answer: &Result<TenantAnswer, String>) -> Result<Vec<u8>, B
     encode(&Versioned(answer), "tenant's part of the section", TENANT_PART_BYTES_MAX)
 }
 
-/// Decodes the answer to a request.
+/// Decodes the response to a request.
 ///
 /// # Errors
 /// [`BundleCodecError`] for malformed bytes.

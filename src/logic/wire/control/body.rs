@@ -3,11 +3,11 @@
 
 use bincode::{Decode, Encode};
 
-/// Makes text for a control field from bytes of any length and encoding. Replaces invalid UTF-8 and cuts the text to
-/// `bytes_max` at a character boundary.
+/// Converts bytes of any length and encoding to text for a control field. Replaces invalid UTF-8, and truncates the
+/// text to `bytes_max` at a character boundary.
 #[must_use]
 pub fn clip(bytes: &[u8], bytes_max: usize) -> String {
-    // Three more bytes, so that a character across the limit is decoded completely and then removed.
+    // Decode three more bytes, so that a character across the limit is decoded completely and then removed.
     let head = bytes.get(..bytes_max.saturating_add(3)).unwrap_or(bytes);
     let mut text = String::from_utf8_lossy(head).into_owned();
     // Each replacement character has three bytes, so the text may be much longer than its input.
@@ -24,7 +24,7 @@ pub struct Hello {
     pub versions: Vec<u16>,
     /// Optional features, one bit each. Unknown bits are ignored.
     pub features: u64,
-    /// Name of the client program, for logs.
+    /// Name of the client application, for logs.
     pub client: String,
     /// Class of publishes without a class.
     pub default_class: u8,
@@ -32,7 +32,7 @@ pub struct Hello {
     pub echo: bool,
 }
 
-/// Answer of the broker to a `Hello`: the client's identity and the limits of the session.
+/// Response of the broker to a `Hello`: the client's identity and the limits of the session.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Welcome {
     /// Chosen protocol version.
@@ -95,7 +95,7 @@ pub struct Denied {
     pub access: u8,
     /// Number of the subscription or sequence number of the publish; 0 if there is none.
     pub id: u64,
-    /// Subject or filter from the client, possibly cut.
+    /// Subject or filter from the client, possibly truncated.
     pub subject: String,
     /// Reason code from `docs/reference/deny-reasons.md`.
     pub code: String,
@@ -126,27 +126,27 @@ pub struct NoResponders {
     pub reply: String,
 }
 
-/// Notice that a publish has missed brokers that are out of reach. Only clients with [`super::FEATURE_UNREACHED`] get
-/// it, and before any other answer to the publish.
+/// Notice that a publish was not delivered to some unreachable brokers. Only clients with [`super::FEATURE_UNREACHED`]
+/// get it. It precedes any other response to the publish.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Unreached {
     /// Sequence number of the publish; 0 if there is none.
     pub seq: u64,
     /// Number of publishes. Only those without a sequence number share a notice.
     pub messages: u64,
-    /// Number of brokers that have not got the message.
+    /// Number of brokers that have not received the message.
     pub brokers: u32,
-    /// True if one of them has the stream that stores the message.
+    /// True if one of these brokers has the stream that stores the message.
     pub stream: bool,
-    /// True if it is not known whether the named broker wants the message.
+    /// True if it is not known whether the named broker has a subscriber for the message.
     pub presumed: bool,
     /// True if the message was sent to the named broker, which has not acknowledged it.
     pub sent: bool,
-    /// True if subscribers in reach have the message. In `ctrl` and `bulk`, the `Ack` has the final word.
+    /// True if reachable subscribers have the message. In `ctrl` and `bulk`, the `Ack` is authoritative.
     pub delivered: bool,
     /// Name of the home, or else of one of the brokers. It is empty under a grant.
     pub broker: String,
-    /// Name of the edge that is down on the way to that broker, or empty.
+    /// Name of the edge that is down on the route to that broker, or empty.
     pub edge: String,
 }
 
@@ -157,7 +157,7 @@ pub struct Ping {
     pub token: u64,
 }
 
-/// Answer to a [`Ping`].
+/// Response to a [`Ping`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Pong {
     /// Token of the `Ping`.
@@ -220,10 +220,11 @@ pub struct AllowedSet {
     pub last: bool,
 }
 
-/// Notice that the sender knows the effective set and opens lanes.
+/// Notice that the sender has computed the effective set of tenants, and opens lanes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Ready {
-    /// Number of tenants with a full list of interest to follow. With it, "in sync" needs no guess about time.
+    /// Number of tenants whose full lists of interest follow. The receiver can thus tell when it is in sync, without a
+    /// timeout.
     pub tenants: u32,
 }
 
@@ -305,9 +306,9 @@ pub struct Routed {
     pub body: Vec<u8>,
 }
 
-/// End of all handles announced in this lane so far, because the sender has reached their maximum number.
+/// Invalidates all handles announced in this lane so far, because the sender has reached their maximum number.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ForgetHandles {
-    /// Number of handles that end.
+    /// Number of invalidated handles.
     pub count: u32,
 }

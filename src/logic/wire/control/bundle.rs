@@ -1,10 +1,10 @@
-//! Bodies of the control frames with which neighbouring brokers pass on and apply a new bundle. They travel on the
-//! connection's control stream. Peers that do not know them skip them.
+//! Bodies of the control frames with which neighbouring brokers distribute and apply a new bundle. The frames are sent
+//! on the connection's control stream. Peers that do not support them skip them.
 
 use bincode::{Decode, Encode};
 
 /// Part of the sender's allowed tenants for this edge after a change, as HMAC codes with a key from the TLS exporter.
-/// The peer answers with [`AllowedApplied`].
+/// The peer responds with [`AllowedApplied`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AllowedUpdate {
     /// Number of the set; it increases with every set on this bridge.

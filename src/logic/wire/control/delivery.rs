@@ -1,25 +1,25 @@
-//! Bodies of the control frames with which brokers acknowledge messages, or report that they were lost or
-//! undeliverable. All travel inside [`super::Routed`].
+//! Bodies of the control frames with which brokers acknowledge messages, or report that messages were lost or
+//! undeliverable. All these frames are sent inside [`super::Routed`].
 
 use bincode::{Decode, Encode};
 
-/// Progress of a target: the messages of one origin and reliable class that it has delivered.
+/// Cumulative acknowledgement from a target, for the messages of one origin and reliable class.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Delivered {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
     /// Sequence number up to which all messages are in all queues of the target's sessions.
     pub through: u64,
-    /// True if later messages wait at the target for a missing one.
+    /// True if the target holds back later messages because one is missing.
     pub gap: bool,
 }
 
-/// Request for the number of received copies in an unacknowledged class. Travels in the same lane behind the copies.
+/// Request for the number of received copies in an unacknowledged class. It follows the copies in the same lane.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LossQuery {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -27,10 +27,10 @@ pub struct LossQuery {
     pub copies: u64,
 }
 
-/// Answer to a [`LossQuery`].
+/// Response to a [`LossQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LossReport {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -43,7 +43,7 @@ pub struct LossReport {
 /// Notice to the origin that a target has no subscriber for a request in an unacknowledged class.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Unserved {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -60,7 +60,7 @@ pub struct Unserved {
 /// Notice to the origin that a full lane dropped messages of a reliable class.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Overflowed {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -71,7 +71,7 @@ pub struct Overflowed {
 /// Notice to the origin that an edge on the path can never carry a message of a reliable class to a target.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Unsendable {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -84,7 +84,7 @@ pub struct Unsendable {
 /// Notice to the origin that a queue group has no member at the target. The origin chooses another member.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Memberless {
-    /// The class.
+    /// Code of the message class.
     pub class: u8,
     /// Incarnation of the origin.
     pub incarnation: u64,
@@ -99,7 +99,7 @@ pub struct Memberless {
 pub struct Undelivered {
     /// Reply token of the message.
     pub token: u64,
-    /// Name of the message: the reply subject of the pull.
+    /// Subject to which the message was sent, which is the reply subject of the pull.
     pub inbox: String,
     /// Reply subject of the message, or empty.
     pub reply: String,

@@ -1,5 +1,5 @@
-//! Bodies of the control frames that tell which brokers have subscribers of a tenant (*presence*), and with which
-//! filters (*interest*). Presence travels from neighbour to neighbour, interest inside [`super::Routed`].
+//! Bodies of the control frames that announce which brokers have subscribers of a tenant (*presence*), and with which
+//! filters (*interest*). Presence is passed from neighbour to neighbour. Interest is sent inside [`super::Routed`].
 
 use bincode::{Decode, Encode};
 
@@ -16,12 +16,12 @@ pub struct Presence {
     pub present: bool,
 }
 
-/// Notice that an end of an edge forbids the lane's tenant there although the bundle allows it, or allows it again.
+/// Notice that one end of an edge excludes the lane's tenant although the bundle allows it, or lifts this exclusion.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EdgeExclusion {
-    /// Handle of this end.
+    /// Handle of the broker at that end.
     pub origin: u32,
-    /// Incarnation of this end.
+    /// Incarnation of that broker.
     pub incarnation: u64,
     /// Sequence number of the notice for this edge within the incarnation.
     pub seq: u64,
@@ -34,18 +34,18 @@ pub struct EdgeExclusion {
 /// Digest of the presence records of all tenants that the edge carries, on the control stream.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PresenceRoot {
-    /// The digest.
+    /// Combined digest of all tenants' presence records.
     pub root: u64,
 }
 
 /// Digest of the presence records of the lane's tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PresenceSum {
-    /// The digest.
+    /// Digest of the records.
     pub digest: u64,
 }
 
-/// End of all presence records of the lane's tenant after a new bridge.
+/// Marks the end of the presence records of the lane's tenant that are sent after a new bridge is established.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PresenceEnd {
     /// Number of records sent.
@@ -61,17 +61,17 @@ pub struct InterestSum {
     pub count: u64,
 }
 
-/// Request to an origin for its interest in the lane's tenant and for all later changes. Repeated before the lease
-/// ends.
+/// Request to an origin for its interest in the lane's tenant, and for all later changes. The requester repeats it
+/// before its lease expires.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct InterestPull {
-    /// Number of the stream of answers; higher is newer.
+    /// Number of the stream of responses; higher is newer.
     pub stream: u64,
-    /// Number of answers received in this stream.
+    /// Number of responses received in this stream.
     pub taken: u64,
     /// Checksum of the list that the requester has.
     pub have: InterestSum,
-    /// True to end the stream.
+    /// True to close the stream.
     pub end: bool,
 }
 

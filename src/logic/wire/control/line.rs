@@ -11,7 +11,7 @@ pub struct LineCredit {
     pub is_granted: bool,
     /// Code of the class.
     pub class: u8,
-    /// Bytes of the lane's frames, in addition to all earlier ones.
+    /// Number of bytes of the lane's frames, in addition to all earlier credit.
     pub bytes: u32,
 }
 

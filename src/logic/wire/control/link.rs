@@ -1,7 +1,5 @@
 //! Bodies of the control frames of the link-state protocol, which announce the state of the connections between brokers
-//! (*edges*). They travel on a connection's control stream.
-//!
-//! Peers that do not know them skip them.
+//! (*edges*). The frames are sent on a connection's control stream. Peers that do not support them skip them.
 
 use bincode::{Decode, Encode};
 
@@ -14,14 +12,14 @@ pub struct LinkPropose {
     pub metric: u32,
 }
 
-/// Answer to a probe in a data stream.
+/// Response to a probe in a data stream.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PathProbeAck {
     /// Number of the probe.
     pub id: u64,
 }
 
-/// Signature of the end with the higher node id that the edge is up.
+/// Signature with which the end with the higher node id confirms that the edge is up.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LinkAgree {
     /// Epoch of the edge.
@@ -79,18 +77,18 @@ pub struct LinkDown {
     pub signature: [u8; 64],
 }
 
-/// Digest of the link states that the sender knows.
+/// Digest of the sender's link states.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LinkDigest {
     /// Digest of all states.
     pub root: u64,
     /// Digests of 64 parts; empty if only `root` is sent.
     pub buckets: Vec<u64>,
-    /// True if this is an answer to a `LinkDigest`.
+    /// True if this is a response to a `LinkDigest`.
     pub answer: bool,
 }
 
-/// Records that the sender has, and so need not get. It precedes each [`LinkDigest`] with buckets.
+/// Records that the sender already has, and that the peer need not send. It precedes each [`LinkDigest`] with buckets.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LinkInventory {
     /// Hash of each record.
@@ -127,19 +125,19 @@ pub struct LinkHome {
     pub signature: [u8; 64],
 }
 
-/// Notice that an edge is silent, or answers again.
+/// Notice that an edge has become unresponsive (*silent*), or is responsive again.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LinkSilence {
     /// Name of the edge.
     pub edge: String,
     /// Epoch in which the edge is up.
     pub epoch: u64,
-    /// The end that has signed: 0 for the one with the lesser name, or 1.
+    /// Signer: 0 for the end with the lower node id, 1 for the other end.
     pub by: u8,
-    /// Number of the notice within the epoch. An odd one begins a silence, and an even one ends it.
+    /// Number of the notice within the epoch. An odd number begins a silence, and an even number ends it.
     pub number: u64,
-    /// Incarnation of that end.
+    /// Incarnation of the signer.
     pub incarnation: u64,
-    /// Signature by its link key.
+    /// Signature by the signer's link key.
     pub signature: [u8; 64],
 }

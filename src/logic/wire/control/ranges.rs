@@ -25,7 +25,10 @@ const CODE_BYTES_MAX: usize = 64;
 /// Longest signature of a leaf over a link key, in bytes: RSA of 4096 bits.
 const LEAF_SIGNATURE_BYTES_MAX: usize = 512;
 
-/// Names the first field that is out of range.
+/// Maximum total size of the certificate chain of a link key, in bytes: three certificates of the largest size.
+const LINK_CHAIN_BYTES_MAX: usize = 3 * CERTIFICATE_BYTES_MAX;
+
+/// Result of a check. The error is the name of the first field that is out of range.
 type Checked = Result<(), &'static str>;
 
 fn ensure(field: &'static str, good: bool) -> Checked {
@@ -117,7 +120,7 @@ fn check_bridge(control: &Control) -> Checked {
         Control::LinkKey(body) => {
             at_most("node", body.node.len(), NODE_ID_BYTES_MAX)?;
             ensure("chain", (1..=CHAIN_CERTIFICATES_MAX).contains(&body.chain.len()))?;
-            at_most("chain", body.chain.iter().map(Vec::len).sum(), 3 * CERTIFICATE_BYTES_MAX)?;
+            at_most("chain", body.chain.iter().map(Vec::len).sum(), LINK_CHAIN_BYTES_MAX)?;
             at_most("signature", body.signature.len(), LEAF_SIGNATURE_BYTES_MAX)
         }
         // A digest is either the root alone or complete, because buckets are compared by position.

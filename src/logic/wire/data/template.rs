@@ -48,7 +48,7 @@ impl DataTemplate {
         let headers_len = headers.len() as u16;
         out.reserve(bytes);
         out.extend_from_slice(&self.head);
-        // The template was encoded without headers and payload, so the copy gets its lengths and its number now.
+        // The template was encoded without headers and payload, so patch the lengths and the sequence number in `out`.
         let head = out.get_mut(start..).unwrap_or_default();
         if let Some((prefix, rest)) = head.split_first_chunk_mut::<PREFIX_BYTES>() {
             prefix[..LEN_BYTES].copy_from_slice(&len.to_le_bytes());

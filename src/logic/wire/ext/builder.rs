@@ -10,8 +10,10 @@ use super::{
 use crate::EncodeError;
 
 /// Encoder of extensions. [`ExtBuilder::clear`] makes it reusable for the next frame. [`ExtBuilder::bytes`] returns the
-/// first error, if any. It does not check if the extensions match the kind of frame: receivers do, and in debug builds
-/// the encoder.
+/// first error, if any.
+///
+/// The builder does not check that the extensions match the kind of frame. Receivers check this, and so does the frame
+/// encoder in debug builds.
 #[derive(Clone, Debug, Default)]
 pub struct ExtBuilder {
     bytes: SmallVec<[u8; 128]>,
@@ -111,7 +113,7 @@ impl ExtBuilder {
         self.raw(SENDER_TEXT, text.as_bytes())
     }
 
-    /// Begins [`TARGETS`]. Dropping the returned value ends them.
+    /// Begins [`TARGETS`]. Dropping the returned builder completes the extension.
     pub fn targets(&mut self) -> TargetsBuilder<'_> {
         let start = self.begin(TARGETS);
         TargetsBuilder { ext: self, start, count: 0, groups_at: None }
@@ -143,7 +145,7 @@ impl ExtBuilder {
     /// Writes the length of the value that began at `start`.
     fn end(&mut self, start: usize) {
         let bytes = self.bytes.len();
-        let len = u16::try_from(bytes - start).ok().filter(|_| bytes <= EXT_BYTES_MAX);
+        let len = if bytes <= EXT_BYTES_MAX { u16::try_from(bytes - start).ok() } else { None };
         match (len, self.bytes.get_mut(start - 2..start)) {
             (Some(len), Some(slot)) => slot.copy_from_slice(&len.to_le_bytes()),
             _ => self.fail(EncodeError::PartTooLong { part: "ext", bytes }),
@@ -175,7 +177,7 @@ impl TargetsBuilder<'_> {
         }
         self.ext.bytes.extend_from_slice(&handle.to_le_bytes());
         self.groups_at = Some(self.ext.bytes.len());
-        // `group` counts up this byte.
+        // This byte is the number of groups, which `group` increments.
         self.ext.bytes.push(0);
         self
     }

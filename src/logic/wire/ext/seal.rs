@@ -1,5 +1,5 @@
 //! Encodes and decodes the extension [`SEAL`](super::SEAL), which has the key id, counter and authentication tag of a
-//! data frame that is encrypted between brokers. Brokers on the way copy it without reading it.
+//! data frame that is encrypted between brokers. Relays forward it without reading it.
 //!
 //! ```text
 //! key id [8] · salt [16] · counter u64 · addressees, each: member u8 · incarnation u64 · digest of groups [16] · tag [16]
@@ -9,7 +9,8 @@ use glocal_core::access::bundle::TenantKeyId;
 use glocal_core::seal::{Digest, Salt, Tag};
 use smallvec::{Array, SmallVec};
 
-/// Target for which the origin has sealed a frame. No other broker accepts the frame, and no later start of this one.
+/// Target for which the origin has sealed a frame. No other broker accepts the frame, nor does a later incarnation of
+/// the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addressee {
     /// Position of the broker among the members of the tenant key.
@@ -75,7 +76,7 @@ impl<'a> Seal<'a> {
         let (counter, addressees) = rest.split_first_chunk()?;
         let key_id = TenantKeyId(*key_id);
         let seal = Self { key_id, salt: *salt, counter: u64::from_le_bytes(*counter), tag: *tag, covered, addressees };
-        (addressees.len() % Addressee::BYTES == 0).then_some(seal)
+        if addressees.len().is_multiple_of(Addressee::BYTES) { Some(seal) } else { None }
     }
 
     /// Returns the entry of one member.

@@ -8,6 +8,7 @@ use super::packet::{Connect, Filters, Packet, Publish, Qos, Secret, Step, Versio
 use super::properties::{Properties, id};
 use super::reader::Reader;
 
+/// Properties that `CONNECT` may have.
 const OF_CONNECT: &[u8] = &[
     id::SESSION_EXPIRY,
     id::RECEIVE_MAXIMUM,
@@ -18,6 +19,7 @@ const OF_CONNECT: &[u8] = &[
     id::AUTHENTICATION_METHOD,
     id::AUTHENTICATION_DATA,
 ];
+/// Properties that a will may have.
 const OF_WILL: &[u8] = &[
     id::WILL_DELAY,
     id::PAYLOAD_FORMAT,
@@ -26,6 +28,7 @@ const OF_WILL: &[u8] = &[
     id::RESPONSE_TOPIC,
     id::CORRELATION_DATA,
 ];
+/// Properties that a client's `PUBLISH` may have.
 const OF_PUBLISH: &[u8] = &[
     id::TOPIC_ALIAS,
     id::PAYLOAD_FORMAT,
@@ -34,6 +37,7 @@ const OF_PUBLISH: &[u8] = &[
     id::RESPONSE_TOPIC,
     id::CORRELATION_DATA,
 ];
+/// Properties that `DISCONNECT` may have.
 const OF_DISCONNECT: &[u8] = &[id::SESSION_EXPIRY, id::REASON_STRING, id::SERVER_REFERENCE];
 
 /// Decodes a packet from its first byte and its complete body.
@@ -54,7 +58,7 @@ pub(super) fn packet<'b>(first: u8, body: Reader<'b>, limits: &Limits) -> Result
             let (code, properties) = reason(body, version, OF_DISCONNECT)?;
             Ok(Packet::Disconnect { code, session_expiry: properties.number(id::SESSION_EXPIRY) })
         }
-        // In MQTT 3.1, these packets have QoS 1, and so their repeats have the flag DUP.
+        // In MQTT 3.1, these packets have QoS 1, so their retransmissions have the DUP flag (0x08), which is ignored.
         (kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE, 0x0a, _) if limits.is_v31 => {
             packet(first & !0x08, body, limits)
         }
@@ -89,7 +93,7 @@ const fn within_limit<'b>(payload: &'b [u8], limits: &Limits) -> Result<&'b [u8]
     if payload.len() > max { Err(MqttError::TooLarge { bytes: payload.len(), max }) } else { Ok(payload) }
 }
 
-/// Meaning of the name and level of the protocol.
+/// Protocol variant, as given by the protocol name and level in `CONNECT`.
 pub(super) struct Protocol {
     pub(super) version: Version,
     is_v31: bool,
@@ -101,6 +105,7 @@ pub(super) fn protocol(body: &mut Reader<'_>) -> Result<Protocol, MqttError> {
     let name = body.binary()?;
     let level = body.u8()?;
     let with = |version| Protocol { version, is_v31: name == b"MQIsdp", is_bridge: level & 0x80 != 0 };
+    // A Mosquitto bridge sets the high bit of the level.
     match (name, level) {
         (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84) => Ok(with(Version::V3)),
         (b"MQTT", 5) => Ok(with(Version::V5)),
@@ -123,7 +128,7 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
     }
 
     let keep_alive = body.u16()?;
-    let own = properties(&mut body, version, OF_CONNECT)?;
+    let connect_properties = properties(&mut body, version, OF_CONNECT)?;
     let client_id = body.text()?;
     let mut will = None;
     if has_will {
@@ -134,15 +139,25 @@ fn connect<'b>(mut body: Reader<'b>, limits: &Limits) -> Result<Connect<'b>, Mqt
     }
     let login = Secret(body.0);
     // In MQTT 3.1, the packet may end before a user name or password that its flags announce.
-    let is_cut = |body: &Reader<'_>| is_v31 && body.0.is_empty();
-    if has_user && !is_cut(&body) {
+    let is_truncated = |body: &Reader<'_>| is_v31 && body.0.is_empty();
+    if has_user && !is_truncated(&body) {
         body.text()?;
     }
-    if has_password && !is_cut(&body) {
+    if has_password && !is_truncated(&body) {
         body.binary()?;
     }
     body.end()?;
-    Ok(Connect { version, is_v31, is_bridge, is_clean, keep_alive, client_id, properties: own, will, login })
+    Ok(Connect {
+        version,
+        is_v31,
+        is_bridge,
+        is_clean,
+        keep_alive,
+        client_id,
+        properties: connect_properties,
+        will,
+        login,
+    })
 }
 
 #[inline]
@@ -165,6 +180,7 @@ fn reason<'b>(mut body: Reader<'b>, version: Version, allowed: &[u8]) -> Result<
 fn subscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, MqttError> {
     let id = body.packet_id()?;
     let subscription_id = properties(&mut body, version, &[id::SUBSCRIPTION_ID])?.number(id::SUBSCRIPTION_ID);
+    // Mask of the valid bits in the subscription options. MQTT 3.1.1 has only the QoS.
     let option_bits = Some(if version == Version::V5 { 0x3f } else { 0x03 });
     Ok(Packet::Subscribe { id, subscription_id, filters: checked(Filters { rest: body, option_bits })? })
 }
@@ -175,6 +191,7 @@ fn unsubscribe(mut body: Reader<'_>, version: Version) -> Result<Packet<'_>, Mqt
     Ok(Packet::Unsubscribe { id, filters: checked(Filters { rest: body, option_bits: None })? })
 }
 
+/// Checks that all filters of a packet decode, and that there are at most [`MQTT_FILTERS_MAX`].
 fn checked(filters: Filters<'_>) -> Result<Filters<'_>, MqttError> {
     let mut unread = filters;
     for _ in 0..MQTT_FILTERS_MAX {

@@ -8,7 +8,7 @@ use super::packet::{Qos, Step, Version, kind};
 use super::properties::{PropertyWriter, id};
 use super::reader::{length_bytes, put_binary, put_length};
 
-/// `PINGRESP`.
+/// The complete `PINGRESP` packet.
 pub const PINGRESP: [u8; 2] = [kind::PINGRESP << 4, 0];
 
 /// Returns the properties with a Reason String, or none for an empty text.
@@ -29,7 +29,7 @@ pub fn connack(out: &mut BytesMut, version: Version, is_present: bool, code: Cod
     }
 }
 
-/// Appends `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`. MQTT 3.1.1 has no place for the code.
+/// Appends `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`. In MQTT 3.1.1, these packets have no reason code.
 #[inline]
 pub fn step(out: &mut BytesMut, version: Version, step: Step, id: u16, code: Code, properties: &[u8]) {
     let first = match step {
@@ -46,7 +46,7 @@ pub fn step(out: &mut BytesMut, version: Version, step: Step, id: u16, code: Cod
     }
 }
 
-/// Appends `SUBACK`. Each of the `codes` is a granted quality or a [`Code`].
+/// Appends `SUBACK`. Each of the `codes` is a granted QoS or a [`Code`].
 pub fn suback(out: &mut BytesMut, version: Version, id: u16, codes: &[u8], properties: &[u8]) {
     let highest = if version == Version::V3 { Code::FAILURE } else { u8::MAX };
     let codes: Vec<u8> = codes.iter().map(|code| highest.min(*code)).collect();
@@ -79,7 +79,7 @@ pub struct Delivery<'d> {
     pub retain: bool,
     /// True if the packet was sent before.
     pub is_duplicate: bool,
-    /// Packet id, unless the quality is 0.
+    /// Packet id. It is not sent with QoS 0.
     pub id: u16,
     /// Properties.
     pub properties: &'d [u8],

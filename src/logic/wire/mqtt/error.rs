@@ -1,21 +1,21 @@
 //! Errors in a client's MQTT packets, and the reason codes of MQTT 5.
 
-/// Reason to end the connection of a client.
+/// Reason to close the connection of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MqttError {
-    /// The bytes are no packet.
+    /// The bytes are not a valid packet.
     #[error("malformed packet: {0}")]
     Malformed(&'static str),
     /// The packet is not allowed here, or has a forbidden value.
     #[error("protocol error: {0}")]
     Violation(&'static str),
-    /// The client speaks another version.
+    /// The client uses an unsupported protocol version.
     #[error("unsupported protocol version: use MQTT 3.1, 3.1.1 or 5")]
     Version,
     /// A packet or its payload is above the limit.
     #[error("packet too large: {bytes} bytes, at most {max} are allowed")]
     TooLarge {
-        /// Its size in bytes.
+        /// Size of the packet or payload in bytes.
         bytes: usize,
         /// The limit.
         max: usize,
@@ -71,7 +71,8 @@ impl Code {
     /// Lowest code of a failure.
     pub const FAILURE: u8 = 0x80;
 
-    /// Returns the return code of a `CONNACK` in MQTT 3.1.1. That version answers a broken packet with none.
+    /// Returns the return code of a `CONNACK` in MQTT 3.1.1, or `None` for an invalid packet, to which that version
+    /// sends no `CONNACK`.
     pub(super) const fn of_connack_v3(self) -> Option<u8> {
         match self {
             Self::Success => Some(0),

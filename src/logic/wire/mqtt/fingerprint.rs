@@ -1,7 +1,7 @@
-//! Hashes the contents of a `PUBLISH`, to tell its retransmission from a new message with the same packet id.
+//! Hashes the contents of a `PUBLISH`, to distinguish its retransmission from a new message with the same packet id.
 //!
-//! Stores keep the result on disk, so it must be the same in every release. It is not cryptographic: a client can
-//! confuse only its own messages.
+//! Stores keep the hash on disk, so it must be the same in every release. It is not cryptographic: a collision affects
+//! only the client's own messages.
 
 use glocal_core::hash::xxh64;
 

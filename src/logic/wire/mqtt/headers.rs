@@ -1,9 +1,11 @@
 //! Converts the MQTT 5 properties of a message to NATS-style headers, and back.
 //!
-//! A user property is a header of its own name. All other facts have headers that begin with `Glocal-Mqtt-`. A byte
-//! that a header cannot have there becomes `%XX`, and so does a `%` that would look like such an escape. A text that
-//! this encoding would not have produced is taken as it is, so the header `Link: a%20b` of another protocol arrives
-//! unchanged.
+//! A user property becomes a header with the same name. All other properties and flags become headers that begin with
+//! `Glocal-Mqtt-`.
+//!
+//! Bytes that are not allowed in a header are percent-encoded as `%XX`, and so is a `%` that would look like an escape.
+//! Text that this encoding would not have produced is not decoded, so the header `Link: a%20b` of another protocol
+//! arrives unchanged.
 
 use std::borrow::Cow;
 
@@ -23,7 +25,7 @@ const FORMAT: &[u8] = b"Glocal-Mqtt-Payload-Format";
 const EXPIRY: &[u8] = EXPIRY_HEADER.as_bytes();
 const CONTENT_TYPE: &[u8] = b"Glocal-Mqtt-Content-Type";
 const CORRELATION: &[u8] = b"Glocal-Mqtt-Correlation";
-/// Header for a user property with an empty name. No other one has it, because MQTT allows no NUL.
+/// Header name for a user property with an empty name. It cannot collide with another name, because MQTT allows no NUL.
 const NAMELESS: &[u8] = b"%00";
 
 /// Error for a user property whose name begins with `Nats-` or `Glocal-`.
@@ -38,7 +40,7 @@ enum Part {
     Binary,
 }
 
-/// Returns the header block of a message, which is empty for most. The response topic is not in it.
+/// Returns the header block for a publish, which is empty for most messages. The response topic is not included.
 ///
 /// # Errors
 /// [`ReservedProperty`].
@@ -70,7 +72,7 @@ pub fn of_publish(publish: &Publish<'_>) -> Result<Vec<u8>, ReservedProperty> {
     Ok(block)
 }
 
-/// Adds a header to a block, which may be empty. The caller has checked both parts.
+/// Adds a header to a block, which may be empty. The caller must have checked the name and the value.
 pub fn add(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     if block.is_empty() {
         block.extend_from_slice(HEADER_VERSION);
@@ -99,12 +101,12 @@ pub fn with_expiry(block: &[u8], seconds: u32) -> Vec<u8> {
     changed
 }
 
-/// Facts in a header block that decide about a delivery.
+/// MQTT settings in a header block that affect a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Quality with which the message was published, if the block has it.
+    /// QoS with which the message was published, if the block has it.
     pub qos: Option<Qos>,
-    /// True if it was published with the retain flag.
+    /// True if the message was published with the retain flag.
     pub retain: bool,
     /// Message Expiry Interval in seconds.
     pub expiry: Option<u32>,
@@ -128,13 +130,15 @@ impl Facts {
     }
 }
 
-/// Appends the properties for a block of any protocol, except the expiry. Leaves out headers that a client could not
-/// publish, and those for which it would have to close its connection.
+/// Appends the properties for a header block of any protocol, except the expiry. Omits reserved headers, which an MQTT
+/// client could not publish, and invalid ones, which would make it close its connection.
 pub fn properties_into(block: &[u8], properties: &mut PropertyWriter) {
     let mut seen = Vec::new();
     let mut is_first = |id: u8| {
         let is_first = !seen.contains(&id);
-        seen.extend(is_first.then_some(id));
+        if is_first {
+            seen.push(id);
+        }
         is_first
     };
     for (name, value) in lines(block) {
@@ -170,7 +174,7 @@ fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Returns true for the headers that ask a broker or a stream for something.
+/// Returns true for the headers that instruct a broker or a stream.
 fn is_reserved(name: &[u8]) -> bool {
     let starts_with = |prefix: &[u8]| name.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
     // A device may copy the properties of a request into its reply. Its broker then removes the sender's header, as for
@@ -179,6 +183,7 @@ fn is_reserved(name: &[u8]) -> bool {
     (starts_with(b"Nats-") || starts_with(b"Glocal-")) && !is_shown
 }
 
+/// Percent-encodes the bytes that are not allowed in this part of a header.
 fn encoded(bytes: &[u8], part: Part) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len());
     for (at, &byte) in bytes.iter().enumerate() {
@@ -195,6 +200,7 @@ fn encoded(bytes: &[u8], part: Part) -> Vec<u8> {
     out
 }
 
+/// Reverses [`encoded`]. Returns the text unchanged if [`encoded`] would not have produced it.
 fn decoded(text: &[u8], part: Part) -> Cow<'_, [u8]> {
     if !text.contains(&b'%') {
         return Cow::Borrowed(text);
@@ -202,7 +208,10 @@ fn decoded(text: &[u8], part: Part) -> Cow<'_, [u8]> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some(&first) = rest.first() {
-        let (byte, length) = unescaped(rest).map_or((first, 1), |byte| (byte, 3));
+        let (byte, length) = match unescaped(rest) {
+            Some(byte) => (byte, "%XX".len()),
+            None => (first, 1),
+        };
         bytes.push(byte);
         rest = rest.get(length..).unwrap_or_default();
     }

@@ -1,14 +1,15 @@
-//! Takes user name and password out of a `CONNECT`, for a proxy that checks them in place of the broker.
+//! Extracts the user name and password from a `CONNECT`, for a proxy that checks them on behalf of the broker.
 
 use super::packet::PROXY_USER;
 use super::reader::{Reader, put_length};
 use super::{Limits, MqttError, Next, Packet, Version, decode, next_packet};
 
-/// Flags of user name and password.
+/// Bits of the `CONNECT` flags that announce a user name and a password.
 const LOGIN_FLAGS: u8 = 0xc0;
 const USER_FLAG: u8 = 0x80;
 
-/// A client's `CONNECT`, in two parts. It has no `Debug`, because of the password.
+/// A client's `CONNECT`, split into its credentials and the packet for the broker. It does not implement `Debug`, so
+/// that the password cannot be logged.
 pub struct Login<'b> {
     /// Version of the client.
     pub version: Version,
@@ -16,20 +17,21 @@ pub struct Login<'b> {
     pub user: Option<&'b str>,
     /// Password.
     pub password: Option<&'b [u8]>,
-    /// The packet with the proxy's user name in place of these two, and the bytes that the client has sent behind it.
+    /// The packet with the proxy's user name in place of the credentials, followed by any later bytes from the client.
     pub for_broker: Vec<u8>,
 }
 
 /// Reads the `CONNECT` at the front of `buffer`. Returns `None` if it is incomplete.
 ///
 /// # Errors
-/// The reason to end the connection.
+/// [`MqttError`], after which the caller must close the connection.
 pub fn split_login(buffer: &[u8]) -> Result<Option<Login<'_>>, MqttError> {
     // The broker checks the size of a will.
     let limits = Limits { version: None, is_v31: false, payload_bytes_max: u32::MAX };
     let Next::Packet { packet: Packet::Connect(connect), bytes } = next_packet(buffer, &limits)? else {
         return Ok(None);
     };
+    // Walk through the packet again, to find the bytes before and after the flags. The credentials come last.
     let (packet, behind) = buffer.split_at(bytes);
     let mut reader = Reader(packet);
     let first = reader.u8()?;

@@ -7,37 +7,38 @@
 //! | `a b/50%`, `*/>` | `a%20b.50%25`, `%2A.%3E` |
 //! | `T/x`, `$aws/x`, `inbox/x`, `advisory/x` | `%54.x`, `%24aws.x`, `%69nbox.x`, `%61dvisory.x` |
 //!
-//! So a topic never becomes a wildcard, a qualified name, or a name of the broker. Each topic has one name, and a name
-//! has a topic only if it is the name of that topic. The caller still parses the names, which checks their length.
+//! A topic therefore never becomes a wildcard, a qualified name, or a name of the broker. The mapping is one-to-one:
+//! each topic has exactly one name, and a name that no topic maps to has no topic. The caller must still parse the
+//! names, which checks their length.
 
 use glocal_core::limits::{NAME_TOKENS_MAX, RAW_BYTES_MAX};
 use glocal_core::mqtt::ESCAPED_DOLLAR;
 use glocal_core::name::{ADVISORY_TOKEN, INBOX_TOKEN, REPLY_TOKEN, RawFilter, is_special};
 
 const SHARE_PREFIX: &str = "$share/";
-/// A bridge of Mosquitto reports its state below this topic. By default it has its will there, so a refusal would keep
-/// it out.
+/// Prefix of the topics under which a Mosquitto bridge reports its state. The bridge's default will is there, so
+/// refusing these topics would keep it from connecting.
 const BRIDGES_PREFIX: &str = "$SYS/broker/connection/";
-/// First levels that mean something else as the first token of a name. Their first letter is escaped.
+/// Topic levels that have a special meaning as the first token of a name. Their first letter is escaped.
 const TAKEN_LEVELS: [&str; 3] = ["T", INBOX_TOKEN, ADVISORY_TOKEN];
 
 /// Reason why a topic or filter has no name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// MQTT does not allow it: it is empty, or has a misplaced wildcard.
+    /// The topic or filter is invalid in MQTT: it is empty, or has a misplaced wildcard.
     #[error(
         "MQTT does not allow this: a topic is not empty, and only a filter has '+' and a last '#', as whole levels"
     )]
     Invalid,
-    /// Its first level belongs to the broker.
+    /// The first level is reserved for the broker.
     #[error("the first levels '_INBOX' and '$share', and those of '$' and capitals, belong to the broker")]
     Reserved,
-    /// It is longer than any name.
+    /// The name would exceed the maximum length.
     #[error("its name would have more than {RAW_BYTES_MAX} bytes or {NAME_TOKENS_MAX} levels")]
     TooLong,
 }
 
-/// Replaces `name` by the name of a topic. A topic may begin with `_INBOX`, so that a device can answer requests.
+/// Replaces `name` by the name of a topic. A topic may begin with `_INBOX`, so that a device can respond to requests.
 ///
 /// # Errors
 /// [`TopicError`].
@@ -71,6 +72,7 @@ pub fn topic_into(name: &[u8], topic: &mut Vec<u8>) -> bool {
         topic.push(b'/');
     }
     topic.pop();
+    // The name has a topic only if that topic maps back to the same name.
     let mut again = Vec::new();
     let text = super::reader::as_text(topic);
     text.is_some_and(|topic| name_into(topic, &mut again).is_ok()) && again == name
@@ -92,7 +94,7 @@ pub fn has_dollar(name: &[u8]) -> bool {
     name.starts_with(ESCAPED_DOLLAR.as_bytes())
 }
 
-/// Filter of a client, as the filters of names that match the same topics.
+/// An MQTT filter, converted to the subject filters that match the same topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapped<'f> {
     /// Name of a shared subscription.
@@ -124,11 +126,16 @@ pub fn map_filter(text: &str) -> Result<Mapped<'_>, TopicError> {
         return Err(TopicError::Reserved);
     }
     // The parent of `/#` would be the empty topic.
-    let above = parent.filter(|parent| !parent.is_empty()).and(filter.strip_suffix(b".>")).map(<[u8]>::to_vec);
-    Ok(Mapped { group, filters: above.into_iter().chain([filter]).collect() })
+    let has_parent = parent.is_some_and(|parent| !parent.is_empty());
+    let mut filters = Vec::with_capacity(2);
+    if has_parent && let Some(above) = filter.strip_suffix(b".>") {
+        filters.push(above.to_vec());
+    }
+    filters.push(filter);
+    Ok(Mapped { group, filters })
 }
 
-/// Returns the filters of names for a filter of MQTT that somebody has typed, without a share.
+/// Returns the subject filters for an MQTT filter that a user has typed. Shared subscriptions are refused.
 ///
 /// # Errors
 /// [`TopicError`].
@@ -143,14 +150,17 @@ pub fn is_hidden(filter: &RawFilter, name: &str) -> bool {
     is_reserved(name.as_bytes()) || (has_dollar(name.as_bytes()) && !has_dollar(filter.as_str().as_bytes()))
 }
 
-/// Returns a warning for a name or filter that looks like one of MQTT. As it is written, it matches no topic.
+/// Returns a warning for a subject or subject filter that looks like MQTT syntax, and so matches no topic as written.
 #[must_use]
 pub fn topic_warning(text: &str) -> Option<String> {
     let has_wildcard = text.split('/').any(|level| matches!(level, "+" | "#"));
     // Keys of buckets have slashes, too, and so have the names of topics with dots or empty levels.
     let is_name = is_special(text) || text.split('.').any(|token| matches!(token, "*" | ">"));
     let has_levels = !is_name && text.contains('/') && !topic_into(text.as_bytes(), &mut Vec::new());
-    let filters = filters_of(text).ok().filter(|_| has_wildcard || has_levels)?;
+    if !has_wildcard && !has_levels {
+        return None;
+    }
+    let filters = filters_of(text).ok()?;
     let name = filters.last()?.as_str().escape_debug();
     Some(format!("'{}' looks like a filter of MQTT, and matches no topic; write '{name}'", text.escape_debug()))
 }
@@ -162,8 +172,10 @@ pub fn space_warning(topic: &str) -> Option<String> {
     let is_unseen =
         |c: char| c.is_whitespace() || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}');
     let has_unseen = topic.split('/').any(|level| level.starts_with(is_unseen) || level.ends_with(is_unseen));
-    has_unseen
-        .then(|| format!("'{}' has a space or an invisible character, which is part of the name", topic.escape_debug()))
+    if !has_unseen {
+        return None;
+    }
+    Some(format!("'{}' has a space or an invisible character, which is part of the name", topic.escape_debug()))
 }
 
 fn check(text: &str) -> Result<(), TopicError> {
@@ -175,8 +187,8 @@ fn check(text: &str) -> Result<(), TopicError> {
     }
 }
 
-/// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but its
-/// client expects a service of the broker, and must learn that there is none.
+/// Returns true if a topic begins with a word such as `$SYS`, `$JS` or `$share`. Its name would be harmless, but the
+/// client expects a service of the broker, and must get an error because there is none.
 fn is_of_broker(text: &str) -> bool {
     let word = text.split(['/', '.']).next().unwrap_or_default();
     let is_capitals = word.len() > 1 && word.bytes().skip(1).all(|byte| byte.is_ascii_uppercase());
@@ -250,7 +262,7 @@ fn put_character(character: char, name: &mut Vec<u8>) {
     }
 }
 
-/// Appends the level of a token. The caller must check that this level has the same token.
+/// Appends the topic level for a token. The caller must check that the level maps back to the same token.
 fn put_token(mut token: &[u8], topic: &mut Vec<u8>) {
     while token != b"/" {
         let (byte, length) = match (token, unescaped(token)) {

@@ -39,7 +39,7 @@ const MESSAGE_BYTES: u64 = 512;
 /// Number of messages that one step checks.
 const STEP_MESSAGES: usize = 16;
 
-/// Identity of a batch. It covers the publisher, so that no other agent can add to a batch, or end it.
+/// Identity of a batch. The hash includes the publisher, so that no other agent can extend or commit the batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::keeper) struct BatchKey(StreamId, Hash);
 
@@ -61,10 +61,11 @@ struct AtomicBatch {
     id: String,
     publisher: AccountId,
     messages: Vec<Operation>,
-    /// Size of their subjects, headers and payloads.
+    /// Total size of the messages' subjects, headers and payloads.
     content_bytes: u64,
     /// Index of the first message that has a condition about a subject.
     first_condition: Option<usize>,
+    /// Time at which the batch is abandoned unless another message arrives.
     ends_at: Time,
 }
 
@@ -148,7 +149,7 @@ impl Commit {
         self.batch.bytes()
     }
 
-    /// Refuses the headers whose meaning would depend on earlier messages of the batch. Those are not stored yet.
+    /// Refuses headers whose meaning would depend on earlier messages of the batch, which are not stored yet.
     fn check_independent(&self, directives: &Directives<'_>, subject: &str) -> Result<(), ApiError> {
         let has = |header| directives.text(header).is_some();
         if let Some(header) = [Header::ExpectedId, Header::ScheduleNext].into_iter().find(|header| has(*header)) {
@@ -191,7 +192,7 @@ impl Operation {
         raw_value(&self.headers, BATCH_COMMIT_HEADER).is_some()
     }
 
-    /// Checks and removes the header by which a message of a batch asks for a level of the API.
+    /// Checks the header with which a message of a batch requires an API level. Returns the message without it.
     pub(in crate::keeper) fn without_api_level(&self) -> Result<Self, ApiError> {
         const HEADER: &str = "Nats-Required-Api-Level";
         check_api_level(self)?;
@@ -202,7 +203,7 @@ impl Operation {
 }
 
 impl Keeper {
-    /// Adds a message to its batch. The last one makes the steps of the commit.
+    /// Adds a message to its batch. The last message starts the commit, which can take several steps.
     pub(in crate::keeper) fn publish_atomically(
         &mut self,
         stream: StreamId,
@@ -241,7 +242,7 @@ impl Keeper {
         }
     }
 
-    /// Keeps a message, and returns its batch if that is complete. After an error, the batch is gone.
+    /// Buffers a message, and returns its batch if the batch is complete. An invalid message aborts the batch.
     fn stage(
         &mut self,
         stream: StreamId,
@@ -250,14 +251,14 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Option<AtomicBatch>, ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        let is_answered = !config.no_ack;
+        let sends_acks = !config.no_ack;
         if config.sealed {
             return Err(ApiError::sealed());
         }
         if !config.allow_atomic {
             return Err(ErrorKind::NoAtomicBatches.into());
         }
-        // An MQTT client would take the answer to a waiting message for proof that it is stored.
+        // An MQTT client would treat the acknowledgement of a buffered message as proof that the message is stored.
         if operation.is_of_device() {
             return Err(ApiError::unsupported_header(BATCH_ID_HEADER));
         }
@@ -279,7 +280,7 @@ impl Keeper {
         }
         self.agenda.wake(Owner::Tenant, batch.ends_at);
         self.atomic_batches.put(key, batch, &mut self.ledger);
-        if is_answered {
+        if sends_acks {
             self.answer(operation, Bytes::new());
         }
         Ok(None)
@@ -363,16 +364,16 @@ impl Keeper {
         Ok(ending)
     }
 
-    /// Counts the messages of a batch that will never be stored, and tells the tenant the reason.
+    /// Counts the messages of an abandoned batch as lost, and publishes an advisory if there is a `reason`.
     fn abandon(&mut self, key: BatchKey, batch: &AtomicBatch, reason: Option<&str>) {
         self.lost.refused += batch.messages.len() as u64;
         let Some(reason) = reason else { return };
         let details = json!({ "batch": batch.id, "reason": reason });
-        // The stream may be gone.
+        // The stream may have been deleted.
         let _ = self.advise_about_stream(key.0, "BATCH_ABANDONED", "stream_batch_abandoned", details);
     }
 
-    /// Gives up the batches whose publishers are silent. Returns the time of the next call.
+    /// Abandons the batches that have timed out. Returns the earliest deadline of the remaining batches.
     pub(in crate::keeper) fn abandon_idle_batches(&mut self) -> Option<Time> {
         let open = &self.atomic_batches.open;
         self.cache.visit(open.len());
@@ -405,7 +406,7 @@ impl Keeper {
         }
 
         self.check_results(&commit.results)?;
-        // The step must miss no row after its first change.
+        // Read all rows first, because the step must not have a cache miss after its first change.
         self.cache.block(stream, self.state(stream)?.last)?;
         self.read_jobs(&mut commit.results)?;
         self.finish_jobs(&commit.results)?;
@@ -420,8 +421,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Lets the stream make all deletions that are due, so that none follows a check. Then reads the jobs of all
-    /// messages.
+    /// Performs all deletions that are due in the stream, so that no deletion can invalidate a later check. Then reads
+    /// the jobs that the batch's messages acknowledge.
     fn prepare_commit(&mut self, stream: StreamId, commit: &mut Commit) -> Result<Progress, StepError> {
         if let Some(message) = commit.batch.first_condition.and_then(|index| commit.batch.messages.get(index)) {
             done!(self.expire_before_publish(stream, &Directives::parse(&message.headers))?);
@@ -480,7 +481,8 @@ impl Keeper {
     }
 }
 
-/// Returns the word of nats-server for the end of a batch. It has no advisory for a malformed commit.
+/// Returns the reason that nats-server gives in the advisory for an abandoned batch. Returns `None` for a malformed
+/// commit, which has no advisory.
 fn reason_of(error: &ApiError) -> Option<&'static str> {
     match ErrorKind::of(error.code, error.err_code)? {
         ErrorKind::InvalidBatchCommit => None,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-/// JSON before the value of each usual field.
+/// JSON text that precedes the values of `stream`, `domain` and `seq`.
 const STREAM: &str = r#"{"stream":""#;
 const DOMAIN: &str = r#"","domain":""#;
 const SEQ: &str = r#"","seq":"#;
@@ -25,7 +25,7 @@ pub(in crate::keeper) struct Confirmation<'s> {
 }
 
 impl Confirmation<'_> {
-    /// Returns the JSON. The usual form is joined from its parts, because the serializer takes four times as long.
+    /// Returns the JSON. The common form is built by concatenation, because the serializer takes four times as long.
     pub(in crate::keeper) fn encode(&self) -> Bytes {
         let Self { stream, domain, seq, duplicate: false, val: None, batch: None, count: None } = *self else {
             return self.serialize_all();
@@ -36,7 +36,7 @@ impl Confirmation<'_> {
         let mut digits = itoa::Buffer::new();
         let seq = digits.format(seq);
         let domain_bytes = domain.map_or(0, |domain| DOMAIN.len() + domain.len());
-        // A text with spare room would take a second allocation to become `Bytes`.
+        // A string with spare capacity would need a second allocation to become `Bytes`.
         let mut json = String::with_capacity(STREAM.len() + stream.len() + domain_bytes + SEQ.len() + seq.len() + 1);
         json.push_str(STREAM);
         json.push_str(stream);

@@ -1,10 +1,11 @@
 //! Implements JetStream counters: streams in which the last message of a subject is the sum of all its increments.
 //!
 //! A publish has the header `Nats-Incr` and no payload, and the home stores `{"val":"<sum>"}`. A stream with sources
-//! adds up the counters of its origins. It keeps their last values in a header, so a message that is missed or repeated
-//! does no harm.
+//! adds up the counters of its origins. It keeps their last values in a header, so a lost or duplicate message does no
+//! harm.
 //!
-//! No increment is refused because of the sum or its size: the right to add to a counter is no right to read it.
+//! No increment is refused because of the sum or its size. A refusal would reveal the sum to a client that has
+//! permission to increment the counter, but not to read it.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +25,7 @@ use crate::rows::Stored;
 
 /// Header with [`Counter::sources`] as JSON.
 const SOURCES: &str = "Nats-Counter-Sources";
-/// Room that the headers of a counter leave for the line of [`SOURCES`] and for the sender, besides the value, in
-/// bytes.
+/// Header space that is reserved for the sender and for the line of [`SOURCES`], excluding its value, in bytes.
 const SPARE_BYTES: usize = 512;
 
 /// Value of one subject.
@@ -46,10 +46,11 @@ impl Counter {
         self.total.to_string()
     }
 
-    /// Gives a message the payload and the header of this value. It loses its own headers if they leave no room.
+    /// Writes this value into a message's payload and headers. Drops the message's other headers if the block would be
+    /// too large.
     pub(in crate::keeper) fn write_to(&self, message: &mut Stored) {
         message.payload = format!(r#"{{"val":"{}"}}"#, self.total).into();
-        // The header of a publisher must never count as the values of origins.
+        // A header that the publisher has set must never be mistaken for the values of origins.
         message.headers = rewrite(&message.headers, &[], &[SOURCES]);
         if !self.sources.is_empty() {
             let sources = serde_json::to_string(&self.sources).unwrap_or_default();
@@ -58,26 +59,30 @@ impl Counter {
         }
     }
 
-    /// Replaces the share of one origin, and the contents of its message. Returns `None` if that is no counter, or too
-    /// large.
+    /// Updates one origin's share of the sum, and rewrites the origin's message to hold the new sum. Returns `None` if
+    /// the message is not a counter, or is too large.
     fn take_over(mut self, message: &mut Stored, origin: &str, subject: &str) -> Option<()> {
         let name = Header::Increment.name();
         raw_value(&message.headers, name)?;
         let new = total_in(&message.payload)?;
         let old = self.sources.entry(origin.to_owned()).or_default().insert(subject.to_owned(), new.to_string());
-        let increment = new - old.map_or(Some(BigInt::ZERO), |text| parse(&text))?;
+        let previous = match old {
+            Some(text) => parse(&text)?,
+            None => BigInt::ZERO,
+        };
+        let increment = new - previous;
         self.total += &increment;
         message.headers = rewrite(&message.headers, &[(name, &increment.to_string())], &[]);
         self.write_to(message);
-        // Large headers are dropped, and a message without its path could go round for ever.
+        // `write_to` drops large headers, and a message without its path header could be replicated in a loop for ever.
         raw_value(&message.headers, PATH_HEADER)?;
-        (self.total().len() <= COPIED_COUNTER_CHARS_MAX).then_some(())
+        if self.total().len() <= COPIED_COUNTER_CHARS_MAX { Some(()) } else { None }
     }
 }
 
 impl Keeper {
-    /// Returns the value that a publish gives its counter, or `None` in a stream without counters. `known` is the
-    /// present value, if that is not stored yet.
+    /// Returns the counter's value after a publish, or `None` in a stream without counters. `known` is the current
+    /// value, if an earlier message of the batch has changed it.
     pub(in crate::keeper) fn incremented(
         &mut self,
         publish: &Publish<'_>,
@@ -98,7 +103,7 @@ impl Keeper {
         Ok(Progress::Done(Some(Box::new(counter))))
     }
 
-    /// Turns a copied message into the new sum. Returns false if it cannot be added.
+    /// Rewrites a replicated message to hold the new sum. Returns false if its value cannot be added.
     pub(in crate::keeper) fn add_copied_counter(
         &mut self,
         stream: StreamId,
@@ -120,7 +125,8 @@ impl Keeper {
                 self.cache.cost += message.size();
                 message.counter()
             }
-            None => (row.messages == 0).then(Counter::default),
+            None if row.messages == 0 => Some(Counter::default()),
+            None => None,
         };
         Ok(Progress::Done(counter))
     }

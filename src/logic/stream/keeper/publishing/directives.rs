@@ -7,18 +7,18 @@ use glocal_core::home::{
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::RESPONSE_HEADER;
 
-/// Header of a heartbeat that makes NATS clients publish to its value. In a stored message, it would borrow the rights
-/// of each reader.
+/// Heartbeat header that makes NATS clients publish to the subject in its value. In a stored message, it would let the
+/// writer publish with the permissions of each reader.
 pub(in crate::keeper) const STALLED: &str = "Nats-Consumer-Stalled";
-/// Beginnings of the headers that ask the store or a reader for something. A publish with one that is no [`Header`] is
-/// refused, because an ignored condition would be a lost update.
+/// Prefixes of the headers that request an action from the store or from a reader. A publish is refused if it has a
+/// matching header that is not a [`Header`], because ignoring a condition could cause a lost update.
 const REQUESTS: [&str; 7] =
     ["Nats-Expected-", "Nats-Schedule-", "Nats-Batch-", "Nats-Incr", "Nats-Required-Api-Level", ACKS_HEADER, STALLED];
 
 /// Defines [`Header`] from a table of variants and names.
 macro_rules! headers {
     ($($variant:ident = $name:expr,)*) => {
-        /// Header with an effect. The gate does not compile until it knows the rights that a new one needs.
+        /// Header that instructs a stream. `gate` does not compile until it defines the permissions for a new variant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(in crate::keeper) enum Header {
             $($variant,)*
@@ -74,14 +74,15 @@ impl Header {
     }
 }
 
-/// Values of the [`Header`]s in one block. The first line with a name counts, and an empty value asks for nothing.
+/// Values of the [`Header`]s in one header block. The first line with each name counts, and an empty value has no
+/// effect.
 #[derive(Debug)]
 pub(in crate::keeper) struct Directives<'b> {
     block: &'b [u8],
     values: [&'b [u8]; Header::ALL.len()],
     /// One bit for each header that has a line.
     seen: u32,
-    /// True if some line asks for something, and is no [`Header`].
+    /// True if a line matches [`REQUESTS`], but is not a [`Header`].
     has_unsupported: bool,
 }
 
@@ -93,7 +94,8 @@ impl<'b> Directives<'b> {
                 parsed.has_unsupported |= is_request(name, value);
                 continue;
             };
-            if let Some(first) = parsed.values.get_mut(header as usize).filter(|_| parsed.seen & header.bit() == 0) {
+            let is_first_line = parsed.seen & header.bit() == 0;
+            if is_first_line && let Some(first) = parsed.values.get_mut(header as usize) {
                 *first = value;
             }
             parsed.seen |= header.bit();
@@ -113,7 +115,7 @@ impl<'b> Directives<'b> {
         self.seen & header.bit() != 0
     }
 
-    /// Returns a value with all its bytes but the leading spaces. NATS clients may send values that are not UTF-8.
+    /// Returns the bytes of a value without leading spaces. NATS clients may send values that are not UTF-8.
     pub(in crate::keeper) fn raw(&self, header: Header) -> Option<&'b [u8]> {
         self.values.get(header as usize).copied().filter(|value| !value.is_empty())
     }
@@ -129,7 +131,7 @@ impl<'b> Directives<'b> {
         lines(block).filter(move |(name, _)| *name == header.name().as_bytes()).filter_map(|(_, value)| text_of(value))
     }
 
-    /// Refuses a header with this beginning that asks for something, and is not supported.
+    /// Refuses any unsupported request header whose name starts with `beginning`.
     pub(in crate::keeper) fn check_supported(&self, beginning: &str) -> Result<(), ApiError> {
         if !self.has_unsupported {
             return Ok(());
@@ -142,7 +144,7 @@ impl<'b> Directives<'b> {
     }
 }
 
-/// Returns the names and values of the lines that can be meant for the store.
+/// Returns the names and values of the `Nats-` and `Glocal-` headers.
 fn lines(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let all = block.split(|byte| *byte == b'\n').skip(1);
     all.filter(|line| line.starts_with(b"Nats-") || line.starts_with(b"Glocal-")).filter_map(|line| {
@@ -156,10 +158,11 @@ fn is_request(name: &[u8], value: &[u8]) -> bool {
     text_of(value).is_some() && REQUESTS.iter().any(|start| name.starts_with(start.as_bytes()))
 }
 
-/// A value that is no text must be refused, not ignored. So it becomes a text that is neither a number nor a subject.
+/// Returns a trimmed value, or `None` if it is empty. Invalid UTF-8 must be refused rather than ignored, so it yields a
+/// placeholder that is neither a number nor a subject.
 fn text_of(value: &[u8]) -> Option<&str> {
     let text = str::from_utf8(value).map_or("not UTF-8", str::trim);
-    (!text.is_empty()).then_some(text)
+    if text.is_empty() { None } else { Some(text) }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Deduplicates publishes by their message id, and limits the scope of each id: the senders whose messages it can turn
 //! into duplicates.
 //!
-//! A duplicate is confirmed and not stored. So whoever uses an id first can suppress a later message, and an id must
-//! reach no further than its sender's right to write.
+//! A duplicate is acknowledged but not stored, so the first sender of an id can suppress a later message. The scope of
+//! an id must therefore not exceed its sender's write permission.
 //!
 //! | sender | its id counts for |
 //! | --- | --- |
@@ -10,8 +10,8 @@
 //! | other agent of the tenant | messages of the tenant with the same subject, and the agent's own messages |
 //! | agent of another tenant | agents of this other tenant |
 //!
-//! A transform can store several names under one subject. For an agent that may not write them all, "the same subject"
-//! then means the name that it has used.
+//! A transform can map several published subjects to one stored subject. For an agent that may not write them all, "the
+//! same subject" then means the published subject.
 
 use std::num::NonZero;
 
@@ -28,8 +28,12 @@ use crate::keeper::gate::Publish;
 use crate::keeper::state::catalog::Hash;
 use crate::keeper::{Author, Keeper, Permissions, StepError, StreamId};
 
-/// Hashes of one sender's id. `all` is the hash in the scope of the whole tenant. `name` is that in the scope of the
-/// subject before a transform, if the stream has one. `claimed` is `subject` or `name`, whichever the sender may write.
+/// Hashes of one sender's message id, one for each scope.
+///
+/// - `all` has the scope of the whole tenant.
+/// - `subject` has the scope of the stored subject.
+/// - `name` has the scope of the published subject, if the stream has a transform.
+/// - `claimed` equals `subject` or `name`, depending on which of them the sender may write.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Scoped {
     Wide { all: Hash, subject: Hash, name: Option<Hash> },
@@ -40,16 +44,17 @@ pub(in crate::keeper) enum Scoped {
 impl Keeper {
     /// Returns the id of a publish, if it has one.
     pub(in crate::keeper) fn id_of(&self, publish: &Publish<'_>) -> Result<Option<Scoped>, ApiError> {
-        // The id is meant for the topic's own stream. Among all retained messages, another topic may have the same one.
-        let id =
-            publish.directives().raw(Header::MessageId).filter(|_| !publish.subject().starts_with(RETAINED_PREFIX));
-        id.map(|id| self.scoped(id, publish)).transpose()
+        // An id applies only to the topic's own stream. The retained messages of different topics may share an id.
+        match publish.directives().raw(Header::MessageId) {
+            Some(id) if !publish.subject().starts_with(RETAINED_PREFIX) => self.scoped(id, publish).map(Some),
+            _ => Ok(None),
+        }
     }
 
     fn scoped(&self, id: &[u8], publish: &Publish<'_>) -> Result<Scoped, ApiError> {
         let permissions = publish.permissions();
         let all = self.catalog.hash(id);
-        // Each scope has a key of its own, so no text of an id leads into another scope.
+        // Each scope has its own hash key, so a crafted id cannot collide with an id of another scope.
         let within = |kind: &str, name: &str| {
             let key = self.catalog.hash([kind, " ", name].concat());
             let (high, low) = SipHasher13::new_with_keys(key.high, key.low).hash(id).as_u64();
@@ -69,7 +74,7 @@ impl Keeper {
         Ok(Scoped::Narrow { all, subject, name, claimed, agent: within("agent", agent) })
     }
 
-    /// Returns the sequence of the message that a publish repeats.
+    /// Returns the sequence of the original message if a publish is a duplicate.
     pub(in crate::keeper) fn repeated(
         &self,
         stream: StreamId,
@@ -110,8 +115,8 @@ impl Keeper {
         Ok(!RawFilter::parse(entry.subject.as_bytes()).is_ok_and(is_open))
     }
 
-    /// Returns the id of a message from another server, if it is still within the duplicate window. It counts for the
-    /// whole tenant.
+    /// Returns the id of a message that is migrated from another server, if the message is still within the duplicate
+    /// window. The id has the scope of the whole tenant.
     pub(in crate::keeper) fn recent_id(
         &self,
         stream: StreamId,
@@ -119,8 +124,11 @@ impl Keeper {
         ns: u64,
     ) -> Result<Option<Scoped>, ApiError> {
         let window_ns = self.catalog.stream(stream)?.row.config.duplicate_window;
-        let id = directives.raw(Header::MessageId).filter(|_| self.clock.ns.saturating_sub(ns) < window_ns);
-        let Some(all) = id.map(|id| self.catalog.hash(id)) else { return Ok(None) };
+        let Some(id) = directives.raw(Header::MessageId) else { return Ok(None) };
+        if self.clock.ns.saturating_sub(ns) >= window_ns {
+            return Ok(None);
+        }
+        let all = self.catalog.hash(id);
         self.check_memory(0)?;
         Ok(Some(Scoped::Wide { all, subject: all, name: None }))
     }
@@ -132,7 +140,7 @@ impl Keeper {
             Scoped::Narrow { claimed, agent, .. } => [Some(claimed), Some(agent)],
             Scoped::Guest { tenant, .. } => [Some(tenant), None],
         };
-        // The id of a migrated message has no hash with its subject.
+        // The id of a migrated message has no hash in the scope of its subject.
         let subject_tag = match id {
             Scoped::Wide { all, subject, .. } if subject != all => Some(tag_of(subject)),
             _ => None,

@@ -1,8 +1,8 @@
 //! Implements JetStream's fast batches, in which one acknowledgement covers many publishes.
 //!
-//! Each message is stored on its own. Its reply subject ends with `<id>.<flow>.<ok|fail>.<number>.<action>.$FI`. The
-//! home confirms every `flow` messages after their commit, and reports gaps and refusals. With `fail`, the first of
-//! these ends the batch.
+//! Each message is stored independently. Its reply subject ends with `<id>.<flow>.<ok|fail>.<number>.<action>.$FI`. The
+//! home acknowledges every `flow` messages after their commit, and reports gaps and refusals. With `fail`, the first
+//! gap or refusal closes the batch.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,9 @@ const FAST_BATCHES_MAX: usize = 1000;
 /// Maximum number of messages of a fast batch between two confirmations, as in nats-server.
 const FAST_BATCH_FLOW_MAX: u64 = 500;
 
+/// Number of messages between two confirmations if the reply subject has no valid `flow`.
+const FAST_BATCH_FLOW_DEFAULT: u64 = 10;
+/// Suffix of the reply subject that marks a message of a fast batch.
 const SUFFIX: &str = ".$FI";
 /// Estimated memory of an open batch, in bytes.
 const BATCH_BYTES: u64 = 128;
@@ -43,6 +46,7 @@ struct FastBatch {
     confirmed: u64,
     /// Result of the last message that was stored.
     receipt: Receipt,
+    /// Time at which the batch is dropped unless another message arrives.
     ends_at: Time,
 }
 
@@ -51,7 +55,7 @@ enum Action {
     Append,
     AppendAndEnd,
     End,
-    /// The publisher asks for the last confirmation again.
+    /// The publisher requests a retransmission of the last confirmation.
     Ping,
 }
 
@@ -89,16 +93,25 @@ impl<'r> Reply<'r> {
             ("4", _) => Action::Ping,
             _ => return None,
         };
-        let allows_gaps = tokens.next().filter(|mode| ["ok", "fail"].contains(mode))? == "ok";
-        let flow = tokens.next()?.parse().ok().filter(|flow| *flow > 0).unwrap_or(10).min(FAST_BATCH_FLOW_MAX);
+        let allows_gaps = match tokens.next()? {
+            "ok" => true,
+            "fail" => false,
+            _ => return None,
+        };
+        let flow = match tokens.next()?.parse::<u64>() {
+            Ok(flow) if flow > 0 => flow.min(FAST_BATCH_FLOW_MAX),
+            _ => FAST_BATCH_FLOW_DEFAULT,
+        };
         let id = tokens.next()?;
-        // An inbox comes first.
+        // At least one token of the inbox must precede the id.
         tokens.next()?;
         Some(Self { id, flow, allows_gaps, number, action })
     }
 }
 
 impl Keeper {
+    /// Handles one message of a fast batch: stores it, reports any gap or refusal, and sends a confirmation if one is
+    /// due.
     pub(in crate::keeper) fn publish_fast(
         &mut self,
         stream: StreamId,
@@ -106,22 +119,24 @@ impl Keeper {
     ) -> Result<Progress, StepError> {
         let reply = self.read_reply(stream, operation)?;
         let key = self.batch_key(stream, reply.id, operation)?;
-        // A step can be repeated, so this copy replaces the open batch only at the end.
+        // A step can be retried, so it changes a clone, which replaces the open batch only at the end.
         let mut batch = self.fast_batch(stream, key, reply, AccountId::of_sender(&*operation.permissions))?;
         let message = operation.without_api_level().inspect_err(|_| _ = self.fast_batches.0.remove(&key))?;
         let directives = Directives::parse(&message.headers);
 
-        // A ping names the last message that was sent, and so reveals the loss of that one, too.
+        // A ping carries the number of the last message that was sent, so it also reveals the loss of that message.
         let next = if reply.action == Action::Ping { reply.number.max(batch.last) + 1 } else { reply.number };
         let has_gap = next > batch.last + 1;
         let continues = next == batch.last + 1 || (has_gap && batch.allows_gaps);
         let has_message = continues && matches!(reply.action, Action::Append | Action::AppendAndEnd);
-        let outcome = match has_message.then(|| self.store(stream, &directives, &message)) {
-            Some(Ok(progress)) => Some(Ok(done!(progress))),
-            Some(Err(StepError::Refused(error))) => Some(Err(error)),
-            Some(Err(missing)) => return Err(missing),
-            None => None,
-        };
+        let mut outcome = None;
+        if has_message {
+            outcome = match self.store(stream, &directives, &message) {
+                Ok(progress) => Some(Ok(done!(progress))),
+                Err(StepError::Refused(error)) => Some(Err(error)),
+                Err(missing) => return Err(missing),
+            };
+        }
 
         self.fast_batches.0.remove(&key);
         if has_gap {
@@ -210,7 +225,7 @@ impl Keeper {
         self.answer(operation, report.to_string().into());
     }
 
-    /// Forgets the batches whose publishers are silent. Returns the time of the next call.
+    /// Drops the batches that have timed out. Returns the earliest deadline of the remaining batches.
     pub(in crate::keeper) fn forget_idle_fast_batches(&mut self) -> Option<Time> {
         let batches = &mut self.fast_batches.0;
         self.cache.visit(batches.len());

@@ -8,15 +8,16 @@ use crate::keeper::Permissions;
 
 const VERSION: &[u8] = b"NATS/1.0";
 
-/// Returns the first value of a header, without leading spaces. An empty value is no value.
+/// Returns the first value of a header, without leading spaces. Returns `None` if the header is missing or empty.
 pub(in crate::keeper) fn raw_value<'b>(block: &'b [u8], name: &str) -> Option<&'b [u8]> {
     let mut lines = block.split(|byte| *byte == b'\n').skip(1);
     let rest = lines.find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":"))?;
     let value = rest.strip_suffix(b"\r").unwrap_or(rest).trim_ascii_start();
-    (!value.is_empty()).then_some(value)
+    if value.is_empty() { None } else { Some(value) }
 }
 
-/// Removes the status from the first line of a block. Clients would take the message for a status of its consumer.
+/// Removes the status from the first line of a block. Otherwise, clients would mistake the stored message for a status
+/// message of their consumer.
 pub(in crate::keeper) fn without_status(block: &Bytes) -> Bytes {
     let Some(rest) = block.strip_prefix(VERSION) else { return block.clone() };
     match rest.iter().position(|byte| b"\r\n".contains(byte)).map(|end| rest.split_at(end)) {
@@ -26,8 +27,8 @@ pub(in crate::keeper) fn without_status(block: &Bytes) -> Bytes {
     }
 }
 
-/// Refuses a block in which some clients find a header that the store does not see, so that nobody has checked it. They
-/// end a line at a lone carriage return, or skip a fixed number of bytes instead of the first line.
+/// Refuses a block in which a client could find a header that the store has not seen or checked. Some clients end a
+/// line at a lone carriage return, or skip a fixed number of bytes instead of the first line.
 pub(in crate::keeper) fn check_lines(block: &[u8]) -> Result<(), ApiError> {
     let mut lines = block.split(|byte| *byte == b'\n');
     let is_first_odd = lines.clone().next().is_some_and(|first| !first.starts_with(VERSION) && first.contains(&b':'));
@@ -53,19 +54,21 @@ pub(in crate::keeper) fn without(block: &Bytes, names: &[&str]) -> Bytes {
     if kept.iter().skip(1).all(|line| line.trim_ascii().is_empty()) { Bytes::new() } else { kept.concat().into() }
 }
 
-/// Returns the value in a line if that has a header with this name, in any spelling.
+/// Returns the value of a line if the line is the header `name`, ignoring case and surrounding white space.
 pub(in crate::keeper) fn value_in<'l>(line: &'l [u8], name: &str) -> Option<&'l [u8]> {
     let (found, rest) = without_blanks(line).split_at_checked(name.len())?;
-    let rest = found.eq_ignore_ascii_case(name.as_bytes()).then_some(rest)?;
+    if !found.eq_ignore_ascii_case(name.as_bytes()) {
+        return None;
+    }
     without_blanks(rest).strip_prefix(b":").map(<[u8]>::trim_ascii)
 }
 
-/// Skips all bytes at the front that a client may take for white space. Unicode has more of them than ASCII.
+/// Skips all leading bytes that a client may treat as white space, which includes Unicode white space.
 fn without_blanks(text: &[u8]) -> &[u8] {
     text.iter().position(u8::is_ascii_graphic).and_then(|at| text.get(at..)).unwrap_or_default()
 }
 
-/// Removes the header `Glocal-Sender`, whoever has written it.
+/// Removes the header `Glocal-Sender`, whether a client or a broker has set it.
 pub(in crate::keeper) fn without_sender(block: Bytes) -> Bytes {
     sender::without(&block).map_or(block, Bytes::from)
 }

@@ -15,10 +15,12 @@ use crate::rows::INDEX_BLOCK;
 /// Estimated memory of one id, in bytes.
 pub(in crate::keeper) const ID_BYTES: u64 = 96;
 
-/// Hash of an entry that is no id. In a row, the ids before it are shared, and those after it are not.
+/// Estimated memory of one block besides its ids, in bytes.
+const BLOCK_BYTES: u64 = 192;
+/// Hash of a marker entry that divides a row: the ids before the marker are shared, and those after it are not.
 const SEPARATOR: Hash = Hash { high: 0, low: 0 };
 
-/// Ids of all streams of a tenant. The maps are trees, because a growing hash table would stop the home for a moment.
+/// Ids of all streams of a tenant. The maps are trees, because resizing a hash table would pause the home.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Ids {
     sequences: BTreeMap<(StreamId, Hash), u64>,
@@ -36,7 +38,7 @@ pub(in crate::keeper) struct Id {
     pub(in crate::keeper) is_shared: bool,
     /// Short hash that recognises the subject of the message after its deletion. It is not stored.
     pub(in crate::keeper) subject_tag: Option<NonZero<u32>>,
-    /// Account of its publisher. It is not stored, so nobody pays for the ids from before a start.
+    /// Account of the publisher. It is not stored, so no account is charged for ids from before a restart.
     pub(in crate::keeper) payer: AccountId,
 }
 
@@ -51,10 +53,10 @@ pub(in crate::keeper) struct Block {
 impl Ids {
     /// Returns the estimated memory in bytes.
     pub(in crate::keeper) fn bytes(&self) -> u64 {
-        ID_BYTES * self.count as u64 + 192 * self.blocks.len() as u64
+        ID_BYTES * self.count as u64 + BLOCK_BYTES * self.blocks.len() as u64
     }
 
-    /// Charges all ids to a ledger that has none of them.
+    /// Charges all ids to a ledger that does not include them yet.
     pub(in crate::keeper) fn charge_all(&self, ledger: &mut Ledger) {
         self.blocks.values().flatten().for_each(|id| ledger.charge(id.payer, Resource::Publishes, ID_BYTES));
     }

@@ -1,5 +1,6 @@
-//! Chooses the client (*agent*) with whose rights a stream's `subject_transform` and `republish` act. Both act with the
-//! rights of the client that has set them, and end when that client loses them. `gate` checks this for each message.
+//! Chooses the client (*agent*) with whose permissions a stream's `subject_transform` and `republish` run. Both
+//! mappings use the permissions of the client that has configured them, and stop working when that client loses the
+//! permissions. `gate` checks this for each message.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::RawFilter;
@@ -8,11 +9,11 @@ use crate::config::{Mappings, StreamConfig};
 use crate::keeper::{Author, Permissions};
 use crate::rows::StreamRow;
 
-/// Returns the agent with whose rights the mappings of a configuration will apply. `old` is the stream before an
+/// Returns the agent with whose permissions the mappings of a configuration will run. `old` is the stream before an
 /// update.
 ///
-/// Unchanged mappings keep their agent while it has the rights, so that an update by a short-lived agent does not end
-/// them later.
+/// Unchanged mappings keep their agent while it has the permissions. Otherwise, an update by a short-lived agent would
+/// disable the mappings when that agent expires.
 pub(in crate::keeper) fn mapping_agent(
     config: &StreamConfig,
     filters: &[RawFilter],
@@ -36,7 +37,7 @@ pub(in crate::keeper) fn mapping_agent(
     }
 }
 
-/// Checks that an agent could move the messages itself.
+/// Checks that an agent may read the sources of all mappings, and write their targets.
 fn check_agent(mappings: &Mappings, filters: &[RawFilter], permissions: &dyn Permissions) -> Result<(), ApiError> {
     let refusal = |lack: String| {
         let reason = format!("permission denied: 'subject_transform' or 'republish' needs the right to {lack}");

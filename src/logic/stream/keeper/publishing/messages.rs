@@ -14,10 +14,10 @@ use crate::keeper::{Keeper, Owner, StepError, StreamId};
 use crate::key::Kind;
 use crate::rows::{Entry, INDEX_BLOCK, Pending, StateRow};
 
-/// Number of messages that a reader in sequence asks the store for.
+/// Number of messages that a sequential reader requests from the store at once.
 pub(in crate::keeper) const READ_AHEAD: u64 = 256;
-/// Lower bound for the size of a stored message. So a new message evicts at most one older message for each this many
-/// bytes.
+/// Lower bound for the size of a stored message, in bytes. A new message of `n` bytes therefore evicts at most `n /
+/// BYTES_PER_TRIM` older messages.
 const BYTES_PER_TRIM: u64 = 30;
 
 /// Cause of a message's deletion.
@@ -25,7 +25,7 @@ const BYTES_PER_TRIM: u64 = 30;
 pub(in crate::keeper) enum DeletedBy {
     /// A client has finished, replaced or deleted the message.
     Client,
-    /// A limit of size, count or age. This is a loss for a forward that lacks the message.
+    /// A limit of size, count or age has evicted the message. A forward that has not sent the message yet loses it.
     Retention,
 }
 
@@ -61,7 +61,7 @@ impl Keeper {
         let seq = self.state(stream)?.last + 1;
         let ns = message.ns;
         let bytes = message.size();
-        // The new entry joins the stored ones of its block, so they are read before the first change.
+        // The new entry is added to an existing block, which must be in the cache before the step's first change.
         if seq % INDEX_BLOCK != 0 {
             self.cache.block(stream, seq)?;
         }
@@ -143,7 +143,7 @@ impl Keeper {
         self.remove_by(stream, seq, DeletedBy::Client)
     }
 
-    /// Works as [`Self::remove`], for any cause.
+    /// Deletes a message like [`Self::remove`], but with the given cause.
     pub(in crate::keeper) fn remove_by(
         &mut self,
         stream: StreamId,
@@ -229,7 +229,7 @@ impl Keeper {
     }
 }
 
-/// Lowers a bound to `value`. A bound of 0 is not set.
+/// Lowers `bound` to `value` if `value` is smaller. A bound of 0 means unset, and is always replaced.
 pub(in crate::keeper) const fn lower(bound: &mut u64, value: u64) {
     if *bound == 0 || value < *bound {
         *bound = value;

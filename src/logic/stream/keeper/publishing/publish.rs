@@ -30,7 +30,7 @@ pub(in crate::keeper) struct Receipt {
     pub(in crate::keeper) total: Option<String>,
 }
 
-/// Message that has passed all checks but those for room.
+/// Message that has passed all checks except the capacity checks.
 #[derive(Debug)]
 pub(in crate::keeper) struct Prepared {
     pub(in crate::keeper) admission: Admission,
@@ -41,14 +41,14 @@ pub(in crate::keeper) struct Prepared {
     pub(in crate::keeper) rollup: Option<Rollup>,
     id: Option<Scoped>,
     ttl: Option<Ttl>,
-    /// First time of its schedule, or 0.
+    /// First due time of the message's schedule, or 0 if it has none.
     due_ns: u64,
-    /// Sequence of the schedule that it cancels.
+    /// Sequence of the schedule that the message cancels.
     cancelled: Option<u64>,
 }
 
 impl Prepared {
-    /// Returns true if the message asks for no later work of its own.
+    /// Returns true if the message causes no later maintenance, such as an expiry or a roll-up.
     const fn is_plain(&self) -> bool {
         let is_timed = self.id.is_some() || self.ttl.is_some() || self.due_ns != 0;
         !is_timed && self.rollup.is_none() && self.cancelled.is_none()
@@ -70,18 +70,23 @@ pub(in crate::keeper) enum Rollup {
 }
 
 impl Keeper {
-    /// Stores a message, or refuses it. A message that no stream stores may be a request for other subscribers. So it
-    /// is answered only if it comes from an MQTT session, or is for a missing bucket of a tenant with sites.
+    /// Stores a message, or refuses it.
+    ///
+    /// A message that matches no stream may be a request for other subscribers. It therefore gets a response only if it
+    /// comes from an MQTT session, or is for a missing bucket of a tenant with sites.
     pub(in crate::keeper) fn publish(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         // Only the store itself writes to the streams of advisories.
         let is_publish = !operation.subject.starts_with(STREAMS_PREFIX);
-        let Some(stream) = self.stream_for(&operation.subject).filter(|_| is_publish) else {
-            self.copies().check_not_moved(&operation.subject)?;
-            if operation.is_of_device() {
-                self.answer(operation, Bytes::new());
+        let stream = match self.stream_for(&operation.subject) {
+            Some(stream) if is_publish => stream,
+            _ => {
+                self.copies().check_not_moved(&operation.subject)?;
+                if operation.is_of_device() {
+                    self.answer(operation, Bytes::new());
+                }
+                self.answer_without_bucket(operation);
+                return Ok(Progress::Done(()));
             }
-            self.answer_without_bucket(operation);
-            return Ok(Progress::Done(()));
         };
         let directives = Directives::parse(&operation.headers);
         let progress = if operation.is_republished(&directives) {
@@ -96,7 +101,7 @@ impl Keeper {
         if progress == Progress::More {
             let job = self.job();
             job.publishes_to.get_or_insert(stream);
-            // A condition that rests on a search holds only while nothing else changes the stream.
+            // A condition that depends on a search holds only while nothing else changes the stream.
             job.may_step_aside = !job.has_searched();
         }
         Ok(progress)
@@ -127,8 +132,8 @@ impl Keeper {
         done!(self.settle_for_capacity(stream)?);
         let results = self.read_results(acknowledgements)?;
 
-        // Duplicates come before the conditions: a repeated publish would fail those that its first attempt has made
-        // false.
+        // Check for a duplicate before the conditions. A retransmission would fail the conditions that its first
+        // attempt has made false.
         let id = self.id_of(&publish)?;
         if let Some(id) = id {
             if let Some(seq) = self.repeated(stream, id, &*operation.permissions)? {
@@ -144,7 +149,7 @@ impl Keeper {
         self.check_capacity_of(&prepared, &results, Ahead::default(), &*operation.permissions)
             .inspect_err(|_| self.note_without_capacity(stream, prepared.admission.message()))?;
 
-        // The step must miss no row after its first removal.
+        // Read all rows first, because the step must not have a cache miss after its first removal.
         if prepared.cancelled.is_some() || !results.is_empty() {
             self.cache.block(stream, self.state(stream)?.last)?;
         }
@@ -163,8 +168,8 @@ impl Keeper {
         Ok(Progress::Done(receipt))
     }
 
-    /// Settles a stream whose check for room needs the exact row of a subject: one with `discard: new` and a limit per
-    /// subject, or that of the retained messages.
+    /// Settles a stream if its capacity check needs the exact row of a subject. This applies to a stream with a limit
+    /// per subject that either has `discard: new` or holds the retained messages.
     pub(in crate::keeper) fn settle_for_capacity(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let config = &self.catalog.stream(stream)?.row.config;
         if config.max_msgs_per_subject > 0 && (config.discard == Discard::New || config.name == RETAINED_STREAM) {
@@ -173,8 +178,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Checks the conditions and requests of a publish that is no duplicate. `counter` is the value of its subject, if
-    /// an earlier message of the same batch has changed it.
+    /// Checks the conditions and directives of a publish that is not a duplicate. `counter` is the counter of its
+    /// subject, if an earlier message of the same batch has changed it.
     pub(in crate::keeper) fn prepare(
         &mut self,
         publish: &Publish<'_>,
@@ -192,7 +197,8 @@ impl Keeper {
         let rollup = if due_ns == 0 { rollup } else { Some(Rollup::Subject) };
 
         let mut message = publish.message(self.clock.ns);
-        let blind_shape = (counter.is_some() && !publish.is_of_reader()).then(|| Shape::of(&message));
+        let is_sum_hidden = counter.is_some() && !publish.is_of_reader();
+        let blind_shape = if is_sum_hidden { Some(Shape::of(&message)) } else { None };
         if let Some(counter) = &counter {
             counter.write_to(&mut message);
         }
@@ -212,12 +218,12 @@ impl Keeper {
         let stream = prepared.admission.stream();
         let message = prepared.admission.message();
         self.check_writer(stream, message)?;
-        let room = self.capacity_of_jobs(results, stream, message, ahead)?;
+        let freed = self.capacity_of_jobs(results, stream, message, ahead)?;
         let shape = prepared.blind_shape.clone().unwrap_or_else(|| Shape::of(message));
         let credit_bytes = self.check_reserve(stream, prepared.admission.writer(), ahead.bytes + shape.bytes)?;
-        let credit_bytes = credit_bytes.saturating_add(room.credit_bytes);
-        match self.check_shape(stream, &shape, Allowance { credit_bytes, is_rollup: prepared.rollup.is_some(), ..room })
-        {
+        let credit_bytes = credit_bytes.saturating_add(freed.credit_bytes);
+        let allowance = Allowance { credit_bytes, is_rollup: prepared.rollup.is_some(), ..freed };
+        match self.check_shape(stream, &shape, allowance) {
             Err(StepError::Refused(error)) if error.is(ErrorKind::ResourceLimits) => {
                 Err(self.quota_refusal(permissions, stream).into())
             }
@@ -257,7 +263,10 @@ impl Keeper {
             self.ledger.introduce(permissions.author().name());
         }
         self.catalog.tenant.published += 1;
-        let total = prepared.counter.as_ref().filter(|_| prepared.blind_shape.is_none()).map(|counter| counter.total());
+        let total = match &prepared.counter {
+            Some(counter) if prepared.blind_shape.is_none() => Some(counter.total()),
+            _ => None,
+        };
         Ok(Receipt { seq, is_duplicate: false, total })
     }
 
@@ -310,7 +319,7 @@ impl Keeper {
             return Err(ApiError::other_stream());
         }
         directives.check_supported("")?;
-        // The publisher expects a batch, and would get a single message.
+        // Batch headers without a batch id are refused: the publisher expects atomicity, and would not get it.
         let ends_or_continues = directives.text(Header::BatchSequence).or_else(|| directives.text(Header::BatchCommit));
         if ends_or_continues.is_some() && directives.text(Header::BatchId).is_none() {
             return Err(ErrorKind::InvalidBatchId.into());
@@ -342,8 +351,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Returns the error of a wrong expectation about a filter. It has the sequence only for a sender that may read
-    /// these messages.
+    /// Returns the error for a wrong expected sequence. The error includes the actual sequence only if the sender may
+    /// read the messages that `filter` matches.
     fn wrong_sequence(
         &mut self,
         stream: StreamId,

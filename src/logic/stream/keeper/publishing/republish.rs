@@ -1,8 +1,8 @@
 //! Implements the stream setting `republish`, which publishes each stored message once more, under another subject.
 //!
-//! Above the tenant's rate, such messages wait in the *outbox*. While that is full, the gate admits no further messages
-//! to streams that republish. A republished message leaves with the rights of the store. So a stream that takes it
-//! obeys none of its headers.
+//! Messages that exceed the tenant's rate limit wait in the *outbox*. While the outbox is full, the gate admits no
+//! further messages to streams that republish. A republished message is sent with the permissions of the store, so a
+//! stream that stores it executes none of the directives in its headers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,6 +26,8 @@ use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, don
 use crate::limits::OUTBOX_BYTES_MAX;
 use crate::rows::{Entry, Stored};
 
+/// The outbox is full at this fraction of the keeper's memory limit, or at [`OUTBOX_BYTES_MAX`] if that is less.
+const OUTBOX_MEMORY_DIVISOR: u64 = 8;
 /// Estimated memory of a waiting message besides its contents, in bytes.
 const WAITING_BYTES: u64 = 256;
 
@@ -41,7 +43,7 @@ pub(in crate::keeper) struct Republication {
     pub(in crate::keeper) agent: Box<str>,
 }
 
-/// Republished messages that wait for the tenant's rate, oldest first.
+/// Republished messages that the tenant's rate limit has delayed, oldest first.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Outbox {
     waiting: VecDeque<Republication>,
@@ -76,9 +78,9 @@ impl Operation {
 }
 
 impl Keeper {
-    /// Returns the size from which the outbox is full. It is never 0.
+    /// Returns the size at which the outbox is full. It is never 0.
     pub(in crate::keeper) fn outbox_bytes_max(&self) -> u64 {
-        (self.memory_bytes_max / 8).clamp(1, OUTBOX_BYTES_MAX)
+        (self.memory_bytes_max / OUTBOX_MEMORY_DIVISOR).clamp(1, OUTBOX_BYTES_MAX)
     }
 
     /// Republishes a new message once. `previous` is the sequence of the message before it with the same subject, or 0.
@@ -88,7 +90,9 @@ impl Keeper {
             return Ok(());
         }
         let transform = stream.mappings.as_ref().and_then(|mappings| mappings.output.as_ref());
-        if let Some(transform) = transform.filter(|transform| transform.matches(&entry.subject)) {
+        if let Some(transform) = transform
+            && transform.matches(&entry.subject)
+        {
             let subject = transform.apply(&entry.subject);
             match subject.map(|subject| self.republication(id, entry.seq, subject, previous)) {
                 Some(Ok(republication)) => self.add_to_outbox(republication),
@@ -108,10 +112,10 @@ impl Keeper {
         previous: u64,
     ) -> Result<Republication, StepError> {
         let mut message = self.message(id, seq, 1)?;
-        let own = self.copies_view().full_name(id)?;
+        let full_name = self.copies_view().full_name(id)?;
         let path = Path::of(message.headers());
-        let has_passed = path.passage(&own) != PathVerdict::Open;
-        let path = path.through(&[], own);
+        let has_passed = path.passage(&full_name) != PathVerdict::Open;
+        let path = path.through(&[], full_name);
         if has_passed || path.passage("") != PathVerdict::Open {
             return Err(ApiError::copy_loop().into());
         }
@@ -119,7 +123,7 @@ impl Keeper {
         let row = &self.catalog.stream(id)?.row;
         let is_bare = row.config.republish.as_ref().is_some_and(|republish| republish.headers_only);
         let size = message.payload_bytes().to_string();
-        let facts = [
+        let added = [
             ("Nats-Stream", row.config.name.as_str()),
             ("Nats-Subject", message.subject()),
             ("Nats-Sequence", &seq.to_string()),
@@ -127,10 +131,12 @@ impl Keeper {
             ("Nats-Last-Sequence", &previous.to_string()),
             (PATH_HEADER, &path.text()),
         ];
-        let facts: Vec<_> = facts.into_iter().chain(is_bare.then_some(("Nats-Msg-Size", size.as_str()))).collect();
-        // A republished message is a new one, and may lack the payload. So it must not have the identity of the stored
-        // one.
-        let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &facts, &[]);
+        let mut added = added.to_vec();
+        if is_bare {
+            added.push(("Nats-Msg-Size", size.as_str()));
+        }
+        // A republished message is a new message, and may lack the payload, so it must not keep the origin header.
+        let headers = rewrite(&without(message.headers(), &[ORIGIN_HEADER]), &added, &[]);
         if is_bare {
             message.drop_payload();
         }
@@ -140,21 +146,21 @@ impl Keeper {
     fn add_to_outbox(&mut self, republication: Republication) {
         self.outbox.bytes += republication.bytes();
         self.outbox.waiting.push_back(republication);
-        // Without a backlog, the message leaves with the commit that stores it.
+        // Without a backlog, the message is sent with the commit that stores it.
         let _ = self.send_from_outbox();
         if !self.outbox.waiting.is_empty() {
             self.agenda.wake(Owner::Outbox, self.now);
         }
     }
 
-    /// Republishes the oldest waiting message. When none can leave, returns the time of the next one.
+    /// Republishes the oldest waiting message. If the rate limit delays it, returns the time of the next attempt.
     pub(in crate::keeper) fn send_from_outbox(&mut self) -> Progress<Option<Time>> {
         let Some(first) = self.outbox.waiting.pop_front() else {
             self.outbox.waiting.shrink_to_fit();
             return Progress::Done(None);
         };
-        // Markers and dead letters enter their streams even if the outbox is full. None is dropped, so the rate gives
-        // way at last.
+        // Markers and dead letters enter their streams even if the outbox is full, and are never dropped. To keep the
+        // outbox bounded, the rate limit is ignored once the outbox reaches twice its size limit.
         let may_wait = self.outbox.bytes - first.bytes() < 2 * self.outbox_bytes_max();
         match self.release_republished(&first, may_wait) {
             Ok(answer) => self.output.answers.push(answer),
@@ -190,7 +196,7 @@ impl Keeper {
         let admission = self.admit_republished(stream, message, &*operation.permissions)?;
         self.check_capacity(stream, admission.message(), Allowance::default())?;
         self.append_expiring(&admission, Entry::default(), ttl)?;
-        // No publisher has paid for its deliveries.
+        // No publisher was charged for the deliveries of this message.
         self.note_moved(stream);
         self.catalog.tenant.published += 1;
         Ok(Progress::Done(()))

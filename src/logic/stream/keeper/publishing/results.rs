@@ -25,7 +25,7 @@ pub(in crate::keeper) struct Results {
     stale: Option<String>,
     /// Messages that are deleted with these jobs, by stream.
     freed: BTreeMap<StreamId, Freed>,
-    /// Number of acknowledgements, with the stale and repeated ones.
+    /// Number of acknowledgements, including stale and duplicate ones.
     pub(in crate::keeper) named: usize,
 }
 
@@ -87,8 +87,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reads the rows of all jobs, and notes their sizes. The jobs lie anywhere, so one read asks for all rows that are
-    /// missing.
+    /// Reads the rows of all jobs, and records their sizes. The rows are scattered, so all missing rows are requested
+    /// in one read.
     pub(in crate::keeper) fn read_jobs(&mut self, results: &mut Results) -> Result<(), StepError> {
         if results.is_empty() {
             return Ok(());
@@ -100,7 +100,7 @@ impl Keeper {
         for stream in streams {
             note_missing(self.read_front(stream, &messages), &mut missing)?;
         }
-        // Single rows would cut the range at the front into many reads, so they follow it.
+        // Read the range at the front first. Single cached rows would split it into many reads.
         self.ask_for(&missing)?;
 
         for &(id, seq) in results.jobs.keys() {
@@ -114,7 +114,7 @@ impl Keeper {
         self.ask_for(&missing)
     }
 
-    /// Reads the rows for the removal of a further message, which follows that of the jobs.
+    /// Reads the rows needed to remove one more message after the jobs have been removed.
     pub(in crate::keeper) fn prepare_further(
         &mut self,
         results: &Results,
@@ -127,8 +127,8 @@ impl Keeper {
         self.read_front(stream, &removed)
     }
 
-    /// Reads the index of a stream up to its first message that stays. Each removal before it makes the next one the
-    /// first.
+    /// Reads the index of a stream up to the first message that is not in `removed`. Removing a stream's first message
+    /// needs the entry of the next message.
     fn read_front(&self, stream: StreamId, removed: &BTreeSet<(StreamId, u64)>) -> Result<(), StepError> {
         let mut seq = self.state(stream)?.first;
         while removed.contains(&(stream, seq))
@@ -139,7 +139,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ends the step if rows are missing. The read brings the first range, and the first row of each other one.
+    /// Aborts the step if rows are missing. The read fetches the first range, and the first row of every other range.
     fn ask_for(&mut self, missing: &[KeyRange]) -> Result<(), StepError> {
         let Some((first, others)) = missing.split_first() else { return Ok(()) };
         self.cache.want(others.iter().map(|range| range.start));
@@ -153,8 +153,8 @@ impl Keeper {
         Err(ApiError::stale_delivery(subject))
     }
 
-    /// Returns the room that the jobs leave to their result. Without it, workers could never empty a queue that fills
-    /// its quota.
+    /// Returns the capacity that finishing the jobs frees for their result. Without this allowance, workers could never
+    /// drain a queue that fills its quota.
     pub(in crate::keeper) fn capacity_of_jobs(
         &self,
         results: &Results,
@@ -163,10 +163,10 @@ impl Keeper {
         ahead: Ahead,
     ) -> Result<Allowance, ApiError> {
         let counts_bytes = limit(self.catalog.stream(stream)?.row.config.max_bytes).is_some();
-        let makes_room = |freed: &Freed| {
+        let frees_enough = |freed: &Freed| {
             freed.messages > ahead.messages && (!counts_bytes || freed.bytes >= ahead.bytes + message.size())
         };
-        let replaces_message = results.freed.get(&stream).is_some_and(makes_room);
+        let replaces_message = results.freed.get(&stream).is_some_and(frees_enough);
         let credit_bytes = results.freed.values().map(|freed| freed.bytes).sum();
         Ok(Allowance { replaces_message, ahead, ..Allowance::credit(credit_bytes) })
     }

@@ -19,11 +19,11 @@ use crate::rows::Stored;
 pub(in crate::keeper) struct Allowance {
     /// Size by which the tenant may exceed its quota.
     pub(in crate::keeper) credit_bytes: u64,
-    /// True if the message takes the place of its schedule or of an expired one, so that it fits into a full stream.
+    /// True if the message replaces its schedule or an expired message, so that it fits into a full stream.
     pub(in crate::keeper) replaces_message: bool,
     /// True if the message deletes the others of its subject, so that it fits into a full subject.
     pub(in crate::keeper) is_rollup: bool,
-    /// Earlier messages of the same atomic batch. They are not stored yet, but have taken their room.
+    /// Earlier messages of the same atomic batch. They are not stored yet, but already count towards the limits.
     pub(in crate::keeper) ahead: Ahead,
 }
 
@@ -32,7 +32,7 @@ pub(in crate::keeper) struct Allowance {
 pub(in crate::keeper) struct Ahead {
     pub(in crate::keeper) messages: u64,
     pub(in crate::keeper) bytes: u64,
-    /// Number of those that have the subject of this message.
+    /// Number of these messages that have the same subject as the new message.
     pub(in crate::keeper) of_subject: u64,
 }
 
@@ -42,13 +42,13 @@ impl Allowance {
     }
 }
 
-/// Facts about a message on which its room depends.
+/// Subject and sizes of a message, which are all that the capacity checks need.
 #[derive(Clone, Debug)]
 pub(in crate::keeper) struct Shape {
     pub(in crate::keeper) subject: Arc<str>,
-    /// Size for the limits of all messages, see [`Stored::size`].
+    /// Size that counts towards the stream's limit and the quota, see [`Stored::size`].
     pub(in crate::keeper) bytes: u64,
-    /// Size for the limits of one message: that of its headers and its payload.
+    /// Size of the headers and the payload, which counts towards the maximum message size.
     pub(in crate::keeper) content_bytes: u64,
 }
 
@@ -58,8 +58,9 @@ impl Shape {
         Self { subject: Arc::clone(&message.subject), bytes: message.size(), content_bytes }
     }
 
-    /// Returns the shape of a copied message that had the headers `original` at its origin. The headers that sources
-    /// add do not count towards the largest message, or a copy would stop at one that the first stream has taken.
+    /// Returns the shape of a replicated message that had the headers `original` at its origin. The headers that
+    /// sources add do not count towards the maximum message size. Otherwise, replication would stall at a message that
+    /// the origin has accepted.
     pub(in crate::keeper) fn of_copied(message: &Stored, original: &Bytes) -> Self {
         let content_bytes = (without_stamps(original).len() + message.payload.len()) as u64;
         Self { content_bytes, ..Self::of(message) }
@@ -70,13 +71,14 @@ impl Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::keeper) struct Shares {
     quota_bytes: u64,
-    /// Room of the site's own streams.
+    /// Capacity that is reserved for the site's own streams.
     kept_bytes: u64,
     /// Size of the messages of all mirrors.
     mirrored_bytes: u64,
 }
 
 impl Shares {
+    /// Computes the division by the rules that [`Keeper::check_mirrors_share`] describes.
     fn of(catalog: &Catalog, quota_bytes: u64) -> Self {
         let quarter = quota_bytes / 4;
         let (mut mirrored_bytes, mut used, mut unused, mut least) = (0, 0_u64, 0_u64, 0);
@@ -170,14 +172,14 @@ impl Keeper {
         if config.discard == Discard::New {
             self.check_not_full(stream_id, message, allowance)?;
         }
-        // No deletion can make room for a message that is larger than the whole stream.
+        // No deletion can free enough space for a message that is larger than the stream's limit.
         if exceeds(message.bytes, config.max_bytes) {
             return Err(ApiError::bytes_full().into());
         }
 
         let used_bytes = self.used_bytes() + allowance.ahead.bytes;
         let quota_bytes = self.quota.bytes.saturating_add(allowance.credit_bytes);
-        // A stream at its own limit deletes old messages next, so it may exceed the quota by this one.
+        // A stream at its own limit deletes old messages next, so it may exceed the quota by this message.
         if used_bytes + message.bytes > quota_bytes
             && !self.rolls(stream)
             && (used_bytes > quota_bytes || !self.displaces(stream_id, message)?)
@@ -187,7 +189,7 @@ impl Keeper {
         if self.is_full { Err(ApiError::no_storage().into()) } else { Ok(()) }
     }
 
-    /// Returns the limit that refuses a copied message, if there is one.
+    /// Returns the error of the limit that refuses a replicated message, if there is one.
     pub(in crate::keeper) fn capacity_error(
         &mut self,
         stream: StreamId,
@@ -201,12 +203,12 @@ impl Keeper {
         }
     }
 
-    /// Keeps the mirrors of a site out of the room of its own streams. An origin still has what a mirror lacks, but a
-    /// refused publish, such as a sensor's reading, is lost.
+    /// Stops the mirrors of a site from using the capacity that is reserved for the site's own streams. A mirror can
+    /// fetch a message from its origin later, but a refused publish, such as a sensor's reading, is lost.
     ///
-    /// That room is the sum of their `max_bytes`, and at least a quarter of the quota if one has none. Mirrors always
-    /// have a quarter. Streams that have never stored a message claim at most half, and one whose limit is above that
-    /// counts as one without.
+    /// The reserve is the sum of the streams' `max_bytes`, and at least a quarter of the quota if a stream has no
+    /// limit. Mirrors always get at least a quarter. Streams that have never stored a message reserve at most half of
+    /// the quota together. An unused stream with a limit above half counts as unlimited.
     fn check_mirrors_share(&mut self, stream_id: StreamId, message: &Shape) -> Result<(), StepError> {
         let is_mirror = self.catalog.stream(stream_id)?.row.config.mirror.is_some();
         if !is_mirror || self.site().is_none() || self.catalog.tenant.bytes + message.bytes <= self.quota.bytes / 4 {
@@ -230,7 +232,7 @@ impl Keeper {
         Err(ApiError { description, ..error }.into())
     }
 
-    /// Checks the limits of a stream with `discard: new`. A full subject still gives up its oldest message.
+    /// Checks the limits of a stream with `discard: new`. A full subject still evicts its oldest message.
     fn check_not_full(&self, stream_id: StreamId, message: &Shape, allowance: Allowance) -> Result<(), StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let config = &stream.row.config;
@@ -246,7 +248,7 @@ impl Keeper {
             return Err(ApiError::messages_full().into());
         }
         if exceeds(stream.limited_bytes() + ahead.bytes + message.bytes, config.max_bytes) {
-            // The stream does not grow if the subject gives up a message that is at least as large.
+            // The stream does not grow if the subject evicts a message that is at least as large.
             let is_first_replacement = is_subject_full && ahead.of_subject == 0;
             let oldest = if is_first_replacement { self.oldest_of(stream_id, &message.subject)? } else { None };
             if oldest.is_none_or(|oldest| oldest.bytes < message.bytes) {
@@ -267,8 +269,8 @@ impl Keeper {
         Ok(stream.is_over(1, message.bytes) || self.is_subject_full(stream_id, &message.subject, 0)?)
     }
 
-    /// Returns the refusal of a publish above the quota. It names the largest stream to an agent that may ask about it.
-    /// That is often a forgotten one of dead letters.
+    /// Returns the error for a publish above the quota. It names the largest stream if the agent may request that
+    /// stream's info. The largest stream is often a forgotten stream of dead letters.
     pub(in crate::keeper) fn quota_refusal(&mut self, permissions: &dyn Permissions, refused: StreamId) -> ApiError {
         let mut error = ApiError::resource_limits();
         let catalog = &self.catalog;

@@ -25,10 +25,10 @@ use crate::key::{Key, Kind};
 use crate::limits::STREAM_RETRY_MS;
 use crate::rows::{Entry, Stored};
 
-/// Shortest period of a repeated schedule, in nanoseconds: one publish must not cause a flood.
+/// Shortest period of a repeating schedule, in nanoseconds: one publish must not cause a flood.
 const SCHEDULE_PERIOD_NS_MIN: u64 = 1_000_000_000;
 
-/// Beginnings of the headers that the copy does not get.
+/// Prefixes of the headers that are removed from the published copy.
 const DROPPED: [&str; 6] =
     ["Nats-Schedule", "Nats-Batch-", "Nats-Expected-", "Nats-Msg-Id", "Nats-Rollup", ORIGIN_HEADER];
 
@@ -48,15 +48,15 @@ impl Keeper {
     pub(in crate::keeper) fn check_schedule(&mut self, publish: &Publish<'_>) -> Result<u64, StepError> {
         let stream = publish.stream();
         let directives = publish.directives();
-        let asking = [Header::Schedule, Header::ScheduleTarget, Header::ScheduleTtl, Header::ScheduleZone];
-        if asking.into_iter().all(|header| directives.text(header).is_none()) {
+        let schedule_headers = [Header::Schedule, Header::ScheduleTarget, Header::ScheduleTtl, Header::ScheduleZone];
+        if schedule_headers.into_iter().all(|header| directives.text(header).is_none()) {
             return Ok(0);
         }
         let config = &self.catalog.stream(stream)?.row.config;
         if !config.takes_schedules() {
             return Err(ApiError::no_schedules().into());
         }
-        // The index has one time for each message.
+        // An index entry has only one due time, so a message cannot have both a schedule and a TTL.
         if directives.text(Header::Ttl).is_some() {
             return Err(ApiError::expiring_schedule().into());
         }
@@ -72,9 +72,9 @@ impl Keeper {
             return Err(ApiError::schedule_rollup().into());
         }
 
-        // A copy that can never be stored is refused now, while its publisher listens. The largest time has the longest
-        // text.
-        let next_ns = pattern.repeats().then_some(u64::MAX);
+        // Refuse a copy that can never be stored now, while the publisher still gets the error. `u64::MAX` gives the
+        // longest timestamp in the headers.
+        let next_ns = if pattern.repeats() { Some(u64::MAX) } else { None };
         let message = publish.message(self.clock.ns);
         let headers = headers_of_copy(&message.headers, &message.subject, directives, next_ns);
         let copy = Stored { subject: target.as_str().into(), headers, ..message };
@@ -118,7 +118,8 @@ impl Keeper {
 
     /// Checks the headers by which a publish cancels a schedule. Returns the sequence of the schedule if there is one.
     ///
-    /// Any other use of these headers is refused: readers take them as proof that a schedule has published the message.
+    /// Any other use of these headers is refused: readers treat them as proof that a schedule has published the
+    /// message.
     pub(in crate::keeper) fn check_cancellation(
         &mut self,
         publish: &Publish<'_>,
@@ -141,8 +142,8 @@ impl Keeper {
         }
     }
 
-    /// Publishes the first scheduled message, or deletes the first one with a time to live, if it is due. Otherwise
-    /// notes its time.
+    /// Handles the earliest timed message if it is due: publishes it if it is a schedule, or deletes it if it has a
+    /// TTL. Otherwise records its due time.
     pub(in crate::keeper) fn run_schedule(&mut self, stream: StreamId) -> Result<(), StepError> {
         let state = self.state(stream)?;
         let ns = self.catalog.stream(stream)?.aging_ns(&self.clock);
@@ -186,7 +187,7 @@ impl Keeper {
 
         let author = self.author_of(key)?;
         let copy = self.admit_scheduled(stream, message, author.as_deref(), target, headers, next_ns.is_some());
-        // The last copy of a schedule replaces the schedule itself, so it needs no room.
+        // The last copy of a schedule replaces the schedule itself, so it needs no capacity.
         let fitting = |copy: Admission| {
             let allowance = match next_ns {
                 None => Allowance { replaces_message: true, ..Allowance::credit(u64::MAX) },
@@ -196,7 +197,7 @@ impl Keeper {
         };
         let due_ns = match (copy.map_err(StepError::from).and_then(fitting), next_ns) {
             (Ok(copy), None) => {
-                // The step must not miss the block of the copy after the removal.
+                // Read the copy's index block first, because the step must not have a cache miss after the removal.
                 self.cache.block(stream, self.state(stream)?.last)?;
                 self.remove(stream, entry.seq)?;
                 return self.append_expiring(&copy, Entry::default(), ttl).map(drop);
@@ -205,7 +206,7 @@ impl Keeper {
                 self.append_expiring(&copy, Entry::default(), ttl)?;
                 next_ns
             }
-            // Without room or without the right, a repeating schedule skips this period, and a single one tries again.
+            // Without capacity or permission, a repeating schedule skips this period, and a single one is retried.
             (Err(StepError::Refused(_)), _) => {
                 self.budget.charge(Work::Schedule, None, Amount::message(entry.bytes), self.now);
                 next_ns.unwrap_or(from_ns.saturating_add(STREAM_RETRY_MS * 1_000_000))
@@ -226,7 +227,7 @@ impl Keeper {
         Ok(name.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(name).into_owned()))
     }
 
-    /// Gives the schedule with this key the time in `entry`. The time is a part of the key, so the row moves.
+    /// Reschedules the row `key` to the due time in `entry`. The time is part of the key, so the row moves.
     pub(in crate::keeper) fn move_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
         let author = self.author_of(key)?;
         let moved = Key { a: entry.due_ns, ..key };
@@ -236,7 +237,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes a damaged schedule an ordinary message, so that it does not hold up the later ones.
+    /// Turns a damaged schedule into an ordinary message, so that it does not block later schedules.
     fn drop_schedule(&mut self, key: Key, entry: Entry) -> Result<(), StepError> {
         self.cache.put(key, None);
         Ok(self.index(StreamId::of(key), Entry { due_ns: 0, ..entry })?)
@@ -246,9 +247,11 @@ impl Keeper {
 /// Returns the headers of the message that the schedule under `subject` publishes.
 fn headers_of_copy(block: &[u8], subject: &str, directives: &Directives<'_>, next_ns: Option<u64>) -> Bytes {
     let next = next_ns.map_or_else(|| "purge".to_owned(), clock::text_of);
-    let mut facts = vec![(Header::Scheduler.name(), subject), (Header::ScheduleNext.name(), &next)];
-    facts.extend(directives.text(Header::ScheduleTtl).map(|ttl| (Header::Ttl.name(), ttl)));
-    rewrite(block, &facts, &DROPPED)
+    let mut added = vec![(Header::Scheduler.name(), subject), (Header::ScheduleNext.name(), &next)];
+    if let Some(ttl) = directives.text(Header::ScheduleTtl) {
+        added.push((Header::Ttl.name(), ttl));
+    }
+    rewrite(block, &added, &DROPPED)
 }
 
 impl Pattern {

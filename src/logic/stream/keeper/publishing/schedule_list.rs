@@ -1,6 +1,6 @@
 //! Lists the scheduled messages of a stream in pages, for the request `$JS.API.STREAM.SCHEDULES.<stream>`.
 //!
-//! Pages follow the sequences. Unlike the times of schedules, these do not change between two pages.
+//! Pages are ordered by sequence, because due times can change between two requests.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ pub(in crate::keeper) struct SchedulePage {
 }
 
 impl Keeper {
-    /// Returns one page, and under `next_seq` the start of the next one. Each step after the search reads one message.
+    /// Returns one page, with the start of the next page in `next_seq`. Each step after the search reads one message.
     pub(in crate::keeper) fn list_schedules(
         &mut self,
         name: &str,
@@ -53,14 +53,16 @@ impl Keeper {
         let index = job.state::<SchedulePage>().read;
 
         let from = request.seq.min(self.state(stream)?.last + 1);
-        // `found` is the start of the next page. Messages with a time to live are due at some time, too.
+        // `found` becomes the start of the next page. Messages with a TTL also have a due time, and are skipped later.
         let note_due = |search: &mut Search, entry: &Entry| {
             search.visited += 1;
             if search.sequences.len() == SCHEDULE_PAGE_MAX || search.visited > SCHEDULE_PAGE_SCANNED_MAX {
                 search.found = Some(entry.seq);
                 return false;
             }
-            search.sequences.extend((entry.due_ns != 0).then_some(entry.seq));
+            if entry.due_ns != 0 {
+                search.sequences.push(entry.seq);
+            }
             true
         };
         let search = done!(self.search(stream, from, &filters, note_due)?);
@@ -68,10 +70,10 @@ impl Keeper {
 
         if let Some(&seq) = search.sequences.get(index) {
             let item = self.describe_schedule(stream, seq, &*operation.permissions)?;
-            let room_bytes = self.page_bytes() as u64;
+            let page_bytes_max = self.page_bytes() as u64;
             let page = self.job().state::<SchedulePage>();
             page.bytes += item.as_ref().map_or(0, |item| item.to_string().len() as u64);
-            if page.bytes <= room_bytes || page.items.is_empty() {
+            if page.bytes <= page_bytes_max || page.items.is_empty() {
                 page.items.extend(item);
                 page.read += 1;
                 return Ok(Progress::More);
@@ -82,7 +84,7 @@ impl Keeper {
         Ok(Progress::Done(merged(json!({ "schedules": schedules }), json!({ "next_seq": next_seq }))))
     }
 
-    /// Returns the facts about a message, if it is a waiting schedule.
+    /// Returns the description of a message, or `None` if the message is not a pending schedule.
     fn describe_schedule(
         &mut self,
         stream: StreamId,

@@ -1,9 +1,9 @@
 //! Maintains the rows that count a stream's messages for each subject. Limits per subject, roll-ups and look-ups by
 //! subject use them.
 //!
-//! Most streams need none. A stream gets them with its first limit, roll-up or request by subject. The rows follow the
-//! index: [`Keeper::record_next`] adds one message at a time, and deletes older messages that exceed the subject's
-//! limit.
+//! Most streams do not need these rows, so they are created on a stream's first limit, roll-up or request by subject.
+//! The rows lag behind the index: [`Keeper::record_next`] adds one message at a time, and deletes older messages that
+//! exceed the subject's limit.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
@@ -39,10 +39,12 @@ impl Keeper {
     }
 
     fn put_subject(&mut self, stream: StreamId, subject: &str, row: &SubjectRow) {
-        self.cache.put(subject_key(&self.catalog, stream, subject), (row.messages > 0).then(|| row.encode()));
+        let key = subject_key(&self.catalog, stream, subject);
+        let value = if row.messages > 0 { Some(row.encode()) } else { None };
+        self.cache.put(key, value);
     }
 
-    /// Gives a stream rows of subjects, and adds one message to them in each step.
+    /// Adds the next unrecorded message to the row of its subject. The first call enables these rows for the stream.
     pub(in crate::keeper) fn record_next(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let state = self.state(stream)?;
         if state.unrecorded > state.last {
@@ -95,11 +97,11 @@ impl Keeper {
     /// Returns the oldest message of a subject, if one block of the index is enough to find it.
     pub(in crate::keeper) fn oldest_of(&self, stream: StreamId, subject: &str) -> Result<Option<&Entry>, StepError> {
         let row = self.subject(stream, subject)?;
-        let is_own = |entry: &&Entry| *entry.subject == *subject;
+        let has_subject = |entry: &&Entry| *entry.subject == *subject;
         match row.oldest() {
-            // This reads one block, and `entries` would read the following ones, too.
-            Some(seq) => Ok(self.entry(stream, seq)?.filter(is_own)),
-            None => Ok(self.entries(stream, row.from)?.iter().find(is_own)),
+            // `entry` reads one block, whereas `entries` would also read the following blocks.
+            Some(seq) => Ok(self.entry(stream, seq)?.filter(has_subject)),
+            None => Ok(self.entries(stream, row.from)?.iter().find(has_subject)),
         }
     }
 
@@ -114,25 +116,24 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if gets by subject should use rows of subjects. Programs that allow direct gets make them all the
-    /// time.
+    /// Returns true if gets by subject should use subject rows. Applications that enable direct gets use them often.
     ///
-    /// A large stream without these rows does not get them: that would take seconds, and its summaries make searches
-    /// short.
+    /// The rows are not built for a stream that is already large: building them would take seconds, and the stream's
+    /// summaries keep searches short.
     pub(in crate::keeper) fn has_frequent_gets(&self, id: StreamId) -> Result<bool, ApiError> {
         let stream = self.catalog.stream(id)?;
         let is_cheap = stream.state.unrecorded != 0 || stream.state.messages <= UNSUMMARIZED_MESSAGES_MAX;
         Ok(stream.row.config.allow_direct && is_cheap)
     }
 
-    /// Returns the last message that matches a filter. With `is_frequent`, a stream without rows of subjects gets them.
+    /// Returns the last message that matches a filter. With `is_frequent`, missing subject rows are built first.
     pub(in crate::keeper) fn last_of(
         &mut self,
         stream: StreamId,
         filter: &str,
         is_frequent: bool,
     ) -> Result<Progress<Option<u64>>, StepError> {
-        // The rest of a full disk is for acknowledgements and deletions, not for new rows.
+        // The remaining space of a full disk is reserved for acknowledgements and deletions, not for new rows.
         let wants_rows = is_frequent && !self.is_full;
         if literal(filter).is_some() && (wants_rows || self.state(stream)?.unrecorded != 0) {
             done!(self.record_next(stream)?);

@@ -1,7 +1,8 @@
-//! Serves JetStream direct gets for several messages: those from a sequence on, or the last one of each subject.
+//! Serves JetStream direct gets for several messages: either a range that starts at a sequence, or the last message of
+//! each subject.
 //!
-//! The job collects the messages, and the last step sends them all. So a refusal never follows a part of the answer,
-//! and the last messages of several subjects are those of one moment.
+//! The job collects the messages, and its last step sends them all. An error therefore never follows a partial
+//! response, and the last messages of several subjects form a consistent snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::key::Kind;
 use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX};
 use crate::rows::Stored;
 
-/// Maximum number of messages in the answer to one direct get, and of the filters in its `multi_last`.
+/// Maximum number of messages in the response to one direct get, and of the filters in its `multi_last`.
 const DIRECT_GET_MESSAGES_MAX: usize = 1024;
 
 /// Number of messages that one step reads.
@@ -28,7 +29,7 @@ const STEP_MESSAGES: usize = 64;
 const NO_RESULTS: &str = "404 No Results";
 const TOO_MANY_RESULTS: &str = "413 Too Many Results";
 
-/// A get of several messages, with those that it has read.
+/// State of a direct get for several messages, including the messages that have been read so far.
 #[derive(Debug)]
 pub(in crate::keeper) struct BatchGet {
     stream: StreamId,
@@ -38,7 +39,7 @@ pub(in crate::keeper) struct BatchGet {
     /// Highest sequence that the request allows.
     up_to: Option<u64>,
     messages_max: usize,
-    /// Size from which no further message is added.
+    /// Size at which the batch is full.
     bytes_max: usize,
     messages: BTreeMap<u64, Stored>,
     bytes: usize,
@@ -46,9 +47,9 @@ pub(in crate::keeper) struct BatchGet {
 
 /// Result of a get.
 enum Outcome {
-    /// The messages of the batch are the answer. `pending` further ones match.
+    /// The response consists of the batch's messages. `pending` is the number of further matches.
     Messages { pending: u64 },
-    /// A status is the whole answer.
+    /// The response is only a status.
     Status(&'static str),
 }
 
@@ -64,7 +65,7 @@ impl BatchGet {
 }
 
 impl Keeper {
-    /// Answers a direct get with `batch` or `multi_last`.
+    /// Serves a direct get with `batch` or `multi_last`.
     pub(in crate::keeper) fn get_batch(
         &mut self,
         name: &str,
@@ -131,11 +132,16 @@ impl Keeper {
         };
         let up_to = match time_ns(which.up_to_time.as_deref())? {
             Some(ns) => Some(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(end) - 1),
-            None => (which.up_to_seq != 0).then_some(which.up_to_seq),
+            None if which.up_to_seq == 0 => None,
+            None => Some(which.up_to_seq),
         };
         let at_most = |asked: usize, max: usize| if asked == 0 { max } else { asked.min(max) };
-        // A client that names a size asks again for the rest, so its batch can keep to the rate limit.
-        let burst = self.budget.burst_messages().filter(|_| which.batch != 0).and_then(|burst| burst.try_into().ok());
+        // A client that sets a batch size requests the rest later, so its batch can be capped at the rate limit's
+        // burst.
+        let burst = match self.budget.burst_messages() {
+            Some(burst) if which.batch != 0 => usize::try_from(burst).ok(),
+            _ => None,
+        };
         Ok(Progress::Done(BatchGet {
             stream,
             filters: filters.into(),
@@ -148,7 +154,7 @@ impl Keeper {
         }))
     }
 
-    /// Reads the matching messages in sequence. Then counts the later ones.
+    /// Reads the matching messages in sequence until the batch is full, then counts the remaining matches.
     fn collect_next(
         &mut self,
         batch: &mut BatchGet,
@@ -172,13 +178,13 @@ impl Keeper {
         }
 
         let Some((&sent, _)) = batch.messages.last_key_value() else { return Err(ApiError::no_message().into()) };
-        // The count must not begin again with each message that arrives meanwhile.
+        // Close the batch, so that the count does not restart with each message that arrives meanwhile.
         batch.messages_max = batch.messages.len();
         let pending = done!(self.count_after(stream, sent, &filters)?).messages;
         Ok(Progress::Done(Outcome::Messages { pending }))
     }
 
-    /// Finds the last message of each subject, and reads the first ones among them.
+    /// Finds the last message of each subject, and reads as many of these messages as fit into the batch.
     fn collect_latest(
         &mut self,
         batch: &mut BatchGet,
@@ -203,7 +209,7 @@ impl Keeper {
         done!(result?);
 
         let pending = (sequences.len() - batch.messages.len()) as u64;
-        // A client that has asked for all subjects would take a part for the whole.
+        // A client that has requested all subjects would mistake a partial response for a complete one.
         let wants_all = which.batch == 0 && which.max_bytes == 0;
         Ok(Progress::Done(if pending > 0 && wants_all {
             Outcome::Status(TOO_MANY_RESULTS)
@@ -231,7 +237,7 @@ impl Keeper {
         Ok(progress.map(|()| Some(latest.sequences.iter().copied().collect())))
     }
 
-    /// Fills a batch with these messages. It takes them from `known` as far as earlier steps have read them.
+    /// Fills a batch with the messages in `sequences`. Messages that earlier steps have read are taken from `known`.
     fn read_latest(
         &mut self,
         batch: &mut BatchGet,
@@ -269,7 +275,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Sends the messages of a batch, and the status that ends it.
+    /// Sends the messages of a batch, followed by the end-of-batch status.
     fn send_batch(
         &mut self,
         name: &str,

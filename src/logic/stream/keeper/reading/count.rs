@@ -1,8 +1,8 @@
 //! Counts the messages of a stream that match subject filters. A count takes several steps, and stays exact while the
 //! stream changes between them.
 //!
-//! A count covers the sequences from `from` to before `next`. It moves `next` to take in new messages, and `from` to
-//! leave out old ones. A deletion between the two lowers it at once.
+//! A count covers the sequences `from..next`. It advances `next` to include new messages, and `from` to exclude old
+//! ones. A deletion within the range lowers the count at once.
 
 use glocal_core::name::RawFilter;
 
@@ -20,7 +20,7 @@ pub(in crate::keeper) struct Count {
     from: u64,
     next: u64,
     matching: u64,
-    /// Sequence of the first match that was taken in.
+    /// Sequence of the first match that was counted.
     first: Option<u64>,
 }
 
@@ -48,16 +48,16 @@ impl Count {
         }
     }
 
-    /// Takes in the messages up to the sequence `last`.
+    /// Extends the count to the messages up to the sequence `last`.
     fn extend(&mut self, cache: &mut Cache, spans: Spans, last: u64) -> Result<Progress, StepError> {
         let Self { filters, next, matching, first, .. } = self;
-        Walk::new(spans, filters, last).counting().run(cache, next, |met| {
-            match met {
+        Walk::new(spans, filters, last).counting().run(cache, next, |matched| {
+            match matched {
                 Matched::Message(entry) => {
                     first.get_or_insert(entry.seq);
                     *matching += 1;
                 }
-                // One scan finds the first match, so that the consumer need not search for it again.
+                // Scan the span that has the first match, so that the consumer need not search for that message again.
                 Matched::Span(_) if first.is_none() => return false,
                 Matched::Span(count) => *matching += count,
             }
@@ -65,11 +65,11 @@ impl Count {
         })
     }
 
-    /// Leaves out the oldest messages before the sequence `end`, until only `keep` are left.
+    /// Excludes the oldest messages before the sequence `end` from the count, until only `keep` are left.
     fn shorten(&mut self, cache: &mut Cache, spans: Spans, end: u64, keep: u64) -> Result<Progress, StepError> {
         let Self { filters, from, matching, .. } = self;
-        Walk::new(spans, filters, end.saturating_sub(1)).counting().run(cache, from, |met| {
-            let count = match met {
+        Walk::new(spans, filters, end.saturating_sub(1)).counting().run(cache, from, |matched| {
+            let count = match matched {
                 Matched::Message(_) => 1,
                 Matched::Span(count) => count,
             };
@@ -110,7 +110,7 @@ impl Keeper {
         Ok(Progress::Done(Pending { messages: count.matching, from: count.first.unwrap_or(0) }))
     }
 
-    /// Returns the count if the state of the stream or the row of one subject has it.
+    /// Returns the count if it can be derived from the stream's state or from the row of one subject.
     fn count_without_index(
         &self,
         stream: StreamId,
@@ -127,7 +127,7 @@ impl Keeper {
             _ => return Ok(None),
         };
         let row = match self.subject(stream, subject) {
-            // The index can still tell.
+            // The row is damaged, so the caller must count from the index.
             Err(StepError::Refused(_)) => return Ok(None),
             row => row?,
         };
@@ -135,7 +135,10 @@ impl Keeper {
         if !passed.is_empty() || row.newest.len() as u64 == row.messages {
             return Ok(Some(Pending { messages: later.len() as u64, from: later.first().copied().unwrap_or(0) }));
         }
-        Ok((looked < row.from.max(state.first)).then_some(Pending { messages: row.messages, from: row.from }))
+        if looked < row.from.max(state.first) {
+            return Ok(Some(Pending { messages: row.messages, from: row.from }));
+        }
+        Ok(None)
     }
 
     /// Returns the highest sequence after which `keep` messages match, among those up to `last`.

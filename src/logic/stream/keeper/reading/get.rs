@@ -1,5 +1,5 @@
-//! Serves the JetStream requests that get one stored message, without a consumer. `batch` has those for several
-//! messages.
+//! Serves the JetStream requests that get one stored message without a consumer. The module `batch` serves gets for
+//! several messages.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use crate::keeper::requests::answers::{merged, rewrite};
 use crate::keeper::{Address, Answer, Keeper, Operation, Owner, Progress, StepError, done};
 use crate::rows::Stored;
 
-/// Choice of messages.
+/// Body of a get request, which selects the messages.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(in crate::keeper) struct GetRequest {
@@ -26,24 +26,24 @@ pub(in crate::keeper) struct GetRequest {
     pub(in crate::keeper) next_by_subj: String,
     pub(in crate::keeper) start_time: Option<String>,
     no_hdr: bool,
-    /// Asks for a part of a message: as much of its headers and payload as fits into the answer, from this byte on.
+    /// Offset for a partial read. The response has as much of the headers and payload from this byte on as fits.
     glocal_from_byte: Option<usize>,
-    /// Maximum number of messages, or 0.
+    /// Maximum number of messages, or 0 if unset.
     pub(in crate::keeper) batch: usize,
-    /// Size from which a batch gets no further message, or 0.
+    /// Size at which a batch is full, or 0 if unset.
     pub(in crate::keeper) max_bytes: usize,
-    /// Filters. The answer has the last message of each matching subject.
+    /// Subject filters. The response has the last message of each matching subject.
     pub(in crate::keeper) multi_last: Vec<String>,
     pub(in crate::keeper) up_to_seq: u64,
     pub(in crate::keeper) up_to_time: Option<String>,
 }
 
-/// Place of a message in a batch.
+/// Position of a message in a batch.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct BatchPosition {
     /// Number of later messages that match.
     pub(in crate::keeper) pending: u64,
-    /// Sequence of the message before it in the batch, or 0.
+    /// Sequence of the previous message in the batch, or 0.
     pub(in crate::keeper) previous: u64,
 }
 
@@ -71,20 +71,25 @@ impl Keeper {
             bytes_left = Some(cut(&mut message, from, self.quota.payload_bytes as usize / 2));
         }
 
-        // Base64 makes four bytes of three.
+        // Base64 encodes three bytes as four.
         if (message.headers.len() + message.payload.len()) / 3 * 4 > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
-        // A large message comes in several parts.
+        // A message that is read in several parts is counted only with its last part.
         let is_last_part = bytes_left.is_none_or(|left| left == 0);
         self.fetched.add(Volume { messages: is_last_part.into(), ..Volume::of(&message.payload) });
-        let encoded = |bytes: &[u8]| (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
-        let facts = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
-        let contents = json!({ "data": encoded(&message.payload), "hdrs": encoded(&message.headers), "glocal_bytes_left": bytes_left });
-        Ok(Progress::Done(json!({ "message": merged(facts, contents) })))
+        let encoded = |bytes: &[u8]| if bytes.is_empty() { None } else { Some(STANDARD.encode(bytes)) };
+        let metadata = json!({ "subject": &*message.subject, "seq": seq, "time": text_of(message.ns) });
+        let contents = json!({
+            "data": encoded(&message.payload),
+            "hdrs": encoded(&message.headers),
+            "glocal_bytes_left": bytes_left,
+        });
+        Ok(Progress::Done(json!({ "message": merged(metadata, contents) })))
     }
 
-    /// Answers with the stored message itself. `request` is the name of the stream, and perhaps a subject after it.
+    /// Serves a direct get, whose response is the stored message itself. `request` is the name of the stream,
+    /// optionally followed by a subject.
     pub(in crate::keeper) fn get_directly(
         &mut self,
         request: &str,
@@ -117,7 +122,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Returns a stored message as the answer to a direct get from the stream `name`.
+    /// Returns a stored message as the response to a direct get from the stream `name`.
     pub(in crate::keeper) fn direct_answer(
         &mut self,
         name: &str,
@@ -186,7 +191,7 @@ impl Keeper {
         let seq = seq.ok_or_else(ApiError::no_message)?;
 
         if self.entry(stream, seq)?.is_none() {
-            // Without a search, the row of a subject has named the message, and that row must agree with the index.
+            // Without a search, the sequence came from the subject's row, which must agree with the index.
             if !self.job().has_searched() {
                 return Err(ApiError::damaged().into());
             }
@@ -209,15 +214,15 @@ pub(in crate::keeper) fn time_ns(text: Option<&str>) -> Result<Option<u64>, ApiE
     text.map(|text| clock::parse(text).ok_or_else(ApiError::bad_request)).transpose()
 }
 
-/// Keeps at most `room` bytes of a message's headers and payload, from the byte `from` on. Returns the number of later
-/// bytes.
-fn cut(message: &mut Stored, mut from: usize, mut room: usize) -> usize {
+/// Trims a message's headers and payload to at most `bytes_max` bytes, starting at the offset `from`. Returns the
+/// number of bytes after that part.
+fn cut(message: &mut Stored, mut from: usize, mut bytes_max: usize) -> usize {
     let mut left = 0;
     for part in [&mut message.headers, &mut message.payload] {
         let skipped = part.split_to(from.min(part.len()));
         from -= skipped.len();
-        left += part.split_off(room.min(part.len())).len();
-        room -= part.len();
+        left += part.split_off(bytes_max.min(part.len())).len();
+        bytes_max -= part.len();
     }
     left
 }

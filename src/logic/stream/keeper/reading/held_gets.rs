@@ -1,7 +1,8 @@
 //! Delays the responses to JetStream's get requests while the tenant exceeds its rate limit.
 //!
-//! The request has paid for one message of its answer, but not for the bytes. A get above the rate waits like a
-//! publish, and is refused if the wait is too long. Only its answer waits, so the tenant's other operations go on.
+//! The request was charged for one message of its response, but not for the bytes. A get above the rate limit is
+//! delayed like a publish, and is refused if the delay would be too long. Only the response is delayed, so the tenant's
+//! other operations continue.
 
 use std::collections::VecDeque;
 
@@ -14,6 +15,10 @@ use crate::keeper::state::audit::Findings;
 use crate::keeper::{Answer, Keeper, Operation};
 use crate::limits::HELD_GETS_BYTES_MAX;
 
+/// Delayed responses may use at most this fraction of the keeper's memory limit.
+const HELD_MEMORY_DIVISOR: u64 = 4;
+
+/// Responses to one get, which are delayed until the time `until`.
 #[derive(Debug)]
 struct HeldGet {
     until: Time,
@@ -21,6 +26,7 @@ struct HeldGet {
     answers: Vec<Answer>,
 }
 
+/// Delayed gets of a tenant, oldest first.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct HeldGets {
     gets: VecDeque<HeldGet>,
@@ -28,12 +34,12 @@ pub(in crate::keeper) struct HeldGets {
 }
 
 impl HeldGets {
-    /// Returns the time at which the first answer may leave.
+    /// Returns the time at which the first response may be sent.
     pub(in crate::keeper) fn wakes_at(&self) -> Option<Time> {
         self.gets.front().map(|get| get.until)
     }
 
-    /// Moves the answers whose time has come to `out`.
+    /// Moves the responses that are due to `out`.
     pub(in crate::keeper) fn release(&mut self, now: Time, out: &mut Vec<Answer>) {
         while self.wakes_at().is_some_and(|time| time <= now)
             && let Some(get) = self.gets.pop_front()
@@ -49,17 +55,21 @@ impl HeldGets {
 }
 
 impl Keeper {
-    /// Charges the answers to a complete request if they have stored messages. `first` is their position in the output.
+    /// Charges the responses to a completed get to the rate limit, and delays them if necessary. `first` is the index
+    /// of the first response in the output.
     pub(in crate::keeper) fn charge_get(&mut self, operation: &Operation, first: usize) -> Result<(), ApiError> {
         let is_get = self.job.as_ref().is_some_and(|job| job.has_read);
-        let Some(to) = operation.reply.as_ref().filter(|_| self.budget.is_limited() && is_get) else { return Ok(()) };
+        let Some(to) = operation.reply.as_ref() else { return Ok(()) };
+        if !self.budget.is_limited() || !is_get {
+            return Ok(());
+        }
         let answers = self.output.answers.split_off(first);
         let bytes = answers.iter().map(|answer| (answer.headers.len() + answer.payload.len()) as u64).sum();
-        // A batch ends with a status.
+        // Two responses are free: the message that the request has paid for, and the status that closes a batch.
         let amount = Amount { messages: answers.len().saturating_sub(2) as u64, bytes };
 
         let until = self.budget.paid_at(Work::Get, Some(to), amount, self.now);
-        let has_capacity = self.held_gets.bytes < HELD_GETS_BYTES_MAX.min(self.memory_bytes_max / 4);
+        let has_capacity = self.held_gets.bytes < HELD_GETS_BYTES_MAX.min(self.memory_bytes_max / HELD_MEMORY_DIVISOR);
         if until > self.now.plus_millis(RELIABLE_WAIT_MS_MAX) || (until > self.now && !has_capacity) {
             return Err(ApiError::above_rate());
         }

@@ -1,9 +1,9 @@
 //! Finds the last message of each subject in a stream, for `deliver_policy: last_per_subject` and for gets with
 //! `multi_last`.
 //!
-//! Such a consumer begins after the last message of its stream, and first delivers the sequences that a scan has
-//! *chosen*. They are not stored. Those that are left lie between `delivered` and `looked` of its position, so a new
-//! scan finds them again.
+//! A `last_per_subject` consumer is positioned after the last message of its stream, and first delivers the sequences
+//! that a scan has *chosen*. The chosen sequences are not stored. The undelivered ones lie between `delivered` and
+//! `looked` of the consumer's position, so a new scan finds them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::rows::Entry;
 
 /// Estimated memory of one subject during a scan, in bytes.
 const SCANNED_BYTES: u64 = 80;
-/// Number of rows of subjects that one step decodes.
+/// Number of subject rows that one step decodes.
 const STEP_ROWS: usize = 64;
 
 /// Scan for the last message of each matching subject. The stream may change between its steps.
@@ -32,7 +32,7 @@ pub(in crate::keeper) struct Latest {
     filters: Arc<[RawFilter]>,
     /// Lowest sequence that can be chosen.
     from: u64,
-    /// Number of filters at the front whose rows of subjects are yet to be read. The rows replace the index before
+    /// Number of leading filters whose subject rows are still unread. These rows replace a scan of the index before
     /// `next`.
     unread: usize,
     /// Next sequence to read from the index.
@@ -41,8 +41,8 @@ pub(in crate::keeper) struct Latest {
     pub(in crate::keeper) sequences: BTreeSet<u64>,
 }
 
-/// Scan for a consumer that has lost its chosen sequences. Only one runs at a time, so a restart needs little more
-/// memory.
+/// Scan for a consumer that has lost its chosen sequences. Only one rescan runs at a time, which limits the memory that
+/// a restart needs.
 #[derive(Debug)]
 pub(in crate::keeper) struct Rescan {
     consumer: ConsumerId,
@@ -58,8 +58,8 @@ pub(in crate::keeper) struct Chosen {
 }
 
 impl Latest {
-    /// Begins a scan of the messages from the sequence `from` on. `unrecorded` is that of the stream's state. More than
-    /// [`CONFIG_FILTERS_MAX`] filters must be literal and sorted.
+    /// Begins a scan of the messages from the sequence `from` on. `unrecorded` is the field of the stream's state. If
+    /// there are more than [`CONFIG_FILTERS_MAX`] filters, they must be literal and sorted.
     pub(in crate::keeper) fn new(stream: StreamId, filters: Arc<[RawFilter]>, from: u64, unrecorded: u64) -> Self {
         let uses_rows = unrecorded > from && are_literal(&filters);
         let unread = if uses_rows { filters.len() } else { 0 };
@@ -67,7 +67,7 @@ impl Latest {
         Self { stream, filters, from, unread, next, by_subject: BTreeMap::new(), sequences: BTreeSet::new() }
     }
 
-    /// Takes in the messages up to the sequence `last`, which may grow from step to step.
+    /// Extends the scan to the messages up to the sequence `last`, which may grow from step to step.
     pub(in crate::keeper) fn extend(
         &mut self,
         catalog: &Catalog,
@@ -76,22 +76,22 @@ impl Latest {
         last: u64,
     ) -> Result<Progress, StepError> {
         done!(self.read_rows(catalog, cache, last)?);
-        // Comparing each message with a long list would make the steps long.
+        // A long list of filters is searched by bisection, because a linear comparison would make the steps too long.
         let filters = Arc::clone(&self.filters);
         let is_long = filters.len() > CONFIG_FILTERS_MAX;
         let walk = Walk::new(spans, if is_long { &[] } else { &filters }, last);
         let mut cursor = self.next;
-        let mut met_count = 0;
-        let result = walk.run(cache, &mut cursor, |met| {
-            let Matched::Message(entry) = met else { return false };
+        let mut visited = 0;
+        let result = walk.run(cache, &mut cursor, |matched| {
+            let Matched::Message(entry) = matched else { return false };
             if !is_long || filters.binary_search_by_key(&&*entry.subject, RawFilter::as_str).is_ok() {
                 self.choose(catalog.hash(&*entry.subject), entry.seq);
             }
-            met_count += 1;
+            visited += 1;
             true
         });
         self.next = cursor;
-        cache.visit(4 * met_count);
+        cache.visit(4 * visited);
         result
     }
 
@@ -149,7 +149,8 @@ impl Consumer {
         self.chosen.sequences = latest.sequences;
     }
 
-    /// Makes a scan choose the sequences again, after a start or for new filters.
+    /// Discards the chosen sequences so that a scan finds them again. This is needed after a restart or a change of
+    /// filters.
     pub(in crate::keeper) fn forget_chosen(&mut self) {
         let chooses = self.row.config.deliver_policy == DeliverPolicy::LastPerSubject;
         let is_unknown = chooses && self.position.delivered < self.position.looked;
@@ -197,8 +198,8 @@ impl Keeper {
         Ok(Progress::Done(None))
     }
 
-    /// Makes the chosen sequences of a consumer known. If the scan of another consumer runs, that one is completed
-    /// first.
+    /// Runs one step of the rescan that restores a consumer's chosen sequences. If another consumer's rescan is
+    /// running, that rescan is completed first.
     pub(in crate::keeper) fn choose_again(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         if !self.catalog.consumer(id)?.chosen.is_unknown {
             return Ok(Progress::Done(()));
@@ -217,7 +218,7 @@ impl Keeper {
         let result = rescan.latest.extend(&self.catalog, &mut self.cache, spans, looked);
         match result {
             Ok(Progress::Done(())) => {}
-            // A damaged stream must not hold up the consumers of other streams.
+            // A damaged stream must not block the consumers of other streams.
             Err(StepError::Refused(_)) if rescan.consumer != id => return Ok(Progress::More),
             Err(StepError::Refused(_)) => return result,
             Ok(Progress::More) | Err(StepError::Missing(_)) => {
@@ -238,7 +239,7 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Makes a request wait until the numbers of a consumer are exact.
+    /// Delays a request until the consumer's chosen sequences are known, so that its counters are exact.
     pub(in crate::keeper) fn await_chosen(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         if self.catalog.consumer(id)?.chosen.is_unknown {
             self.job().may_step_aside = true;
@@ -246,7 +247,7 @@ impl Keeper {
         self.choose_again(id)
     }
 
-    /// Ends the scan for a consumer that was deleted, moved or given other filters.
+    /// Cancels the rescan if its consumer was deleted, was repositioned or has new filters.
     pub(in crate::keeper) fn drop_useless_rescan(&mut self) {
         self.rescan.take_if(|rescan| {
             let Ok(consumer) = self.catalog.consumer(rescan.consumer) else { return true };

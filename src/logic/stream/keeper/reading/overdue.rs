@@ -10,7 +10,7 @@ use crate::keeper::bounds::expiry::NEVER_NS;
 use crate::keeper::publishing::directives::{Directives, Header};
 use crate::keeper::{Keeper, Progress, StepError, StreamId, done};
 
-/// Longest time that a request for information waits until its stream has deleted expired messages, in milliseconds.
+/// Longest time that an info request waits for its stream to delete expired messages, in milliseconds.
 const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 
 /// Progress of an operation that waits for the deletion of expired messages.
@@ -18,14 +18,15 @@ const EXPIRY_WAIT_MS_MAX: u64 = 1000;
 pub(in crate::keeper) enum Expiry {
     #[default]
     Unchecked,
-    /// It waits for those that had expired at its beginning. Later ones could keep it waiting for ever.
+    /// The operation waits for the messages that had expired when it began. Waiting for later expiries too could starve
+    /// it.
     Awaited { until_ns: u64, began: Time },
-    /// Its own work has begun, which deletions in its steps would disturb.
+    /// The operation's own work has begun, and further deletions between its steps would disturb that work.
     Passed,
 }
 
 impl Keeper {
-    /// Works for a stream until it has deleted a message, if the time of this message is over.
+    /// Runs one step of a stream's maintenance if the message `seq` has expired, so that it is deleted before delivery.
     pub(in crate::keeper) fn expire_before_delivery(
         &mut self,
         stream: StreamId,
@@ -35,19 +36,19 @@ impl Keeper {
         self.work_if(stream, is_expired)
     }
 
-    /// Lets a request wait for the expired messages of its stream. `request` is the subject after `$JS.API.`.
+    /// Delays a request until its stream has deleted the expired messages. `request` is the subject after `$JS.API.`.
     pub(in crate::keeper) fn expire_before_request(&mut self, request: &str) -> Result<Progress, StepError> {
         let mut tokens = request.split('.');
         let tokens: [&str; 4] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let (name, wait_ms_max) = match tokens {
             ["DIRECT", "GET", name, _] | ["STREAM", "MSG", "GET", name] => (name, None),
-            // A watcher waits for as many messages as the answer calls pending. The update of a queue's consumer cannot
-            // step aside.
+            // A watcher waits for as many messages as the response reports as pending, so that number must be exact.
+            // Work queues are excluded, because the update of their consumers cannot yield to other operations.
             ["CONSUMER", "CREATE", name, _] | ["CONSUMER", "DURABLE", "CREATE", name] if !self.is_queue(name) => {
                 (name, None)
             }
-            // Clients ask for this before anything else, so the wait is limited. The answer correctly counts what is
-            // still stored.
+            // Clients send this request before any other, so the wait is limited. The response then counts the messages
+            // that are still stored.
             ["STREAM" | "CONSUMER", "INFO", name, _] => (name, Some(EXPIRY_WAIT_MS_MAX)),
             _ => return Ok(Progress::Done(())),
         };
@@ -62,7 +63,7 @@ impl Keeper {
         stream.is_ok_and(|stream| stream.row.config.retention == Retention::WorkQueue)
     }
 
-    /// Lets a publish wait if it has a condition about its subject, as that of a lock has.
+    /// Delays a publish that has a condition about its subject, such as a lock, until expired messages are deleted.
     pub(in crate::keeper) fn expire_before_publish(
         &mut self,
         stream: StreamId,
@@ -89,8 +90,8 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Makes one step of a stream's work if it is needed. A stream that cannot delete, because a row is damaged, stops
-    /// no reader.
+    /// Runs one step of a stream's maintenance if `is_needed` is true. Refusals are ignored, so that a damaged row does
+    /// not block readers.
     fn work_if(&mut self, stream: StreamId, is_needed: Result<bool, StepError>) -> Result<Progress, StepError> {
         let result = match is_needed {
             Ok(true) => self.maintain_stream(stream),
@@ -104,7 +105,7 @@ impl Keeper {
         }
     }
 
-    /// Returns true if a stream may have a message whose time was over at `ns`.
+    /// Returns true if a stream may contain a message that had expired at the time `ns`.
     fn is_overdue(&self, stream_id: StreamId, ns: u64) -> Result<bool, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let has_ttls = stream.row.config.allow_msg_ttl && !stream.row.config.sealed;
@@ -115,7 +116,7 @@ impl Keeper {
     }
 
     fn is_expired(&self, stream: StreamId, seq: u64) -> Result<bool, StepError> {
-        // Nearly always, this needs no row.
+        // Fast path: this check almost never needs a row.
         if !self.is_overdue(stream, self.clock.ns)? {
             return Ok(false);
         }

@@ -15,9 +15,11 @@ use crate::rows::{Entry, INDEX_BLOCK};
 
 /// Number of comparisons in one step of a search.
 pub(in crate::keeper) const STEP_COMPARISONS: usize = 1024;
-/// Number of sequences at the end of a stream with which the search for a last message begins.
+/// Number of sequences at the end of a stream that [`Keeper::find_last`] searches first.
 const FIRST_PART: u64 = 16;
 
+/// Factor by which [`Keeper::find_last`] enlarges the searched part after a part without a match.
+const PART_GROWTH: u64 = 16;
 /// Position and results of one search.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Search {
@@ -85,9 +87,9 @@ impl Keeper {
 
     /// Returns the last matching message.
     ///
-    /// Rows are read only forwards. So this searches ever longer parts at the end of the stream until one has a match,
-    /// and then halves the rest after the latest match. No part is passed twice, and a long part ends at its first
-    /// match.
+    /// Rows can only be read forwards, so this is an exponential search. It scans ever longer parts, starting at the
+    /// end of the stream, until one has a match. It then bisects the range after the latest match. No part is scanned
+    /// twice, and the scan of a long part stops at its first match.
     pub(in crate::keeper) fn find_last(
         &mut self,
         stream: StreamId,
@@ -123,7 +125,7 @@ impl Keeper {
         let length = match search.found {
             Some(_) if rest > INDEX_BLOCK => rest / 2,
             Some(_) => rest,
-            None => rest.min(length.saturating_mul(16)),
+            None => rest.min(length.saturating_mul(PART_GROWTH)),
         };
         search.part_from = search.last + 1 - length;
         search.next = search.part_from;
@@ -140,7 +142,10 @@ impl Search {
         mut visit: impl FnMut(&mut Self, &Entry) -> bool,
     ) -> Result<Progress, StepError> {
         let mut next = self.next;
-        let progress = walk.run(cache, &mut next, |met| matches!(met, Matched::Message(entry) if visit(self, entry)));
+        let progress = walk.run(cache, &mut next, |matched| match matched {
+            Matched::Message(entry) => visit(self, entry),
+            Matched::Span(_) => false,
+        });
         self.next = next;
         progress
     }

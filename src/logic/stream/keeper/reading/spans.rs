@@ -1,12 +1,13 @@
 //! Writes and invalidates the summaries that speed up searches in a stream, see [`crate::summary`].
 //!
-//! - A large stream writes the summary of each span that has filled. A search writes those that are missing or damaged.
-//! - In a log, messages leave at the front, and other deletions are rare. Each of those lowers the counts of its
-//!   summary.
-//! - Queues and streams with a limit for each subject delete anywhere, all the time. They leave their summaries as they
-//!   are, and note up to which span the counts are too high. Such a summary still shows where nothing matches.
-//! - A summary with wrong counts is deleted with the first block of its span that loses all messages. So none outlives
-//!   its span.
+//! A *span* is a fixed range of sequences, and each span can have one summary.
+//!
+//! - A large stream writes the summary of each full span. A search rewrites summaries that are missing or damaged.
+//! - In a log, messages are deleted at the front, and other deletions are rare. Each other deletion lowers the counts
+//!   in its summary.
+//! - Queues and streams with a limit per subject constantly delete at any position. They do not update their summaries,
+//!   but record up to which span the counts are too high. An inexact summary still shows that a span has no match.
+//! - An inexact summary is deleted as soon as one block of its span is empty, so no summary outlives its span.
 
 use glocal_core::jetstream::ApiError;
 use siphasher::sip128::SipHasher13;
@@ -19,12 +20,12 @@ use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::{Entry, Summarized};
 use crate::summary::{self, SPAN, SpanSubjects, Summary};
 
-/// Fewest messages in a span with a summary.
+/// Minimum number of messages that a span needs to get a summary.
 const SPAN_MESSAGES_MIN: usize = 64;
 /// Work for one token of a new summary, in visits.
 const TOKEN_VISITS: usize = 3;
 
-/// Facts about the summaries of one stream, for one step.
+/// State of one stream's summaries, valid for one step.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Spans {
     pub(in crate::keeper) stream: StreamId,
@@ -33,6 +34,7 @@ pub(in crate::keeper) struct Spans {
     /// First span from which on there are no summaries.
     pub(in crate::keeper) end: u64,
     pub(in crate::keeper) hasher: SipHasher13,
+    /// First span whose counts no deletion has made inexact.
     counted_from: u64,
     /// True if deletions lower the counts.
     is_log: bool,
@@ -54,7 +56,7 @@ impl Spans {
         (self.counted_from.max(self.after_front())..self.end).contains(&span)
     }
 
-    /// Writes the summary of a span that has filled. Returns false if it gets none.
+    /// Writes the summary of a full span. Returns false if the span gets no summary.
     pub(in crate::keeper) fn summarize(&self, cache: &mut Cache, span: u64) -> Result<bool, StepError> {
         if !self.may_write || span < self.after_front() {
             return Ok(false);
@@ -66,7 +68,7 @@ impl Spans {
             match cache.entries(self.stream, from, last) {
                 Ok([]) => break,
                 Ok(block) => entries.extend(block),
-                // A scan reports the damage if it comes that far.
+                // A scan reports the damage when it reaches this block.
                 Err(StepError::Refused(_)) => return Ok(false),
                 Err(missing) => return Err(missing),
             }
@@ -93,7 +95,7 @@ impl Keeper {
             hasher: self.catalog.hasher(),
             counted_from: stream.row.summarized.counted_from,
             is_log: config.retention == Retention::Limits && config.max_msgs_per_subject <= 0,
-            // The rest of a full disk is for acknowledgements and deletions.
+            // The remaining space of a full disk is reserved for acknowledgements and deletions.
             may_write: !self.is_full,
         })
     }
@@ -103,7 +105,7 @@ impl Keeper {
         Ok(&mut self.catalog.stream_mut(stream)?.row.summarized)
     }
 
-    /// Writes the summary of the next span that has filled. Returns false if there is no such work.
+    /// Writes the summary of the next full span. Returns false if no span needs one.
     pub(in crate::keeper) fn summarize_next(&mut self, stream: StreamId) -> Result<bool, StepError> {
         let state = self.state(stream)?;
         if state.messages <= UNSUMMARIZED_MESSAGES_MAX || self.is_full {
@@ -116,7 +118,7 @@ impl Keeper {
             return Ok(false);
         }
 
-        // One step passes a gap of any length.
+        // One step skips a gap of any length.
         let span = match self.cache.entries(stream, next * SPAN, filled * SPAN - 1) {
             Ok(entries) => entries.first().map_or(filled - 1, |entry| entry.seq / SPAN),
             Err(StepError::Refused(_)) => next,
@@ -140,7 +142,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Keeps the summary of a span true after the index has lost an entry.
+    /// Updates or invalidates the summary of a span after an entry was deleted from the index.
     pub(in crate::keeper) fn uncount(&mut self, stream: StreamId, entry: &Entry) -> Result<(), ApiError> {
         let spans = self.spans(stream)?;
         let key = spans.key(entry.seq / SPAN);

@@ -1,8 +1,8 @@
 //! Iterates over the messages of a stream that match subject filters. All searches and counts consist of such *walks*.
 //!
-//! A walk asks the summary of each span (a fixed range of sequences) that it enters at the span's beginning. It passes
-//! the span if nothing matches, or if its visitor needs only the number of matches. It scans the index everywhere else,
-//! so a summary may be missing or damaged.
+//! When a walk reaches the beginning of a span (a fixed range of sequences), it consults the span's summary. It skips
+//! the span if nothing matches, or if its visitor needs only the number of matches. Everywhere else it scans the index,
+//! so a missing or damaged summary does no harm.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -18,12 +18,12 @@ use crate::summary::{SPAN, Summary};
 /// Number of bytes of a summary that are searched for the cost of one visit.
 const SEARCHED_BYTES_PER_VISIT: usize = 64;
 
-/// Matches that a walk shows to its visitor. The visitor returns true to pass them.
+/// Matches that a walk reports to its visitor. The visitor returns true to advance past them.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Matched<'e> {
-    /// One message. If the visitor does not pass it, the walk ends with its cursor there.
+    /// One message. If the visitor returns false, the walk stops with its cursor at this message.
     Message(&'e Entry),
-    /// Number of all matches in a span. If the visitor does not pass them, the walk shows them one by one.
+    /// Number of all matches in a span. If the visitor returns false, the walk reports them one by one.
     Span(u64),
 }
 
@@ -33,7 +33,7 @@ pub(in crate::keeper) struct Walk<'f> {
     filters: &'f [RawFilter],
     /// Last sequence of the walk.
     last: u64,
-    /// Earlier messages do not match.
+    /// Messages that were stored before this time do not match.
     from_ns: u64,
     /// True if the visitor wants [`Matched::Span`].
     counts: bool,
@@ -53,12 +53,12 @@ impl<'f> Walk<'f> {
         Self { spans, filters, last, from_ns: 0, counts: false }
     }
 
-    /// Leaves out the messages that were stored before a time.
+    /// Excludes the messages that were stored before `from_ns`.
     pub(in crate::keeper) const fn since(self, from_ns: u64) -> Self {
         Self { from_ns, ..self }
     }
 
-    /// Shows whole spans where their counts are known. The filters must not overlap.
+    /// Makes the walk report whole spans whose counts are exact. The filters must not overlap.
     pub(in crate::keeper) const fn counting(self) -> Self {
         Self { counts: true, ..self }
     }
@@ -70,8 +70,8 @@ impl<'f> Walk<'f> {
         cursor: &mut u64,
     ) -> Result<Progress<Option<Entry>>, StepError> {
         let mut found = None;
-        let progress = self.run(cache, cursor, |met| {
-            if let Matched::Message(entry) = met {
+        let progress = self.run(cache, cursor, |matched| {
+            if let Matched::Message(entry) = matched {
                 found = Some(entry.clone());
             }
             false
@@ -79,7 +79,7 @@ impl<'f> Walk<'f> {
         Ok(progress.map(|()| found))
     }
 
-    /// Moves a cursor past the last sequence, or to the first message that the visitor does not pass.
+    /// Moves a cursor past the last sequence, or to the first message for which the visitor returns false.
     pub(in crate::keeper) fn run(
         &self,
         cache: &mut Cache,
@@ -112,6 +112,7 @@ impl<'f> Walk<'f> {
         Ok(Progress::Done(()))
     }
 
+    /// Decides whether the walk can skip ahead from the sequence `from`, or must scan the index.
     fn plan(
         &self,
         cache: &mut Cache,
@@ -151,8 +152,8 @@ impl<'f> Walk<'f> {
         Ok(if is_passed { Move::To(span_last + 1) } else { Move::Scan(span_last) })
     }
 
-    /// Plans the move into a span without a sound summary, and writes the summary if possible. No span up to the
-    /// sequence `until` has one.
+    /// Plans the move into a span without a valid summary, and writes the summary if possible. No span up to the
+    /// sequence `until` has a valid summary.
     fn plan_without_summary(&self, cache: &mut Cache, span: u64, until: u64) -> Result<Move, StepError> {
         let first = cache.entries(self.spans.stream, span * SPAN, until)?.first().map_or(until + 1, |entry| entry.seq);
         if first / SPAN > span {
@@ -162,7 +163,7 @@ impl<'f> Walk<'f> {
         Ok(if is_written { Move::To(span * SPAN) } else { Move::Scan(until) })
     }
 
-    /// Shows the matches in one block. Returns the sequence at which the walk continues or ends.
+    /// Reports the matches in one block to the visitor. Returns the sequence at which the walk continues or stops.
     fn scan(
         &self,
         cache: &mut Cache,

@@ -1,8 +1,8 @@
 //! Publishes JetStream advisories: messages under `$JS.EVENT.ADVISORY.` that report events of streams and consumers to
 //! the tenant.
 //!
-//! A stream with such subjects stores the advisories of its own store. An event arises in the middle of a step, which
-//! must not miss a row any more. So the advisory waits in memory for the next step.
+//! A stream whose subjects match advisories stores those of its own store. An event occurs in the middle of a step,
+//! when a cache miss is no longer allowed, so the advisory is queued in memory for the next step.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,11 +20,11 @@ use crate::keeper::{Answer, ConsumerId, Keeper, Progress, StepError, StreamId, T
 use crate::limits::{DEAD_LETTER_RESERVE_BYTES, WAITING_ADVISORIES_MAX};
 use crate::rows::{Entry, Open};
 
-/// Longest reason in the headers of a dead letter, in characters: a worker chooses it, and it is stored above the
-/// quota.
+/// Maximum length of the reason in a dead letter's headers, in characters. A worker chooses the reason, and it is
+/// stored even above the quota.
 const DEAD_REASON_CHARS_MAX: usize = 256;
 
-/// Advisories that wait for their streams.
+/// Advisories that are queued for storage, by stream.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Advisories {
     waiting: BTreeMap<StreamId, VecDeque<Admission>>,
@@ -36,7 +36,7 @@ impl Advisories {
         self.bytes
     }
 
-    /// Queues an advisory. Returns false if its stream already has `waiting_max` waiting ones.
+    /// Queues an advisory. Returns false if its stream already has `waiting_max` queued advisories.
     fn push(&mut self, advisory: Admission, waiting_max: usize) -> bool {
         let waiting = self.waiting.entry(advisory.stream()).or_default();
         let has_capacity = waiting.len() < waiting_max;
@@ -87,13 +87,14 @@ impl Action {
     }
 }
 
+/// Event in the delivery of a message, which an advisory reports.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Event<'r> {
     /// A worker has sent `-NAK`.
     Retried,
     /// A worker has sent `+TERM`.
     Terminated { reason: &'r [u8] },
-    /// A message was given up, and stays in its stream.
+    /// The consumer has given up delivering a message, which stays in its stream.
     GivenUp,
     /// A message cannot be read, and stays in its stream.
     Damaged,
@@ -113,7 +114,7 @@ impl Keeper {
         let (token, kind, details) = match event {
             Event::Retried => ("MSG_NAKED", "nak", json!({ "consumer_seq": open.delivery })),
             Event::Terminated { reason } => {
-                let reason = (!reason.is_empty()).then(|| reason_text(reason));
+                let reason = if reason.is_empty() { None } else { Some(reason_text(reason)) };
                 ("MSG_TERMINATED", "terminated", json!({ "consumer_seq": open.delivery, "reason": reason }))
             }
             Event::GivenUp => ("MAX_DELIVERIES", "max_deliver", json!({ "id": open.delivery.to_string() })),
@@ -123,7 +124,7 @@ impl Keeper {
                 ("MAX_DELIVERIES", "max_deliver", json!({ "id": id, "reason": "damaged" }))
             }
         };
-        let facts = json!({
+        let body = json!({
             "type": format!("io.nats.jetstream.advisory.v1.{kind}"),
             "id": format!("{}-{kind}", open.delivery),
             "timestamp": text_of(self.clock.ns),
@@ -133,8 +134,8 @@ impl Keeper {
             "deliveries": open.deliveries,
         });
 
-        let facts = merged(merged(facts, details), json!({ "domain": self.site() }));
-        self.send_advisory(&format!("CONSUMER.{token}.{stream}.{consumer}"), &facts, Some(id));
+        let body = merged(merged(body, details), json!({ "domain": self.site() }));
+        self.send_advisory(&format!("CONSUMER.{token}.{stream}.{consumer}"), &body, Some(id));
         Ok(())
     }
 
@@ -178,13 +179,13 @@ impl Keeper {
             return Ok(());
         }
         let id = self.catalog.hash(format!("{name} {} {} {details}", self.clock.ns, self.requests.total));
-        let facts = json!({
+        let body = json!({
             "type": format!("io.nats.jetstream.advisory.v1.{kind}"),
             "id": format!("{:016x}", id.high),
             "timestamp": text_of(self.clock.ns),
             "stream": row.config.name,
         });
-        self.send_advisory(name, &merged(merged(facts, details), json!({ "domain": self.site() })), None);
+        self.send_advisory(name, &merged(merged(body, details), json!({ "domain": self.site() })), None);
         Ok(())
     }
 
@@ -196,7 +197,7 @@ impl Keeper {
         self.cache.cost += payload.len() as u64;
         if let Some(advisory) = self.admit_advisory(&subject, &payload, failed) {
             let stream = advisory.stream();
-            // The deletion of a stream has one for each of its consumers.
+            // The limit includes the consumer quota, because deleting a stream causes one advisory per consumer.
             if self.advisories.push(advisory, WAITING_ADVISORIES_MAX + self.quota.consumers as usize) {
                 self.agenda.unsettle(stream, 1);
             } else {
@@ -211,9 +212,10 @@ impl Keeper {
         let Some(mut advisory) = self.advisories.pop(stream) else { return Ok(Progress::Done(())) };
         advisory.set_time(self.clock.ns);
         if !self.catalog.stream(stream)?.row.is_deleted {
-            // A full tenant must still learn which jobs have failed.
-            let room = self.check_capacity(stream, advisory.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
-            match room.and_then(|()| self.append(&advisory, Entry::default())) {
+            // A tenant at its quota must still learn which jobs have failed.
+            let capacity =
+                self.check_capacity(stream, advisory.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES));
+            match capacity.and_then(|()| self.append(&advisory, Entry::default())) {
                 Ok(_) => self.note_moved(stream),
                 Err(StepError::Refused(_)) => self.lost.refused += 1,
                 Err(missing) => {

@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 
 use crate::keeper::{Address, Answer, Keeper, Operation, Target};
 
-/// Part of a list that a client asks for.
+/// Maximum size of the items on one page, in bytes, however large the tenant's payloads may be.
+const PAGE_BYTES_MAX: usize = 256 * 1024;
+
+/// Range of a list that a client has requested.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Page {
     /// Number of items in the whole list.
@@ -38,7 +41,7 @@ impl Answer {
         Self::new(Target::Broker(notice), Bytes::new())
     }
 
-    /// Returns a message without subject of its own.
+    /// Returns a response that is delivered under the requester's inbox subject.
     pub(in crate::keeper) fn plain(to: Address, payload: impl Into<Bytes>) -> Self {
         Self::new(Target::Requester { to, shown: None }, payload)
     }
@@ -58,7 +61,7 @@ impl Answer {
         Self { is_delivery: false, ..self }
     }
 
-    /// Returns the answer to a request: the object `content` with a type, such as `stream_info_response` for
+    /// Returns the response to a request: the object `content` plus a `type`, such as `stream_info_response` for
     /// `STREAM.INFO.S`.
     pub(in crate::keeper) fn typed(to: Address, request: &str, content: Value) -> Self {
         let tokens: Vec<&str> = request.splitn(4, '.').collect();
@@ -74,13 +77,13 @@ impl Answer {
 }
 
 impl Operation {
-    /// Returns true for a publish or an acknowledgement. Requests, pulls and flow control are repeated by their
-    /// senders.
+    /// Returns true for a publish or an acknowledgement. Lost requests, pulls and flow control messages are not
+    /// counted, because their senders retry them.
     pub(crate) fn is_counted_if_lost(&self) -> bool {
         self.is_message() || (self.mqtt.is_none() && !self.subject.starts_with("$JS.API.") && !self.is_flow())
     }
 
-    /// Returns the refusal, if the operation gets one. That of a publish names the `stream`.
+    /// Returns the error response, or `None` if the operation gets no response. The error for a publish names `stream`.
     pub(crate) fn refusal(&self, error: &ApiError, stream: &str) -> Option<Answer> {
         if !self.can_be_refused() {
             return None;
@@ -96,11 +99,11 @@ impl Operation {
             return Some(Answer::typed(to, request, json!({ "error": error_json(error) })));
         }
 
-        // With "not found", clients would take a missing bucket for a missing key.
+        // Clients would interpret "not found" as a missing key rather than a missing bucket.
         if error.is(ErrorKind::StreamNotFound) {
             return Some(Answer::no_responders(to, &self.subject));
         }
-        // Clients would take the body of this answer for the stored message, so the error is a status.
+        // Clients would mistake a JSON body for the stored message, so the error is sent as a status.
         let status = match error.code {
             400 if error.is(ErrorKind::BadRequest) || error.is(ErrorKind::InvalidJson) => "408 Bad Request",
             403 => StatusLine::PermissionDenied.line(),
@@ -114,15 +117,20 @@ impl Operation {
 }
 
 impl Keeper {
-    /// Returns the answer to a refused operation, if it gets one.
+    /// Returns the error response to a refused operation, or `None` if the operation gets no response.
     pub(crate) fn refusal(&self, operation: &Operation, error: &ApiError) -> Option<Answer> {
-        // Without its catalog, the keeper cannot know the stream. The publisher still gets the error.
+        // Until the catalog is loaded, the stream is unknown. The publisher still gets the error.
         let knows_stream = operation.is_publish() && self.is_open();
         let stream = if knows_stream { self.confirming_stream(&operation.subject) } else { Some("") };
-        operation.refusal(error, stream.or_else(|| operation.is_of_device().then_some(""))?)
+        let stream = match stream {
+            Some(name) => name,
+            None if operation.is_of_device() => "",
+            None => return None,
+        };
+        operation.refusal(error, stream)
     }
 
-    /// Returns the name of the stream that stores a subject, if that stream answers publishes.
+    /// Returns the name of the stream that stores a subject, if that stream acknowledges publishes.
     fn confirming_stream(&self, subject: &str) -> Option<&str> {
         let name = RawName::parse(subject.as_bytes()).ok()?;
         let stream = self.catalog.look_up(name).stream?;
@@ -151,13 +159,13 @@ impl Keeper {
         json!({ "total": total, "offset": offset.min(total), "limit": limit, key: taken })
     }
 
-    /// Returns the room for the items of one page.
+    /// Returns the maximum size of the items on one page, in bytes.
     pub(in crate::keeper) fn page_bytes(&self) -> usize {
-        (self.quota.payload_bytes as usize / 2).min(256 * 1024)
+        (self.quota.payload_bytes as usize / 2).min(PAGE_BYTES_MAX)
     }
 }
 
-/// Returns an error as answers have it. Clients fail on any further key.
+/// Returns the JSON form of an error in a response. Clients fail on any additional key.
 pub(in crate::keeper) fn error_json(ApiError { code, err_code, description }: &ApiError) -> Value {
     json!({ "code": code, "err_code": err_code, "description": description })
 }
@@ -170,8 +178,8 @@ pub(in crate::keeper) fn merged(mut object: Value, more: Value) -> Value {
     object
 }
 
-/// Returns a header block with `facts` in front. Old headers are left out if a fact has their name, if they begin with
-/// a text in `dropped`, or if the block would be too large.
+/// Returns a header block that starts with the headers in `facts`. An existing header is omitted if `facts` has its
+/// name, if its name starts with a prefix in `dropped`, or if the block would be too large.
 pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: &[&str]) -> Bytes {
     const FIRST_LINE: &[u8] = b"NATS/1.0\r\n";
     let mut out = FIRST_LINE.to_vec();
@@ -194,9 +202,9 @@ pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: 
 
     if out.len() + 2 > HEADERS_BYTES_MAX {
         out.truncate(facts_end);
-        // Otherwise a publisher could hide behind large headers.
+        // Keep the sender and the origin. Otherwise, a publisher could remove them by sending large headers.
         let sender = sender::read(block).map(|name| format!("{SENDER_HEADER}: {name}\r\n"));
-        let origin = origin_lines(block).filter(|_| !dropped.contains(&ORIGIN_HEADER));
+        let origin = if dropped.contains(&ORIGIN_HEADER) { None } else { origin_lines(block) };
         for lines in sender.into_iter().chain(origin) {
             if out.len() + lines.len() + 2 <= HEADERS_BYTES_MAX {
                 out.extend_from_slice(lines.as_bytes());
@@ -210,7 +218,7 @@ pub(in crate::keeper) fn rewrite(block: &[u8], facts: &[(&str, &str)], dropped: 
     out.into()
 }
 
-/// Returns the lines that give a copied message its identity.
+/// Returns the header lines that identify a replicated message: its origin and its path.
 fn origin_lines(block: &[u8]) -> Option<String> {
     let stamp = Stamp::of(block)?;
     let (_, path) = origin::lines(block).find(|(name, _)| *name == PATH_HEADER)?;

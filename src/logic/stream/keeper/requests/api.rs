@@ -13,7 +13,7 @@ use crate::keeper::copies::quarantine::Action;
 use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::{Answer, Keeper, Operation, Progress, StepError, done};
 
-/// Level of the API of nats-server 2.15. Each feature up to it works or is refused by name. Later ones are unknown.
+/// API level of nats-server 2.15. Each feature up to this level is either supported or refused explicitly.
 const KNOWN_API_LEVEL: i64 = 5;
 
 /// Options of the requests that only read.
@@ -24,20 +24,20 @@ pub(in crate::keeper) struct Query {
     pub(in crate::keeper) subject: String,
     pub(in crate::keeper) subjects_filter: String,
     pub(in crate::keeper) deleted_details: bool,
-    /// Asks for the places at which the stream went on after a start or an import.
+    /// Requests the positions at which the stream resumed after a restart or an import.
     pub(in crate::keeper) glocal_resumed: bool,
-    /// Asks for the reason why the stream refuses publishes, if it does.
+    /// Requests the reason why the stream refuses publishes, if it does.
     pub(in crate::keeper) glocal_refusal: bool,
-    /// Asks for the last sequence that has come from another server.
+    /// Requests the last sequence that was migrated from another server.
     pub(in crate::keeper) glocal_foreign_seq: bool,
 }
 
-/// Answer to `nats stream backup` and `restore`.
+/// Error text for `nats stream backup` and `restore`.
 const NO_SNAPSHOTS: &str = "snapshots are not supported; a client uses 'glocal export' and 'import', and an operator \
     'glocal stream export' and 'stream import'";
 
 impl Keeper {
-    /// Answers a request. `request` is the subject after `$JS.API.`.
+    /// Serves an API request. `request` is the subject after `$JS.API.`.
     pub(in crate::keeper) fn request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         if let Some(origin) = operation.subject.strip_prefix(COPY_PREFIX) {
             return self.copies().serve_copy(origin, operation);
@@ -45,7 +45,7 @@ impl Keeper {
         if !operation.permissions.is_own() {
             return Err(ApiError::not_permitted().into());
         }
-        // Pulls and direct reads are answered with messages and statuses, not with JSON.
+        // The responses to pulls and direct gets are messages and statuses, not JSON.
         if let Some((stream, name)) = request.strip_prefix("CONSUMER.MSG.NEXT.").and_then(|rest| rest.split_once('.')) {
             self.consumers().pull_by_name(stream, name, operation)?;
             return Ok(Progress::Done(()));
@@ -77,13 +77,13 @@ impl Keeper {
         self.note_api_request(&tokens);
         fit_keys(&mut content, operation);
         let Some(to) = operation.reply.clone() else {
-            // The answer was made all the same, so the tenant pays for it.
+            // The response was built even though it is not sent, so the tenant is charged for it.
             self.cache.cost += content.to_string().len() as u64;
             return Ok(Progress::Done(()));
         };
         let is_push_creation = matches!(*tokens, ["CONSUMER", "CREATE" | "DURABLE", ..])
             && content.pointer("/config/deliver_subject").is_some();
-        // A watcher of nats-py takes a bucket for empty if it reads "nothing pending" before the first message.
+        // A nats-py watcher assumes that a bucket is empty if it reads "nothing pending" before the first message.
         let is_delivery = match *tokens {
             ["CONSUMER", "INFO", stream, name] => {
                 self.catalog.consumer_id(stream, name).is_ok_and(|id| self.consumers().is_listening(id, &to))
@@ -95,16 +95,16 @@ impl Keeper {
         if answer.payload.len() > self.quota.payload_bytes as usize {
             return Err(ApiError::message_too_large().into());
         }
-        // A client may publish as soon as it has the answer, on any broker.
+        // A client may publish on any broker as soon as it has the response.
         let changes_subjects =
             matches!(*tokens, ["STREAM", "CREATE" | "UPDATE" | "DELETE", _] | ["MIGRATE", "OPEN", _]);
-        // The client's broker must know a new deliver subject before the client subscribes and asks if it is bound.
+        // The client's broker must learn a new deliver subject before the client subscribes and checks the binding.
         let awaits_interest = changes_subjects || is_push_creation;
         self.output.answers.push(Answer { awaits_interest, is_delivery, ..answer });
         Ok(Progress::Done(()))
     }
 
-    /// Returns the content of the answer to a request.
+    /// Executes a request, and returns the body of its response.
     fn carry_out(&mut self, tokens: &[&str], operation: &Operation) -> Result<Progress<Value>, StepError> {
         check_body(tokens, &operation.payload)?;
         let query = || read_json::<Query>(&operation.payload);

@@ -1,13 +1,12 @@
-//! Checks a *set of changes* to streams and consumers as a whole, and then makes them. A dry run is the same request
-//! without its second half.
+//! Validates a *set of changes* to streams and consumers as a whole, and then applies it. A dry run only validates.
 //!
-//! The checks are those of the single requests, but they see the wanted result, see [`super::draft`]. So two streams
-//! can swap their subjects, and two consumers their filters. If one change is refused, none is made. No other operation
-//! runs between the checks and the changes.
+//! The checks are those of the single requests, but they run against the intended result, see [`super::draft`]. Two
+//! streams can therefore swap their subjects, and two consumers their filters. If one change is refused, none is
+//! applied. No other operation runs between the checks and the changes.
 //!
-//! Each step does one [`Task`], which costs as much as a step of a single request. The exception is [`Task::Move`]: all
+//! Each step runs one [`Task`], which costs as much as a step of a single request. The exception is [`Task::Move`]: all
 //! streams that exchange subjects change in one step, so no commit has a subject in two streams or in none. A crash can
-//! leave the other changes half made. The same request then makes the rest.
+//! leave the other changes partly applied. Repeating the request then applies the rest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,12 +24,12 @@ use crate::limits::{CHANGE_SET_FILTERS_MAX, CHANGE_SET_MAX, CHANGE_SET_REFUSALS_
 
 mod checks;
 
-/// Request of a set.
+/// One change of a set.
 #[derive(Clone, Debug)]
 pub(in crate::keeper) struct Change {
     pub(in crate::keeper) stream: String,
     pub(in crate::keeper) kind: ChangeKind,
-    /// The single request, with its body and the rights of its sender.
+    /// The equivalent single request, with its body and the permissions of its sender.
     pub(in crate::keeper) operation: Operation,
 }
 
@@ -42,14 +41,15 @@ pub(in crate::keeper) enum ChangeKind {
     Consumer(String),
 }
 
+/// Mode in which a set of changes is processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::keeper) enum Purpose {
-    /// Makes no change.
+    /// Validates the changes without applying them.
     Check,
-    /// Makes all changes or none.
+    /// Applies all changes or none.
     Make,
-    /// Makes the definitions of a site that pass without the refused ones. The caller has checked the right to send
-    /// them.
+    /// Applies stream definitions at a site, and skips those that are refused. The caller has checked the permission to
+    /// send them.
     Define,
 }
 
@@ -59,26 +59,27 @@ enum Task {
     /// Adds the change to the draft.
     Read(usize),
     Check(usize),
-    /// Finds out if the stream takes a subject from another one.
+    /// Checks whether the stream takes over a subject from another stream.
     FindTaken(usize),
-    /// Finds out if it gives a subject to another one.
+    /// Checks whether the stream hands over a subject to another stream.
     FindGiven(usize),
-    /// Ends the request, or plans the tasks below.
+    /// Finishes the request, or plans the tasks that apply the changes.
     Decide,
+    /// Applies the changes of all streams that exchange subjects.
     Move,
     Make(usize),
     /// Applies the new limits of a stream.
     Settle(usize),
 }
 
-/// Place of a change in the order of making.
+/// Order in which changes are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Stream,
-    /// A queue's consumer gives up subjects before another one takes them.
+    /// A work queue's consumer releases its subjects before another consumer takes them.
     NarrowedWorkers,
     Workers,
-    /// From here on, a long change lets other operations run, as its single request would.
+    /// From this rank on, a long change yields to other operations, as its single request would.
     Reader,
     NewConsumer,
 }
@@ -90,7 +91,7 @@ pub(in crate::keeper) struct ChangeSet {
     purpose: Purpose,
     tasks: VecDeque<Task>,
     draft: Draft,
-    /// Changes in the draft. A stream that exists as it is wanted has no entry.
+    /// Rank of each change in the draft. The creation of a stream that already exists unchanged has no entry.
     ranks: BTreeMap<usize, Rank>,
     /// Number of the filters in the draft.
     filters: usize,
@@ -103,8 +104,8 @@ pub(in crate::keeper) struct ChangeSet {
 }
 
 impl Operation {
-    /// Returns true for a request whose body is a set of changes. It has the subject of one of them, so it needs no
-    /// right of its own.
+    /// Returns true for a request whose body is a set of changes. The request uses the subject of one of its changes,
+    /// so it needs no separate permission.
     pub(in crate::keeper) fn is_change_set(&self) -> bool {
         !self.headers.is_empty()
             && self.subject.strip_prefix("$JS.API.").and_then(read_request).is_some()
@@ -168,6 +169,7 @@ impl ChangeSet {
         self.changes.get(index).cloned().ok_or_else(ApiError::bad_request)
     }
 
+    /// Plans the tasks that apply the changes, unless the set is refused or is a dry run.
     fn decide(&mut self) {
         if let Some(surplus) = self.moving.iter().nth(MOVING_STREAMS_MAX) {
             let reason =
@@ -183,29 +185,30 @@ impl ChangeSet {
         if self.purpose == Purpose::Check || !self.refusals.is_empty() {
             return;
         }
-        let mut order: Vec<_> = self.ranks.iter().map(|(index, rank)| (*rank, *index)).collect();
-        order.sort_unstable();
-        let others = order.iter().filter(|(_, index)| !self.moving.contains(index));
+        let mut ranked: Vec<_> = self.ranks.iter().map(|(index, rank)| (*rank, *index)).collect();
+        ranked.sort_unstable();
+        let others = ranked.iter().filter(|(_, index)| !self.moving.contains(index));
         self.tasks.push_back(Task::Move);
         self.tasks.extend(others.map(|(_, index)| Task::Make(*index)));
-        // A definition waits for the limits of its own stream by itself.
+        // Definitions need no `Settle` task, because each definition waits for its own stream to settle.
         if self.purpose == Purpose::Make {
-            self.tasks.extend(order.iter().filter(|(rank, _)| *rank == Rank::Stream).map(|(_, at)| Task::Settle(*at)));
+            let streams = ranked.iter().filter(|(rank, _)| *rank == Rank::Stream);
+            self.tasks.extend(streams.map(|(_, index)| Task::Settle(*index)));
         }
     }
 
-    /// Notes the refusal of a task. Returns it if it concerns the whole set.
+    /// Records the refusal of a task. Returns the error if it applies to the whole set.
     fn note_refusal(&mut self, task: Task, error: ApiError) -> Result<(), ApiError> {
         match task {
             Task::Read(index) | Task::Check(index) | Task::FindTaken(index) | Task::FindGiven(index) => {
                 self.refusals.insert(index, error);
             }
-            // Another operation has come between the checks and this change.
+            // Another operation has run between the checks and this change.
             Task::Make(index) => {
                 self.refusals.insert(index, error);
                 self.tasks.clear();
             }
-            // The change is made, and timed work applies its limits.
+            // The change is already applied, and timed work enforces its limits later.
             Task::Settle(_) => {}
             Task::Decide | Task::Move => return Err(error),
         }
@@ -251,10 +254,9 @@ impl Change {
 }
 
 impl Keeper {
-    /// Answers a client's set of changes.
+    /// Serves a client's set of changes.
     pub(in crate::keeper) fn serve_changes(&mut self, operation: &Operation) -> Result<Progress<Value>, StepError> {
-        // A site would have to ask the home about the subjects of each stream, and other operations would run
-        // meanwhile.
+        // A site would have to query the home about each stream's subjects, and other operations would run meanwhile.
         if self.site().is_some() {
             return Err(malformed("only the home takes it").into());
         }
@@ -266,7 +268,7 @@ impl Keeper {
         Ok(self.continue_changes()?.map(ChangeSet::answer))
     }
 
-    /// Makes one step of the set in the job. Returns the set when it has ended.
+    /// Runs one step of the current job's set of changes. Returns the set when it is finished.
     pub(in crate::keeper) fn continue_changes(&mut self) -> Result<Progress<&ChangeSet>, StepError> {
         let mut set = self.job().take_state::<Box<ChangeSet>>().ok_or_else(ApiError::bad_request)?;
         let result = self.do_next_task(&mut set);
@@ -304,7 +306,7 @@ impl Keeper {
             Task::Decide => set.decide(),
             Task::Move => {
                 let mut moving = Vec::from_iter(set.moving.iter().copied());
-                // The first definition of a stream must find the move in those of the others.
+                // Marked streams go first, so that a stream's first definition finds the move in the other definitions.
                 let id = |index: &usize| self.catalog.stream_id(&set.changes.get(*index)?.stream).ok();
                 moving.sort_by_key(|index| !id(index).is_some_and(|id| self.catalog.marked.contains(&id)));
                 moving.into_iter().try_for_each(|index| self.make_stream(set, index))?;
@@ -346,7 +348,7 @@ impl Keeper {
     }
 }
 
-/// Returns the stream and the kind of a request that a set can have.
+/// Returns the stream and the kind of a request, or `None` if the request is not allowed in a set.
 fn read_request(request: &str) -> Option<(&str, ChangeKind)> {
     let (stream, kind) = match *request.splitn(5, '.').collect::<Vec<_>>() {
         ["STREAM", "CREATE", stream] => (stream, ChangeKind::Creation),
@@ -354,7 +356,7 @@ fn read_request(request: &str) -> Option<(&str, ChangeKind)> {
         ["CONSUMER", "CREATE", stream, name] if is_name(name) => (stream, ChangeKind::Consumer(name.to_owned())),
         _ => return None,
     };
-    is_name(stream).then_some((stream, kind))
+    if is_name(stream) { Some((stream, kind)) } else { None }
 }
 
 fn malformed(rule: &str) -> ApiError {

@@ -3,9 +3,9 @@
 //! | module | job |
 //! | --- | --- |
 //! | `request`, `response` | the JSON bodies |
-//! | `wanted` | reads the configuration that a request asks for |
-//! | `subjects`, `siblings` | check it against the stream and the sender's rights, and against the other consumers |
-//! | `create`, `update` | apply it |
+//! | `wanted` | reads the requested configuration |
+//! | `subjects`, `siblings` | check the configuration against the stream, the permissions and other consumers |
+//! | `create`, `update` | apply the configuration |
 //! | `control` | pauses, moves and deletes a consumer |
 //! | `info` | describes and lists consumers |
 
@@ -31,7 +31,7 @@ mod update;
 mod wanted;
 
 impl Keeper {
-    /// Answers a request about an existing consumer. Only its readers may change it.
+    /// Serves a request about an existing consumer. Only clients that may read its messages may change it.
     pub(in crate::keeper) fn consumer_request(
         &mut self,
         action: &str,

@@ -1,7 +1,7 @@
-//! Holds the streams and consumers that a set of changes wants, see [`super::changes`].
+//! Holds the streams and consumers as they will be after a set of changes, see [`super::changes`].
 //!
 //! Each check that compares a stream or consumer with others sees the catalog through a *draft*. A single request has
-//! an empty one, so both kinds of requests pass the same code.
+//! an empty draft, so both kinds of requests use the same code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,26 @@ use glocal_core::name::RawFilter;
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Catalog, StreamId};
 
+/// Pending changes that overlay the catalog.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Draft {
     /// New and updated streams by name.
     pub(super) streams: BTreeMap<String, Stream>,
-    /// Numbers of the updated ones.
+    /// Ids of the updated streams.
     pub(super) replaced: BTreeSet<StreamId>,
     /// Filters of new and updated consumers, by stream and name.
     pub(super) consumers: BTreeMap<String, BTreeMap<String, Vec<RawFilter>>>,
     /// Number of the new streams that have passed their checks.
     pub(super) added_streams: usize,
-    /// The same for consumers.
+    /// Number of the new consumers that have passed their checks.
     pub(super) added_consumers: usize,
-    /// True if a consumer may keep a filter whose subjects its stream has lost. Their messages may still wait for it.
+    /// True if a consumer may keep a filter that no longer matches its stream's subjects. The stream may still hold
+    /// undelivered messages for that filter.
     pub(super) keeps_filters: bool,
 }
 
 impl Draft {
-    /// Returns a stream as it will be. It may be closed to clients.
+    /// Returns a stream as it will be after the changes. The stream may be closed to clients.
     pub(in crate::keeper) fn stream<'s>(&'s self, catalog: &'s Catalog, name: &str) -> Result<&'s Stream, ApiError> {
         match self.streams.get(name) {
             Some(stream) => Ok(stream),
@@ -61,10 +63,11 @@ impl Draft {
         own: Option<&str>,
     ) -> Vec<&'s [RawFilter]> {
         let drafted = self.consumers.get(stream);
-        let held = catalog.any_id(stream).into_iter().flat_map(|id| catalog.consumers_of(id));
-        let held = held.map(|consumer| (&consumer.row.config.name, &*consumer.filters));
-        let kept = held.filter(|(name, _)| drafted.is_none_or(|drafted| !drafted.contains_key(*name)));
-        let wanted = drafted.into_iter().flatten().map(|(name, filters)| (name, filters.as_slice()));
-        kept.chain(wanted).filter(|(name, _)| Some(name.as_str()) != own).map(|(_, filters)| filters).collect()
+        let existing = catalog.any_id(stream).into_iter().flat_map(|id| catalog.consumers_of(id));
+        let existing = existing.map(|consumer| (&consumer.row.config.name, &*consumer.filters));
+        let unchanged = existing.filter(|(name, _)| drafted.is_none_or(|drafted| !drafted.contains_key(*name)));
+        let changed = drafted.into_iter().flatten().map(|(name, filters)| (name, filters.as_slice()));
+        let others = unchanged.chain(changed).filter(|(name, _)| Some(name.as_str()) != own);
+        others.map(|(_, filters)| filters).collect()
     }
 }

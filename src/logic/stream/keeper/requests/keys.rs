@@ -11,14 +11,16 @@ use crate::keeper::publishing::headers::raw_value;
 /// Keys that nats-server has in the information about a source or mirror.
 const KEYS_OF_COPY: [&str; 7] = ["name", "lag", "active", "external", "filter_subject", "subject_transforms", "error"];
 
-/// Removes the keys that Glocal adds to the information about streams and consumers, if the request asks for that.
+/// Removes Glocal's own keys from the information about streams and consumers, if [`KEYS_HEADER`] requests this.
 pub(in crate::keeper) fn fit_keys(content: &mut Value, operation: &Operation) {
     if raw_value(&operation.headers, KEYS_HEADER) != Some(b"nats") {
         return;
     }
     remove_added(content);
     for list in ["streams", "consumers"] {
-        content.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten().for_each(remove_added);
+        if let Some(Value::Array(items)) = content.get_mut(list) {
+            items.iter_mut().for_each(remove_added);
+        }
     }
 }
 
@@ -30,7 +32,7 @@ fn remove_added(info: &mut Value) {
             ("mirror", mirror) => std::slice::from_mut(mirror),
             ("sources", Value::Array(sources)) => sources.as_mut_slice(),
             ("config", Value::Object(config)) => {
-                // A client that sends the configuration back must not end the order.
+                // Move the setting into the metadata, so that it survives if the client sends the configuration back.
                 if let Some(max) = config.remove("max_ack_pending_per_subject")
                     && let Value::Object(metadata) = config.entry("metadata").or_insert(json!({}))
                 {

@@ -1,21 +1,21 @@
 //! Handles the `MIGRATE` requests, with which an administrator imports streams from a nats-server or an export, with
 //! their sequences and times.
 //!
-//! Such a stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and none of its
-//! rules deletes anything, because all deletions come from the other server. An open stream never closes again, so
-//! nobody can choose the sequence or the time of a message that stands beside published ones.
+//! A migrating stream is *closed* until `MIGRATE.OPEN`. Clients find neither its name nor its subjects, and its
+//! retention rules delete nothing, because all deletions come from the other server. An open stream never closes again,
+//! so no client can forge the sequence or the time of a message in a stream that accepts publishes.
 //!
 //! | request | effect |
 //! | --- | --- |
-//! | `CHECK` | none; it lists the settings that would be refused or changed |
-//! | `BEGIN` | creates the closed stream, or gives it a new configuration. It deletes the consumers of an earlier attempt |
+//! | `CHECK` | lists the settings that would be refused or changed, and changes nothing |
+//! | `BEGIN` | creates or reconfigures the closed stream, and deletes the consumers of an earlier attempt |
 //! | `STORE`, `HOLD` | see [`crate::protocol::MigrationBatch`] |
-//! | `CONSUMER` | creates a consumer at a given place |
-//! | `UNFINISHED` | gives such a consumer the open messages that it has at its origin |
+//! | `CONSUMER` | creates a consumer at a given position |
+//! | `UNFINISHED` | restores the open messages that this consumer has at its origin |
 //! | `OPEN` | opens the stream |
 //!
-//! The stream of retained messages is never closed. `STORE` adds the values of an export to it, as it would those of
-//! another store.
+//! The stream of retained messages is never closed. `STORE` adds the values of an export to that stream as if they were
+//! replicated from another store.
 
 mod batches;
 mod check;
@@ -45,33 +45,33 @@ use crate::keeper::{Keeper, Operation, Owner, Progress, StepError, StreamId, don
 use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::rows::{Import, Migration, StreamRow};
 
-/// Longest text that identifies the stream on the other server, in bytes: it is a time.
+/// Maximum length of the text that identifies the stream on the other server, in bytes. The text is a timestamp.
 const MIGRATION_ORIGIN_BYTES_MAX: usize = 128;
 
 /// Body of all requests but `STORE` and `HOLD`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Request {
-    /// Text that tells the stream on the other server from an earlier one with its name.
+    /// Text that distinguishes the stream on the other server from an earlier stream with the same name.
     origin: String,
     config: Map<String, Value>,
     import: Option<Import>,
     consumer: Option<Map<String, Value>>,
-    /// First message that the consumer gets: the next one from this sequence and this time on.
+    /// The consumer starts at the first message that has at least this sequence and at least `start_time`.
     start_seq: u64,
     start_time: Option<String>,
-    /// Exact position of an exported consumer. It replaces the start.
+    /// Exact position of an exported consumer. It overrides `start_seq`.
     position: Option<Position>,
-    /// Name of a placed consumer, and some of its open messages.
+    /// Name of the consumer to which `UNFINISHED` adds the open messages in `unfinished`.
     name: String,
     unfinished: Vec<Unfinished>,
-    /// Last sequence of the stream, with its time. That message may be deleted.
+    /// Last sequence of the stream, whose time is `last_time`. The message itself may have been deleted.
     last_seq: u64,
     last_time: Option<String>,
 }
 
 impl Keeper {
-    /// Returns the content of the answer to `MIGRATE.<action>.<name>`.
+    /// Serves `MIGRATE.<action>.<name>`, and returns the body of the response.
     pub(in crate::keeper) fn migrate(
         &mut self,
         action: &str,
@@ -104,14 +104,14 @@ impl Keeper {
 
     /// Returns the stream of retained messages for an import.
     fn begin_values(&mut self) -> Result<StreamId, ApiError> {
-        // The home would take a value that only a site has for a deleted one.
+        // The home would treat a value that exists only at a site as deleted.
         if self.site().is_some() {
             return Err(ApiError::new(ErrorKind::BadRequest, "only the home imports retained values"));
         }
         self.ensure_retained_stream()
     }
 
-    /// Returns the stream that earlier requests have made for this origin, closed or open.
+    /// Returns the stream that earlier requests have created for this origin, whether it is closed or open.
     fn migrated(&self, name: &str, origin: &str) -> Result<Option<StreamId>, ApiError> {
         let Some(stream) = self.catalog.any_id(name) else { return Ok(None) };
         let reason = match &self.catalog.stream(stream)?.row.migration {
@@ -170,7 +170,7 @@ impl Keeper {
         Ok(Progress::Done(mapping_agent(config, filters, None, &*operation.permissions)?))
     }
 
-    /// Follows an update on the other server.
+    /// Applies a configuration that has changed on the other server to the closed stream.
     fn reconfigure_closed(
         &mut self,
         id: StreamId,
@@ -208,7 +208,8 @@ impl Keeper {
         let filters = config.filters()?;
         let closed = self.catalog.stream(stream)?;
         if closed.row.migration.as_ref().is_some_and(|migration| migration.import.is_some()) {
-            // The stream may have lost the subjects of a filter, or have got them from its origins.
+            // An imported stream need not match the filters: its subjects may have changed, or may come from its
+            // origins.
             self.cache.visit(filters.len() * (filters.len() + closed.filters.len()));
             check_reach(closed, &config, &filters, &filters, operation)?;
         } else {
@@ -223,7 +224,9 @@ impl Keeper {
             first = first.max(done!(self.find_first(stream, 0, &[], ns)?).unwrap_or(state.last + 1));
         }
         let id = done!(self.add_consumer(stream, config, filters, Some(first))?);
-        request.position.map(|position| self.continue_from(id, position)).transpose()?;
+        if let Some(position) = request.position {
+            self.continue_from(id, position)?;
+        }
         self.adopt_letters(id, &*operation.permissions, true)?;
         Ok(Progress::Done(self.consumer_info(id)?))
     }
@@ -249,7 +252,7 @@ impl Keeper {
         if config.retention == Retention::Interest {
             self.check_from(id, state.first)?;
         } else {
-            // The retention may have changed on the other server, and only the last one counts.
+            // The retention policy may have changed on the other server, and only the final policy applies.
             self.state_mut(id)?.unchecked = 0;
         }
         for consumer in self.catalog.consumers_of(id).map(|consumer| consumer.id).collect::<Vec<_>>() {
@@ -264,7 +267,7 @@ impl Keeper {
 /// Reads the configuration of a stream that comes from another server.
 fn read_migrated(name: &str, settings: &Map<String, Value>) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
     let (config, filters) = read_config(name, Value::Object(settings.clone()).to_string().as_bytes())?;
-    // The position of a copy is not among its messages, so it would copy them again.
+    // The replication position is not stored in the messages, so a migrated stream would replicate them again.
     if config.is_copy() {
         let reason =
             "a mirror or a stream with sources cannot be migrated: leave it out, and create it after its origins";

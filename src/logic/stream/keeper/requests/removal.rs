@@ -1,5 +1,5 @@
-//! Defines the audit events for clients' deletions and purges of streams. They wait for the commit as responses do, so
-//! only a stored removal is logged.
+//! Defines the audit events for clients' deletions and purges of streams. Like responses, the events wait for the
+//! commit, so a removal is logged only after it is stored.
 
 use bytes::Bytes;
 
@@ -12,23 +12,23 @@ pub struct Removal {
     pub stream: String,
     /// Verified name of the client.
     pub by: String,
-    /// Its effect.
+    /// Effect on the stream.
     pub kind: RemovalKind,
 }
 
 /// Effect of a [`Removal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RemovalKind {
-    /// The stream is gone.
+    /// The stream was deleted.
     Deletion {
-        /// Number of messages that it had.
+        /// Number of messages that the stream had.
         messages: u64,
     },
     /// A request has deleted messages.
     Purge {
-        /// Their subjects; empty for all.
+        /// Subject filter of the purge, or empty for all subjects.
         filter: String,
-        /// Their number.
+        /// Number of deleted messages.
         messages: u64,
     },
     /// A publish has replaced all earlier messages.

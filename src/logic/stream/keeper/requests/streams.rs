@@ -26,14 +26,22 @@ use crate::key::Kind;
 use crate::limits::{COMMIT_QUANTUM_BYTES, CONFIG_FILTERS_MAX, SUBJECT_LIST_BYTES_MAX};
 use crate::rows::{Entry, StateRow, StreamRow};
 
-/// Number of filters that the streams of a tenant may have together, for each stream of its quota: a publish may visit
-/// all.
+/// Number of subject filters that a tenant may have in total, per stream of its quota. The total is limited because a
+/// publish may be compared with every filter.
 const FILTERS_PER_STREAM: usize = 8;
 
-/// Number of messages up to which the information about a stream without rows of subjects includes `num_subjects`.
+/// Maximum number of messages for which `num_subjects` is counted in a stream that has no subject rows.
 const COUNTED_MESSAGES: u64 = 16_384;
 
-/// Number of closed streams that a list names.
+/// Maximum number of names on one page of `STREAM.NAMES`.
+const NAMES_PAGE_MAX: usize = 1024;
+/// Maximum number of descriptions on one page of `STREAM.LIST`.
+const LIST_PAGE_MAX: usize = 256;
+/// Estimated memory of one counted subject besides its text, in bytes.
+const COUNTED_SUBJECT_BYTES: u64 = 64;
+/// Share of a page that is allowed for each sequence in the list of deleted messages, in bytes.
+const DELETED_SEQUENCE_BYTES: usize = 64;
+/// Maximum number of closed streams that a list names.
 const CLOSED_NAMES_LISTED: usize = 64;
 
 /// Number of messages of each subject.
@@ -42,7 +50,7 @@ type SubjectCounts = BTreeMap<Arc<str>, u64>;
 /// Progress of a request for the information about a stream.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct StreamDescription {
-    /// True if the answer counts the subjects.
+    /// True if the response includes a count of the subjects.
     counts_subjects: bool,
 }
 
@@ -68,8 +76,8 @@ impl Keeper {
         Ok(Progress::Done(merged(self.configured(stream_id, operation)?, json!({ "did_create": true }))))
     }
 
-    /// Returns the stream that has this configuration already, or `None` if its name is free. Clients create their
-    /// streams at every start.
+    /// Returns the stream that already has this configuration, or `None` if the name is free. Creation is idempotent,
+    /// because clients create their streams at every start.
     pub(super) fn created_before(&self, config: &StreamConfig) -> Result<Option<StreamId>, ApiError> {
         match self.catalog.stream_id(&config.name) {
             Ok(stream_id) if self.catalog.stream(stream_id)?.row.config == *config => Ok(Some(stream_id)),
@@ -150,7 +158,7 @@ impl Keeper {
         Ok(stream_id)
     }
 
-    /// Returns the answer to a request with a configuration.
+    /// Returns the response to a creation or update: the stream's information, with the settings that were ignored.
     fn configured(&self, stream_id: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         let settings = read_json(&operation.payload)?;
         let replaced = self.catalog.stream(stream_id)?.row.config.replaced(&settings);
@@ -165,8 +173,8 @@ impl Keeper {
         ))
     }
 
-    /// Refuses more replicas than before, unless the store or its operator allows them. A stream from a cell keeps its
-    /// number.
+    /// Refuses an increase of the replica count, unless the store or its operator allows it. A stream that was moved
+    /// from a cell may keep its count.
     pub(in crate::keeper) fn check_replicas(&self, config: &StreamConfig, before: u32) -> Result<(), ApiError> {
         let allows_more = self.quota.is_replicated || self.quota.ignores_replicas;
         if config.replicas() > before.max(1) && !allows_more { Err(ApiError::replicas()) } else { Ok(()) }
@@ -175,11 +183,12 @@ impl Keeper {
     /// Returns the names of the settings that have no effect in this store.
     pub(in crate::keeper) fn ignored_by(&self, config: &StreamConfig) -> impl Iterator<Item = &'static str> {
         let has_one_copy = config.replicas() > 1 && !self.quota.is_replicated;
-        config.ignored().chain(has_one_copy.then_some("num_replicas"))
+        let replicas = if has_one_copy { Some("num_replicas") } else { None };
+        config.ignored().chain(replicas)
     }
 
-    /// Refuses a new or raised `max_bytes` that the stream can never reach. It would refuse messages instead of
-    /// deleting old ones.
+    /// Refuses a new or raised `max_bytes` above the tenant's quota. The stream could never reach this limit, so it
+    /// would refuse new messages instead of deleting old ones.
     pub(in crate::keeper) fn check_max_bytes(
         &self,
         config: &StreamConfig,
@@ -199,7 +208,7 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         let (config, filters) = self.read_update(name, operation)?;
         let stream_id = self.catalog.stream_id(name)?;
-        // Another update may follow while this one waits aside, and must not be undone.
+        // Apply the update only once: another update may run while this one is set aside, and must not be undone.
         let is_applied = self.job().may_step_aside;
         if is_applied || self.catalog.stream(stream_id)?.row.config == config {
             if !is_applied {
@@ -223,7 +232,7 @@ impl Keeper {
             filters,
             permissions,
         )?;
-        // The next steps find the new configuration, apply its limits, and answer.
+        // The next steps find the new configuration, apply its limits, and send the response.
         Ok(Progress::More)
     }
 
@@ -292,7 +301,7 @@ impl Keeper {
         self.advise_stream(stream_id, Action::Updated)
     }
 
-    /// Lets an update without changes take over the mappings of an agent that has lost its rights.
+    /// Lets an update without changes take over the mappings of an agent that has lost its permissions.
     fn adopt_mappings(&mut self, id: StreamId, permissions: &dyn Permissions) -> Result<(), ApiError> {
         let stream = self.catalog.stream_mut(id)?;
         let mapped_by = mapping_agent(&stream.row.config, &stream.filters, Some(&stream.row), permissions)?;
@@ -303,7 +312,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns the configuration that an update asks for.
+    /// Returns the requested configuration of an update, which may be a patch.
     fn read_update(&mut self, name: &str, operation: &Operation) -> Result<(StreamConfig, Vec<RawFilter>), ApiError> {
         let Some(patch) = patch_in(operation)? else { return read_config(name, &operation.payload) };
         let old = &self.catalog.stream(self.catalog.stream_id(name)?)?.row.config;
@@ -331,7 +340,7 @@ impl Keeper {
             return Err(ApiError::stream_config(format!("all streams together have at most {max} subjects")).into());
         }
         let comparison = &mut self.job.get_or_insert_default().comparison;
-        // Another stream may have got subjects while this request was aside. Then the comparison begins again.
+        // Restart the comparison if another stream's subjects have changed while this request was set aside.
         comparison.restart_if_changed(self.catalog.stream_changes);
         if done!(comparison.overlap(filters, &others, &mut self.cache)) {
             return Err(ApiError::subjects_overlap().into());
@@ -347,7 +356,7 @@ impl Keeper {
         self.output.filters_changed = true;
     }
 
-    /// Deletes a stream. Its consumers go first, a few in each step.
+    /// Deletes a stream. Its consumers are deleted first, a few in each step.
     pub(in crate::keeper) fn delete_stream(
         &mut self,
         name: &str,
@@ -398,7 +407,7 @@ impl Keeper {
             self.check_search(stream_id, &filters, &*operation.permissions)?;
         }
         let state = self.state(stream_id)?;
-        let room = self.page_bytes();
+        let page_bytes = self.page_bytes();
         let job = self.job();
         job.may_step_aside = true;
         // Each step must make the same searches, so this is decided once, however the stream grows.
@@ -416,7 +425,7 @@ impl Keeper {
             let all = done!(self.count_subjects(stream_id, &filters)?).ok_or_else(ApiError::too_many_subjects)?;
             // nats.js computes its offsets from the first page, so all pages have the same length.
             let largest_bytes = all.keys().map(|subject| item_bytes(subject)).max().unwrap_or(1);
-            let length = (room / largest_bytes).max(1);
+            let length = (page_bytes / largest_bytes).max(1);
             for (subject, messages) in all.iter().skip(query.offset).take(length) {
                 check_subject(&*operation.permissions, subject)?;
                 subjects.insert(subject.to_string(), (*messages).into());
@@ -427,15 +436,18 @@ impl Keeper {
         }
 
         // A mirror never has two messages under one sequence, and its times are not those of this store.
-        let tells_resumptions = query.glocal_resumed && self.catalog.stream(stream_id)?.row.config.mirror.is_none();
+        let reports_resumptions = query.glocal_resumed && self.catalog.stream(stream_id)?.row.config.mirror.is_none();
+        let resumed = if reports_resumptions { Some(self.resumptions(stream_id)?) } else { None };
+        let refusal = if query.glocal_refusal { self.refusal_for_capacity(stream_id) } else { None };
+        let foreign_seq = self.catalog.stream(stream_id)?.row.foreign_seq();
         let more = json!({
-            "num_subjects": Some(count).filter(|count| *count > 0),
-            "subjects": Some(subjects).filter(|subjects| !subjects.is_empty()),
-            "deleted": Some(deleted).filter(|deleted| !deleted.is_empty()),
-            "glocal_resumed": tells_resumptions.then(|| self.resumptions(stream_id)).transpose()?,
+            "num_subjects": NonZero::new(count),
+            "subjects": if subjects.is_empty() { None } else { Some(subjects) },
+            "deleted": if deleted.is_empty() { None } else { Some(deleted) },
+            "glocal_resumed": resumed,
             "glocal_quarantine": self.copies_view().quarantine_info(stream_id),
-            "glocal_refusal": query.glocal_refusal.then(|| self.refusal_for_capacity(stream_id)),
-            "glocal_foreign_seq": query.glocal_foreign_seq.then_some(self.catalog.stream(stream_id)?.row.foreign_seq()),
+            "glocal_refusal": refusal,
+            "glocal_foreign_seq": if query.glocal_foreign_seq { Some(foreign_seq) } else { None },
         });
         Ok(Progress::Done(merged(self.stream_info(stream_id, more)?, page)))
     }
@@ -450,28 +462,29 @@ impl Keeper {
         let count = |search: &mut Search, entry: &Entry| {
             let messages = search.subjects.entry(Arc::clone(&entry.subject)).or_default();
             if *messages == 0 {
-                search.subjects_bytes += entry.subject.len() as u64 + 64;
+                search.subjects_bytes += entry.subject.len() as u64 + COUNTED_SUBJECT_BYTES;
             }
             *messages += 1;
             fits(search)
         };
         let search = done!(self.search(stream, 0, filters, count)?);
-        Ok(Progress::Done(fits(search).then_some(&search.subjects)))
+        let subjects = if fits(search) { Some(&search.subjects) } else { None };
+        Ok(Progress::Done(subjects))
     }
 
     /// Returns the first deleted sequences after the first message.
     fn deleted(&mut self, stream: StreamId) -> Result<Progress<Vec<u64>>, StepError> {
-        let room = self.page_bytes() / 64;
+        let sequences_max = self.page_bytes() / DELETED_SEQUENCE_BYTES;
         // `found` is the sequence after the last message so far, where the next gap begins.
         let note_gap = |search: &mut Search, entry: &Entry| {
             let gap = search.found.unwrap_or(entry.seq)..entry.seq;
             search.found = Some(entry.seq + 1);
-            search.sequences.extend(gap.take(room));
-            search.sequences.len() < room
+            search.sequences.extend(gap.take(sequences_max));
+            search.sequences.len() < sequences_max
         };
         let search = done!(self.search(stream, 0, &[], note_gap)?);
         let last_gap = search.found.unwrap_or(search.last + 1)..=search.last;
-        Ok(Progress::Done(search.sequences.iter().copied().chain(last_gap).take(room).collect()))
+        Ok(Progress::Done(search.sequences.iter().copied().chain(last_gap).take(sequences_max).collect()))
     }
 
     pub(in crate::keeper) fn list_streams(
@@ -497,8 +510,9 @@ impl Keeper {
         let items = streams.iter().skip(query.offset).filter_map(|(name, stream_id)| {
             if names_only { Some(json!(name)) } else { self.stream_info(*stream_id, Value::Null).ok() }
         });
-        let page = Page { total: streams.len(), offset: query.offset, limit: if names_only { 1024 } else { 256 } };
-        // nats-server names the streams that are offline under this key.
+        let page_length = if names_only { NAMES_PAGE_MAX } else { LIST_PAGE_MAX };
+        let page = Page { total: streams.len(), offset: query.offset, limit: page_length };
+        // Closed streams are listed under `missing`, where nats-server lists the streams that are offline.
         let closed = self.catalog.streams.values().filter(|one| one.row.is_closed() && !names_only);
         let omitted = NonZero::new(closed.clone().count().saturating_sub(CLOSED_NAMES_LISTED));
         let closed: Vec<_> = closed.map(|one| &one.row.config.name).take(CLOSED_NAMES_LISTED).collect();
@@ -534,6 +548,7 @@ impl Keeper {
 /// Returns the largest size of a subject with its count in JSON.
 fn item_bytes(subject: &str) -> usize {
     let escapes = subject.bytes().filter(|byte| byte.is_ascii_control() || b"\"\\".contains(byte)).count();
+    // An escape adds at most 5 bytes. The quotes, the colon, the comma and the largest count take 24 bytes.
     subject.len() + 5 * escapes + 24
 }
 

@@ -1,8 +1,8 @@
 //! Refuses unknown and repeated JSON keys in the JetStream requests that delete, redrive or pause.
 //!
-//! Other requests ignore an unknown key, so that newer clients keep working. Here a key narrows the request: without
-//! its misspelt `filter`, a purge would delete everything. A null means "not given", as for nats-server, because
-//! clients send it.
+//! Other requests ignore unknown keys, so that newer clients keep working. In these requests, a key narrows the effect:
+//! a purge with a misspelt `filter` would delete everything. A null means "not given", as in nats-server, because
+//! clients send nulls.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use glocal_core::limits::STREAM_REQUEST_BYTES_MAX;
 use serde::Deserializer as _;
 use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
 
-/// Refuses a body with an unknown or repeated key, if `tokens` name such a request.
+/// Refuses a body with an unknown or duplicate key, if `tokens` name a request that deletes, redrives or pauses.
 pub(in crate::keeper) fn check_body(tokens: &[&str], body: &[u8]) -> Result<(), ApiError> {
     let known: &[&str] = match *tokens {
         ["STREAM", "PURGE", _] => &["filter", "seq", "keep"],

@@ -1,4 +1,5 @@
-//! Connects the store of MQTT sessions to the ledger: it asks for memory, and derives the accounts from the sessions.
+//! Memory accounting for the MQTT session store: admits new allocations against the ledger, and rebuilds the accounts
+//! from the sessions.
 
 use glocal_core::outcome::StoreResource;
 
@@ -12,7 +13,7 @@ use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
-/// Returns the name in the key of a session: `<region>/<agent>`, or the uid of a certificate without these.
+/// Returns the client identity in a session key: `<region>/<agent>`, or the uid of a certificate without these parts.
 pub(super) fn name_in_key(key: &str) -> &str {
     let owner = key.split_once(' ').map_or(key, |(owner, _client_id)| owner);
     owner.split_once('/').map_or(owner, |(_tenant, name)| name)
@@ -24,40 +25,41 @@ impl Keeper {
         self.ledger.total(Resource::Memory) > self.memory_bytes_max / 4 * 3
     }
 
-    /// Returns true if an account may have memory for something that the store can do without. Such things leave a
-    /// quarter free.
+    /// Returns true if an account may allocate `bytes` for optional data. Optional data must leave a quarter of the
+    /// memory free.
     pub(super) fn has_spare_memory(&self, account: AccountId, bytes: u64) -> bool {
         self.ledger.admits(account, Resource::Memory, bytes, self.memory_bytes_max / 4 * 3)
     }
 
-    /// Returns true if an account may have more memory.
+    /// Returns true if an account may allocate `bytes` more.
     pub(super) fn has_memory_for(&self, account: AccountId, bytes: u64) -> bool {
         self.ledger.admits(account, Resource::Memory, bytes, self.memory_bytes_max)
     }
 }
 
 impl Sessions {
-    /// Makes one step of the work that must precede a request for memory, so that filters of the past do not refuse it.
+    /// Runs one step of the clean-up that must precede a request for memory, so that obsolete filters do not cause a
+    /// refusal.
     ///
-    /// The subscriptions of ended sessions go first. So each peer, too, learns of their end before it must admit a new
-    /// filter.
+    /// The subscriptions of ended sessions are removed first. Each peer therefore learns of their removal before it
+    /// must admit a new filter.
     pub(super) fn make_way(&mut self, keeper: &mut Keeper) -> Progress {
         if let Some(number) = self.maintenance.dismantling.pop_first() {
             self.dismantle_client(keeper, number);
             return Progress::More;
         }
-        // A limit that has fallen can need more filters than one admission ends.
-        let is_over = keeper.ledger.total(Resource::Memory) > keeper.memory_bytes_max;
-        let Some(unused) = self.filters.unused.first_of_largest().filter(|_| is_over).cloned() else {
+        // After the limit was lowered, more filters may need to be evicted than one call of `admit` evicts.
+        if keeper.ledger.total(Resource::Memory) <= keeper.memory_bytes_max {
             return Progress::Done(());
-        };
+        }
+        let Some(unused) = self.filters.unused.first_of_largest().cloned() else { return Progress::Done(()) };
         self.end_unused(keeper, unused);
         Progress::More
     }
 
-    /// Returns true if an account may have more memory. Unused filters make room for it. A refusal is counted.
+    /// Returns true if an account may allocate `bytes`, and evicts unused filters for that if needed. Counts a refusal.
     pub(super) fn admit(&mut self, keeper: &mut Keeper, account: AccountId, bytes: u64) -> bool {
-        // So many filters make room for the largest request. Maintenance ends the others.
+        // This many evictions free enough memory for the largest request. Maintenance evicts the rest.
         for _ in 0..4 * MQTT_STEP_ITEMS_MAX {
             if keeper.has_memory_for(account, bytes) {
                 return true;
@@ -70,21 +72,25 @@ impl Sessions {
         false
     }
 
-    /// Returns the unused filter that gives way to an account. A name within its share keeps its own until memory is
-    /// short.
+    /// Returns the unused filter to evict for an account: one of its own, or else one of the largest payer. A payer
+    /// within its fair share keeps its filters until memory is short.
     fn unused_to_end(&self, keeper: &Keeper, account: AccountId) -> Option<&UnusedFilter> {
         let unused = &self.filters.unused;
-        let may_lose = |payer: &AccountId| {
-            keeper.is_short_of_memory() || !keeper.is_within_share(*payer, Resource::Memory, 0, keeper.memory_bytes_max)
-        };
-        unused.first_of(account).or_else(|| unused.first_of(unused.largest_payer().filter(may_lose)?))
+        if let Some(filter) = unused.first_of(account) {
+            return Some(filter);
+        }
+        let payer = unused.largest_payer()?;
+        if keeper.is_short_of_memory() || !keeper.is_within_share(payer, Resource::Memory, 0, keeper.memory_bytes_max) {
+            return unused.first_of(payer);
+        }
+        None
     }
 
-    /// Returns true if a name could double the memory that it uses, so that it will not be refused again at once.
+    /// Returns true if an account could double the memory that it uses, so that it will not be refused again at once.
     pub(super) fn has_ample_memory(&self, keeper: &Keeper, account: AccountId) -> bool {
         let unused_bytes = self.filters.unused.count_of(account) as u64 * MQTT_STORED_FILTER_BYTES;
         let used_bytes = keeper.ledger.held(account, Resource::Memory).saturating_sub(unused_bytes);
-        // The unused filters of other names leave a quarter free, and its own give way to the new ones.
+        // The unused filters of other accounts leave a quarter free, and this account's unused filters can be evicted.
         let margin_bytes = (keeper.memory_bytes_max / 8).min(MQTT_PAGE_BYTES as u64);
         let more_bytes = (used_bytes + margin_bytes).saturating_sub(unused_bytes);
         more_bytes == 0 || keeper.has_memory_for(account, more_bytes)
@@ -99,23 +105,30 @@ impl Sessions {
         self.append_item(keeper, site, Item::Unfollowed(filter));
     }
 
-    /// Returns the account of a session. That of one which has ended before the start is nobody.
+    /// Returns the account of a session. A session that ended before the last restart has [`AccountId::NOBODY`].
     pub(super) fn account_of(&self, number: Number) -> AccountId {
-        let of_peer = || self.peers.get(&number).map(|peer| peer.account);
-        self.clients.get(&number).map(|client| client.account).or_else(of_peer).unwrap_or(AccountId::NOBODY)
+        if let Some(client) = self.clients.get(&number) {
+            return client.account;
+        }
+        match self.peers.get(&number) {
+            Some(peer) => peer.account,
+            None => AccountId::NOBODY,
+        }
     }
 
-    /// Derives the accounts from the rows that the start has read.
+    /// Rebuilds the accounts from the rows that were loaded at the start.
     pub(super) fn open_accounts(&mut self, keeper: &mut Keeper) {
         for number in self.queues.all().map(|(number, _)| number).collect::<Vec<_>>() {
             let account = self.account_of(number);
-            self.queues.get_mut(number).into_iter().for_each(|queue| queue.account = account);
+            if let Some(queue) = self.queues.get_mut(number) {
+                queue.account = account;
+            }
         }
         self.charge_all(&mut keeper.ledger);
         keeper.writers.sessions = Some(self.terms);
     }
 
-    /// Charges everything that the sessions hold to a ledger that has none of it.
+    /// Charges everything that the sessions hold to a ledger that does not include it yet.
     pub(super) fn charge_all(&self, ledger: &mut Ledger) {
         for client in self.clients.values() {
             let subscription_bytes: u64 = client.subscriptions.values().map(|sub| bytes_of(sub)).sum();

@@ -1,7 +1,7 @@
 //! Audits the store of MQTT sessions and the ledger, see [`crate::keeper::state::audit`].
 //!
-//! It loads a second store from the rows, as a start does, and compares the two. Then it recounts the queues from their
-//! entries, the indexes from the sessions, and the accounts from all of them.
+//! The audit loads a second store from the rows, as a restart does, and compares the two. It then recomputes the
+//! queues' counters from their entries, the indexes from the sessions, and the accounts from all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::key::{Key, Kind};
 use crate::store::Row;
 
 impl Keeper {
-    /// Audits the sessions, and all accounts. The keeper must be open, and `rows` must have all its changes.
+    /// Audits the sessions and all accounts. The keeper must be open, and `rows` must include all its changes.
     pub(in crate::keeper) fn audit_sessions(&self, rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) {
         let mut recounted = Ledger::default();
         self.ids.charge_all(&mut recounted);
@@ -39,7 +39,7 @@ impl Keeper {
 }
 
 impl Sessions {
-    /// Checks that a start would find the present state.
+    /// Checks that a restart would load the same state that is now in memory.
     fn audit_rows(&self, rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) {
         let mut loaded = Self::new(self.terms);
         for (key, value) in rows_of_kind(rows, Kind::Session) {

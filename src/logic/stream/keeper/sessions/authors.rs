@@ -1,8 +1,8 @@
-//! Counts the entries of one queue by their *authors*, the names that have caused them. A full queue then drops those
-//! of its largest authors, see [`super::trim`].
+//! Counts the entries of one queue by their *authors*, the client identities that have caused them. A full queue drops
+//! the entries of its largest authors, see [`super::trim`].
 //!
-//! Only a queue that is long gets such a count, and no row has it. The entries that the queue already has are read in
-//! steps.
+//! Only long queues have these counts, and the counts are not stored. The entries that a queue already has are counted
+//! in steps.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,9 +17,10 @@ use super::queues::{Amount, Slot};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::writers::writer_in;
 
-/// Estimated memory of a count, and of each author in it, in bytes.
+/// Estimated memory of an empty [`Authors`], and of each author in it, in bytes.
 const AUTHOR_BYTES: u64 = 64;
 
+/// Size of one queue's entries, by author.
 #[derive(Debug)]
 pub(super) struct Authors {
     pub(super) sizes: BTreeMap<AccountId, Amount>,
@@ -28,9 +29,10 @@ pub(super) struct Authors {
     is_of_peer: bool,
     /// Name of the store's tenant.
     tenant: Box<str>,
-    /// Sequence at which the next search for an entry to drop begins. The entries before it were spared.
+    /// Sequence at which the next search for an entry to drop begins. Earlier searches have spared the entries before
+    /// it.
     pub(super) spared_until: u64,
-    /// True if that search may drop the last retained message of a topic.
+    /// True if the next search may drop the last retained message of a topic.
     pub(super) drops_values: bool,
 }
 
@@ -64,11 +66,12 @@ impl Authors {
         self.sizes.entry(slot.author).or_default().add(slot.bytes);
     }
 
-    /// Forgets an entry. The author and the size of a damaged one may be wrong.
+    /// Subtracts an entry from its author's count. The author and the size of a damaged entry may be wrong.
     pub(super) fn remove(&mut self, slot: Slot) {
-        let Some(size) = self.sizes.get_mut(&slot.author).filter(|_| !self.uncounted.contains(&slot.seq)) else {
+        if self.uncounted.contains(&slot.seq) {
             return;
-        };
+        }
+        let Some(size) = self.sizes.get_mut(&slot.author) else { return };
         size.messages -= 1;
         size.bytes = size.bytes.saturating_sub(slot.bytes);
         if size.messages == 0 {
@@ -76,10 +79,10 @@ impl Authors {
         }
     }
 
-    /// Returns true if an author has more than three quarters of an equal part of a limit.
+    /// Returns true if an author holds more than three quarters of an equal share of `limit`.
     ///
-    /// A queue above the limit always has such an author. The entries of these authors are at least a quarter of it, so
-    /// a search finds one soon.
+    /// A queue above the limit always has a large author. Large authors hold at least a quarter of the queue, so a
+    /// search soon finds one of their entries.
     pub(super) fn is_large(&self, author: AccountId, limit: Amount) -> bool {
         let count = self.sizes.len().max(1) as u64;
         let part = |limit: u64| (limit - limit / 4) / count;
@@ -88,16 +91,16 @@ impl Authors {
     }
 }
 
-/// Returns the account of a message's publisher. All clients of another tenant than `tenant` have one account.
+/// Returns the account of a message's publisher. Each tenant other than `tenant` has one account for all its clients.
 pub(super) fn author_of(message: &Message<'_>, tenant: &str) -> AccountId {
     if message.author.is_empty() {
-        // A value of the table has no credential.
+        // A message from the retained table has no credential.
         return if message.writer.is_some() { writer_in(message.headers) } else { AccountId::NOBODY };
     }
     AccountId::of(&name_in(message.author, tenant))
 }
 
-/// Returns the name in a credential, in the form of [`crate::keeper::Author`].
+/// Returns the identity in a credential, in the form of [`crate::keeper::Author`].
 pub(super) fn name_in(credential: &[u8], own_tenant: &str) -> String {
     match Credential::decode(credential, UnixTime(0)).map(|credential| credential.leaf) {
         Some(LeafName { tenant, region: Some(region), agent: Some(agent), .. }) if tenant.as_str() == own_tenant => {

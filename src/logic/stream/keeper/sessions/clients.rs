@@ -1,4 +1,4 @@
-//! Manages the life of an MQTT client's session in the store: its start, its time without a connection, and its end.
+//! Manages the life cycle of an MQTT client's stored session: opening, the time without a connection, and expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,12 @@ const MQTT_STORED_SESSION_BYTES: u64 = 640;
 /// Estimated memory of one packet id in a set, in bytes.
 pub(super) const PACKET_ID_BYTES: u64 = 40;
 
-/// Number of open packet ids for which a session needs no room, so that QoS 2 works for a name at its limit.
+/// Number of open packet ids that a session may hold without a memory check, so that QoS 2 still works for an account
+/// at its limit.
 pub(super) const FREE_PACKET_IDS: usize = 8;
 
-/// Size up to which the will of a resumed session needs no room, in bytes. A name above its limit can still use what it
-/// has.
+/// Size up to which the will of a resumed session needs no memory check, in bytes. An account above its limit can thus
+/// still resume its sessions.
 const SMALL_WILL_BYTES: u64 = 512;
 
 /// Use of a packet id that a session has yet to complete.
@@ -36,51 +37,53 @@ pub(super) enum PacketId {
     Releasing(u16),
 }
 
-/// Facts of the publish that has taken a packet id. Both are 0 in a row of 0.7.0.
+/// Identity of the publish that uses a packet id. Both fields are 0 in rows of release 0.7.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PacketIdUse {
     /// Hash of the message's contents.
     pub(super) fingerprint: u64,
-    /// Time of the request. The keeper gets a request again after a failed commit, and knows it by this.
+    /// Time of the request. It identifies a request that the keeper receives again after a failed commit.
     pub(super) sent_at: Time,
 }
 
-/// Will in the row of a session.
+/// Will that is stored in the row of a session.
 #[derive(Clone, Debug)]
 pub(super) struct StoredWill {
     pub(super) will: Will,
+    /// Number of the connection that has set the will.
     pub(super) connection: u32,
-    /// Time at which that connection has begun.
+    /// Time at which the connection was opened.
     pub(super) connected_ns: u64,
     /// Time at which the store publishes the will, if the connection began before the store was last started. Otherwise
     /// it is `None`, and the connection publishes its will itself.
     pub(super) due: Option<Time>,
 }
 
+/// Session of one MQTT client.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     pub(super) key: Arc<str>,
-    /// Account of the name in its key.
+    /// Account of the client identity in `key`.
     pub(super) account: AccountId,
-    /// Credential of its last connection.
+    /// Credential of the session's last connection.
     pub(super) credential: Bytes,
     /// True if the session has rows besides those of its queue.
     pub(super) is_persistent: bool,
     pub(super) expiry_seconds: u32,
-    /// Time at which its connection has ended, or 0 while it has one.
+    /// Time at which the last connection closed, or 0 while the session has a connection.
     pub(super) absent_ns: u64,
-    /// Time of its end, while it has no connection.
+    /// Time at which the session expires, or `None` while it has a connection.
     pub(super) ends_at: Option<Time>,
     pub(super) will: Option<Box<StoredWill>>,
-    /// Number of the connection whose will the store has published in its place.
+    /// Number of the connection on whose behalf the store has published the will.
     pub(super) published_will: Option<u32>,
     /// Subscriptions by the keyed hash of their text.
     pub(super) subscriptions: BTreeMap<u64, Box<Subscription>>,
     pub(super) packet_ids: BTreeSet<PacketId>,
-    /// True from a start until the first new delivery of QoS 2, see [`Sessions::skip_packet_ids`].
+    /// True from a restart until the first new QoS 2 delivery, see [`Sessions::skip_packet_ids`].
     pub(super) is_loaded: bool,
     pub(super) attachment: Option<Attachment>,
-    /// Sequence of the first entry for this attachment. Earlier ones with QoS 0 are dropped.
+    /// Sequence of the first entry for this attachment. Earlier entries with QoS 0 are dropped.
     pub(super) attached_from: u64,
     /// Sequence after the last entry that a scan for retained values has queued.
     pub(super) scanned_until: u64,
@@ -121,6 +124,7 @@ impl Client {
 }
 
 impl Sessions {
+    /// Attaches a connection to its session, which is resumed or created, and sends the session's state to the broker.
     pub(super) fn open(
         &mut self,
         keeper: &mut Keeper,
@@ -140,9 +144,15 @@ impl Sessions {
         let attached_from = self.queues.get(number).map_or(0, |queue| queue.next);
         let connected_ns = keeper.clock.ns;
         self.change_client(keeper, number, |client| {
-            let will = open.will.clone().filter(|_| client.is_persistent);
-            client.will =
-                will.map(|will| Box::new(StoredWill { will, connection: open.connection, connected_ns, due: None }));
+            client.will = match &open.will {
+                Some(will) if client.is_persistent => Some(Box::new(StoredWill {
+                    will: will.clone(),
+                    connection: open.connection,
+                    connected_ns,
+                    due: None,
+                })),
+                _ => None,
+            };
             client.credential = open.credential.clone();
             client.expiry_seconds = open.expiry_seconds;
             client.absent_ns = 0;
@@ -168,7 +178,8 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
-    /// Checks that a name has the memory for a new connection. A refusal leaves its earlier session as it is.
+    /// Checks that the client's account has the memory for a new connection. A refusal leaves any existing session
+    /// unchanged.
     fn admit_open(&mut self, keeper: &mut Keeper, open: &Open) -> Result<(), ApiError> {
         let will_bytes = open.will.as_ref().map_or(0, |will| will.message.len() as u64);
         let bytes = match self.by_key.get(&open.key).and_then(|number| self.clients.get(number)) {
@@ -179,7 +190,8 @@ impl Sessions {
         if self.admit(keeper, AccountId::of(name_in_key(&open.key)), bytes) { Ok(()) } else { Err(no_memory()) }
     }
 
-    /// Takes a session from its earlier connection. Returns it if it goes on, and ends it otherwise.
+    /// Takes over an existing session from its earlier connection. Returns the session if it is resumed, and ends it
+    /// otherwise.
     fn take_over(&mut self, keeper: &mut Keeper, open: &Open) -> Progress<Option<Number>> {
         let Some((&number, client)) = self.by_key.get(&open.key).and_then(|number| self.clients.get_key_value(number))
         else {
@@ -214,7 +226,7 @@ impl Sessions {
         self.clients.insert(number, Box::new(client));
     }
 
-    /// Changes the fields of a session that its row has.
+    /// Applies a change to a session, and updates its memory charge and its row.
     pub(super) fn change_client(&mut self, keeper: &mut Keeper, number: Number, change: impl FnOnce(&mut Client)) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let old_bytes = client.bytes();
@@ -225,13 +237,10 @@ impl Sessions {
         }
     }
 
-    /// Answers a request of a session's connection. Only a persistent session must wait for the commit.
+    /// Responds to a request of a session's connection. Only a persistent session must wait for the commit.
     pub(super) fn answer_client(&self, keeper: &mut Keeper, number: Number, event: Event) {
-        let Some((client, attachment)) =
-            self.clients.get(&number).and_then(|client| Some((client, client.attachment?)))
-        else {
-            return;
-        };
+        let Some(client) = self.clients.get(&number) else { return };
+        let Some(attachment) = client.attachment else { return };
         let notice = Notice::Event(attachment, event);
         if client.is_persistent { keeper.notify(notice) } else { keeper.notify_now(notice) }
     }
@@ -250,7 +259,7 @@ impl Sessions {
         self.plan_absence(keeper, number);
     }
 
-    /// Takes a session from its connection, if it has one.
+    /// Detaches a session from its connection, if it has one. With `is_told`, the connection is notified.
     fn detach(&mut self, keeper: &mut Keeper, number: Number, is_told: bool) {
         let Some(attachment) = self.clients.get_mut(&number).and_then(|client| client.attachment.take()) else {
             return;
@@ -264,8 +273,7 @@ impl Sessions {
         }
     }
 
-    /// Sets the time at which a session without a connection ends. From here on, a jump of the wall clock does not
-    /// change it.
+    /// Schedules the expiry of a session without a connection. Later jumps of the wall clock do not affect the expiry.
     pub(super) fn plan_absence(&mut self, keeper: &Keeper, number: Number) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let seconds = client.expiry_seconds.min(self.terms.session_seconds);
@@ -274,7 +282,7 @@ impl Sessions {
         self.timers.set(number, Some(client.will_due().map_or(ends_at, |due| due.min(ends_at))));
     }
 
-    /// Does the timed work of a client's session.
+    /// Handles the timer of a client's session: its expiry, its will or a retry of its deliveries.
     pub(super) fn tend_client(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(client) = self.clients.get(&number) else { return };
         if client.ends_at.is_some_and(|time| time <= keeper.now) {
@@ -289,7 +297,7 @@ impl Sessions {
         self.ready.insert(number);
     }
 
-    /// Ends the session with a key, for a new connection that wants none.
+    /// Ends the session with this key, for a new connection that does not use a stored session.
     pub(super) fn discard(&mut self, keeper: &mut Keeper, key: &str) -> Progress {
         match self.by_key.get(key) {
             Some(&number) => self.end_with_will(keeper, number),
@@ -305,7 +313,7 @@ impl Sessions {
         }
     }
 
-    /// Ends a session. If its will is left to the store, it publishes the will first.
+    /// Ends a session. If the store is responsible for the session's will, it publishes the will first.
     fn end_with_will(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         if self.clients.get(&number).is_some_and(|client| client.will_due().is_some()) {
             self.publish_will(keeper, number);
@@ -328,7 +336,7 @@ impl Sessions {
         self.dismantle_client(keeper, number);
     }
 
-    /// Deletes some subscriptions and packet ids of a session that has ended, and the session with the last of them.
+    /// Deletes one step's worth of subscriptions and packet ids of an ended session, and the session once none is left.
     pub(super) fn dismantle_client(&mut self, keeper: &mut Keeper, number: Number) {
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             let Some(client) = self.clients.get(&number) else { return };
@@ -363,7 +371,7 @@ impl Sessions {
         has_changed
     }
 
-    /// Sets the publish that has a packet id, or with `None` frees the id.
+    /// Records the publish that uses a packet id, or frees the id if `taken` is `None`.
     pub(super) fn set_unreleased(&mut self, keeper: &mut Keeper, number: Number, id: u16, taken: Option<PacketIdUse>) {
         if let Some(old) = self.clients.get(&number).and_then(|client| client.unreleased(id)) {
             self.set_packet_id(keeper, number, PacketId::Unreleased(id, old), false);
@@ -384,7 +392,7 @@ impl Sessions {
     }
 }
 
-/// Returns the refusal of a name that holds too much memory.
+/// Returns the error for a client identity that holds too much memory.
 pub(super) fn no_memory() -> ApiError {
     let description =
         "this client's sessions hold their part of the tenant's memory: end some, or allow the tenant more";

@@ -1,8 +1,9 @@
-//! Holds the work on wills that a store of MQTT sessions cannot do yet, its *debts*: in memory, and in the order of
-//! their times.
+//! Holds the deferred work on wills of the MQTT session store, its *debts*. They are kept in memory, ordered by due
+//! time.
 //!
-//! A debt stays until the commit that has its effect is stored, so a failed commit loses none. Each has a [`Slot`], and
-//! a later debt replaces an earlier one there. So a device that comes and goes takes the room of one retained will.
+//! A debt is kept until the commit with its effect is stored, so a failed commit loses no debt. Each debt has a
+//! [`Slot`], and a later debt replaces an earlier one in the same slot. A device that reconnects repeatedly therefore
+//! needs memory for only one retained will.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,18 +18,19 @@ use super::fan_out::FanOut;
 use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 
-/// Part of a tenant's memory at a store for wills that wait for room, as a divisor. The sessions need the rest.
+/// Deferred wills may use at most this fraction of a tenant's memory at a store. The sessions need the rest.
 const MQTT_OWED_WILLS_DIVISOR: u64 = 4;
-/// Estimated memory of such a will without its message and its key, in bytes.
+/// Estimated memory of a deferred will without its message and its key, in bytes.
 const MQTT_OWED_WILL_BYTES: u64 = 320;
 
+/// Action that a debt requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duty {
-    /// Retain the message if it asks for that, and queue it.
+    /// Queue the message, and retain it if it has the retain flag.
     Publish,
-    /// Retain a message that a limit has kept out of the table, unless the topic has got another value since.
+    /// Retain a message that a limit has kept out of the table, unless the topic has a newer value by now.
     Retain,
-    /// Repeat the topic's value after a stale message.
+    /// Send the topic's current value again after a stale message.
     Correct,
 }
 
@@ -38,9 +40,11 @@ pub(super) struct Slot(u64, u64, Kind);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
+    /// A retained will.
     Value,
     /// The will of the connection with this number, which is not retained.
     Event(u32),
+    /// A correction after a stale message.
     Correction,
 }
 
@@ -50,7 +54,7 @@ pub(super) struct Debt {
     pub(super) slot: Slot,
     /// Agent that pays for its memory.
     pub(super) agent: AccountId,
-    /// Key of the session and number of the connection whose stored will ends with the debt.
+    /// Session key and connection number of the stored will that is deleted when the debt is paid.
     pub(super) will_of: Option<(Arc<str>, u32)>,
     /// An encoded [`Message`].
     pub(super) message: Bytes,
@@ -67,9 +71,10 @@ pub(super) struct Debts {
     open: BTreeMap<DueKey, Debt>,
     places: BTreeMap<Slot, DueKey>,
     last_number: u64,
-    /// Paid debts, each with the number of its commit.
+    /// Paid debts whose commits are not confirmed yet, each with the number of its commit.
     unconfirmed: VecDeque<(u64, DueKey, Debt)>,
-    /// Wills that have outlived a failed commit. The store decides the requests of that commit again.
+    /// Wills that were kept across a failed commit. The store processes the requests of that commit again, and must not
+    /// add these wills twice.
     inherited: BTreeSet<(Arc<str>, u32)>,
 }
 
@@ -110,7 +115,7 @@ impl Debts {
         self.open.is_empty()
     }
 
-    /// Charges all open debts to a ledger that has none of them.
+    /// Charges all open debts to a ledger that does not include them yet.
     pub(super) fn charge_all(&self, ledger: &mut Ledger) {
         self.open.values().for_each(|debt| ledger.charge(debt.agent, Resource::OwedWills, debt.bytes()));
     }
@@ -119,9 +124,13 @@ impl Debts {
         self.open.get(self.places.get(&slot)?)
     }
 
-    /// Returns the time of the first debt. Nothing is due while the disk is full.
+    /// Returns the due time of the first debt. Nothing is due while the disk is full.
     pub(super) fn due_at(&self, keeper: &Keeper) -> Option<Time> {
-        self.open.first_key_value().filter(|_| !keeper.is_full).map(|((time, _), _)| keeper.now.max(*time))
+        if keeper.is_full {
+            return None;
+        }
+        let ((time, _), _) = self.open.first_key_value()?;
+        Some(keeper.now.max(*time))
     }
 
     pub(super) fn is_due(&self, keeper: &Keeper) -> bool {
@@ -130,10 +139,10 @@ impl Debts {
 
     /// Returns the first debt, if it is due.
     pub(super) fn due(&self, keeper: &Keeper) -> Option<&Debt> {
-        self.open.values().next().filter(|_| self.is_due(keeper))
+        if self.is_due(keeper) { self.open.values().next() } else { None }
     }
 
-    /// Adds a debt. Returns false if it must wait, and the ledger has no room for it.
+    /// Adds a debt. Returns false if the debt must wait, and the ledger has no capacity for it.
     pub(super) fn add(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) -> bool {
         self.cancel(keeper, debt.slot);
         let bytes_max = keeper.memory_bytes_max / MQTT_OWED_WILLS_DIVISOR;
@@ -160,12 +169,14 @@ impl Debts {
         self.unconfirmed.drain(..stored);
     }
 
-    /// Returns the debts of a store that begins again with its stored rows. Its start charges them.
+    /// Returns the debts for a store that reloads its rows after a failed commit. Unconfirmed debts are reopened. The
+    /// reload charges them to the ledger.
     pub(super) fn after_reset(&self, keeper: &Keeper) -> Self {
         let mut debts = self.clone();
         debts.confirm(keeper);
         while let Some((_, place, debt)) = debts.unconfirmed.pop_back() {
-            // A paid will goes before its own attempt to be retained.
+            // Reopen the debt unless a newer will has its slot. A debt with the same time is only this will's own retry
+            // to be retained, so it is replaced.
             if debts.get(debt.slot).is_none_or(|later| later.ns == debt.ns) {
                 debts.remove(debt.slot);
                 debts.insert(place, debt);
@@ -175,7 +186,7 @@ impl Debts {
         debts
     }
 
-    /// Returns true if the store has taken this will before it began again.
+    /// Returns true if the store had already accepted this will before its last reset.
     pub(super) fn has_inherited(&self, will_of: &(Arc<str>, u32)) -> bool {
         self.inherited.contains(will_of)
     }

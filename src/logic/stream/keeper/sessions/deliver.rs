@@ -19,10 +19,10 @@ use crate::limits::MQTT_STEP_ITEMS_MAX;
 
 /// Maximum number of entries of a queue that a connection holds in memory.
 const MQTT_WINDOW_MESSAGES_MAX: usize = 1024;
-/// Size of these entries from which it gets no further one, in bytes.
+/// Size of the entries in flight at which a connection gets no further entry, in bytes.
 const MQTT_WINDOW_BYTES_MAX: u64 = 256 * 1024;
-/// Least number of packet ids that a queue skips before its first new delivery of QoS 2 after a start. It skips less
-/// than twice as many, so half of all ids lie between the new ones and the ones that it has skipped.
+/// Minimum number of packet ids that a queue skips before its first new QoS 2 delivery after a restart. The queue skips
+/// less than twice this number, so half of the id space remains before the ids wrap around.
 const MQTT_SKIPPED_IDS_MIN: u64 = 8192;
 
 /// Message for one client.
@@ -32,38 +32,36 @@ pub(super) struct Offer<'m> {
     pub(super) encoded: &'m Bytes,
     pub(super) ns: u64,
     pub(super) audience: Audience,
-    /// True if the client has published it.
+    /// True if this client has published the message.
     pub(super) is_own: bool,
 }
 
 impl Sessions {
-    /// Queues a message once for all of a client's matching subscriptions, which have these ids.
+    /// Queues a message once for a client. `ids` are the client's matching subscriptions.
     pub(super) fn offer(&mut self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
         let Some(entry) = self.entry_for(keeper, number, ids, offer) else { return };
         if entry.qos == 2 {
             self.skip_packet_ids(keeper, number);
         }
-        let Some((attachment, account)) = self.clients.get(&number).map(|client| (client.attachment, client.account))
-        else {
-            return;
-        };
+        let Some(client) = self.clients.get(&number) else { return };
+        let (attachment, account) = (client.attachment, client.account);
         let next = self.queues.get(number).map_or(0, |queue| queue.next);
         let is_caught_up = self.queues.get(number).is_none_or(|queue| queue.cursor == next);
-        let attachment = attachment.filter(|_| is_caught_up && self.may_send(keeper, number, next));
-
+        let can_send = attachment.is_some() && is_caught_up && self.may_send(keeper, number, next);
         let slot = self.queues.append(keeper, number, account, entry.encode());
         match attachment {
-            Some(attachment) if self.admit_delivery(keeper, number, account) => {
+            Some(attachment) if can_send && self.admit_delivery(keeper, number, account) => {
                 self.send(keeper, (number, attachment), slot, entry);
             }
             _ => self.limit_backlog(number, slot.bytes),
         }
     }
 
-    /// Moves a queue to distant packet ids, once after each start.
+    /// Makes a queue skip a range of packet ids, once after each restart.
     ///
-    /// The rows may come from a backup. The client can then still hold the id of a later delivery of QoS 2, and would
-    /// take a new message with that id for a repeat. The distance varies, because one backup can be restored twice.
+    /// The rows may come from a backup. The client can then still hold the id of a later QoS 2 delivery, and would
+    /// discard a new message with that id as a duplicate. The distance varies, because one backup can be restored
+    /// twice.
     pub(super) fn skip_packet_ids(&mut self, keeper: &mut Keeper, number: Number) {
         if self.clients.get_mut(&number).is_some_and(|client| std::mem::take(&mut client.is_loaded)) {
             let count = MQTT_SKIPPED_IDS_MIN + fnv1a(keeper.clock.ns.to_le_bytes()) % MQTT_SKIPPED_IDS_MIN;
@@ -87,7 +85,7 @@ impl Sessions {
         let mut granted = None;
         let mut identifiers = Vec::new();
         for (id, subscription) in ids.iter().filter_map(|id| client.subscriptions.get_key_value(id)) {
-            // A new subscription has never had the value that a deletion takes back.
+            // A new subscription has never received the retained value, so it does not need the deletion.
             let is_needless = || message.payload.is_empty() && self.awaits_scan(number, *id);
             let skips_value = is_value && (subscription.retain_handling() == 2 || is_needless());
             if skips_value || (is_own && subscription.skips_own()) {
@@ -121,7 +119,7 @@ impl Sessions {
         Some(ForClient { qos, ids: identifiers.into(), ..entry })
     }
 
-    /// Returns true if the window has room for an entry, and its packet id is free.
+    /// Returns true if the window has capacity for an entry, and the entry's packet id is free.
     fn may_send(&self, keeper: &Keeper, number: Number, seq: u64) -> bool {
         let Some(client) = self.clients.get(&number) else { return false };
         // A client that completes no delivery of QoS 2 would make the store hold ever more ids.
@@ -139,22 +137,24 @@ impl Sessions {
         })
     }
 
-    /// Returns true if an account may have one more entry in flight. Otherwise the session waits for its turn.
+    /// Returns true if an account may have one more entry in flight. Otherwise, the session is added to the waiting
+    /// sessions.
     ///
-    /// No limit can drop these entries. So an account has no more of them than is left for the others, but always one.
+    /// Entries in flight cannot be dropped. An account may therefore hold no more than remains free for the other
+    /// accounts, but always at least one entry.
     fn admit_delivery(&mut self, keeper: &Keeper, number: Number, account: AccountId) -> bool {
         let bytes_max = self.queues_bytes_max(keeper);
         let is_admitted = keeper.ledger.admits(account, Resource::InFlight, 0, bytes_max)
             || keeper.ledger.held(account, Resource::InFlight) == 0;
         if !is_admitted {
             self.waiting.insert((account, number));
-            // Room that other accounts give back wakes nobody.
+            // Retry on a timer, because no session is woken when another account frees capacity.
             self.timers.wake(number, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
         }
         is_admitted
     }
 
-    /// Gives the turn to the next waiting session of the same account.
+    /// Wakes the next waiting session of the same account, in round-robin order.
     pub(super) fn wake_waiting(&mut self, number: Number) {
         if self.waiting.is_empty() {
             return;
@@ -177,8 +177,8 @@ impl Sessions {
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
     }
 
-    /// Gives a connected client's session a value outside its queue. Only the session knows whether it has got the live
-    /// copy.
+    /// Sends a retained value to a connected client's session, bypassing its queue. Only the session can determine
+    /// whether it has already received the live copy.
     pub(super) fn offer_value(&self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
         if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment)
             && let Some(entry) = self.entry_for(keeper, number, ids, offer)
@@ -188,15 +188,11 @@ impl Sessions {
         }
     }
 
-    /// Sends waiting entries of a client, as far as its window has room.
+    /// Sends queued entries to a client until its window is full.
     pub(super) fn send_backlog(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
-        let Some((attachment, attached_from, account)) = self
-            .clients
-            .get(&number)
-            .and_then(|client| Some((client.attachment?, client.attached_from, client.account)))
-        else {
-            return Ok(Progress::Done(()));
-        };
+        let Some(client) = self.clients.get(&number) else { return Ok(Progress::Done(())) };
+        let Some(attachment) = client.attachment else { return Ok(Progress::Done(())) };
+        let (attached_from, account) = (client.attached_from, client.account);
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             // A full window needs no read.
             let has_capacity =
@@ -215,7 +211,13 @@ impl Sessions {
                 None => Some(DropReason::Damaged),
                 Some((entry, _)) if entry.qos == 0 && found.slot.seq < attached_from => Some(DropReason::Parked),
                 Some((entry, message)) if has_expired(keeper, &message, entry.ns) => Some(DropReason::Aged),
-                Some((entry, message)) => (!keeper.may_pass_on(&message, entry.ns)).then_some(DropReason::Revoked),
+                Some((entry, message)) => {
+                    if keeper.may_pass_on(&message, entry.ns) {
+                        None
+                    } else {
+                        Some(DropReason::Revoked)
+                    }
+                }
             };
             if let Some(reason) = reason {
                 keeper.count_dropped_in(class_of(entry.as_ref().map_or(1, |entry| entry.qos)), reason, 1);
@@ -237,7 +239,7 @@ impl Sessions {
     ) {
         let was_sent = self.queues.get(number).is_some_and(|queue| slot.seq < queue.sent);
         self.queues.remove(keeper, number, slot);
-        // The client may hold the packet id, and would take a later message with it for a repeat.
+        // The client may hold the packet id, and would discard a later message with that id as a duplicate.
         if was_sent && entry.is_some_and(|entry| entry.qos == 2) {
             self.begin_release(keeper, number, slot.seq);
         }

@@ -1,4 +1,4 @@
-//! Ends the persistent sessions of a client because an operator or an administrator asks for that.
+//! Ends the persistent sessions of a client at the request of an operator or an administrator.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ pub(in crate::keeper) struct Ending {
 }
 
 impl Sessions {
-    /// Visits the next session of the request. After the last one, it tells the broker, which waits for the commit.
+    /// Ends the next session that the request matches. After the last session, it notifies the broker once the commit
+    /// is stored.
     pub(super) fn end_sessions(&mut self, keeper: &mut Keeper, end: &Arc<End>) -> Progress {
         let first = format!("{} {}", end.owner, end.client_id.as_deref().unwrap_or_default());
         let passed = keeper.job().state::<Ending>().passed.as_deref();

@@ -1,7 +1,7 @@
-//! Encodes the entries in the queues of MQTT sessions. Each is the value of one row, and begins with the time of its
-//! message.
+//! Encodes the entries in the queues of MQTT sessions. Each entry is the value of one row, and begins with the time of
+//! its message.
 //!
-//! The rest of an entry for a peer travels unchanged, see [`super::peers`].
+//! In an entry for a peer, everything after the time is sent to the peer unchanged, see [`super::peers`].
 
 use bytes::Bytes;
 use glocal_core::mqtt::class_of;
@@ -12,7 +12,7 @@ use glocal_core::name::{Class, RawFilter};
 use crate::codec::{Read, Write as _};
 use crate::keeper::bounds::ledger::AccountId;
 
-/// Sessions that get a message, and the way in which they get it.
+/// Sessions that receive a message, and how it is delivered to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Audience {
     Nobody,
@@ -20,12 +20,12 @@ pub(super) enum Audience {
     Persistent,
     /// See [`StoredReceivers::All`].
     All,
-    /// The message is no news, but the present value of its topic. Subscribers get it with the retain flag if it
-    /// changes the table.
+    /// The message is not a new publish, but the current value of its topic. Subscribers get it with the retain flag if
+    /// it changes the retained table.
     Value,
-    /// A retained value that subscribers also get by direct routing (its *live* copy). A store gives it only to those
-    /// that may have missed that copy: to [new subscriptions](super::newcomers), and to all if it has waited in a
-    /// peer's queue.
+    /// A retained value that subscribers also get by direct routing (its *live* copy). A store delivers it only to
+    /// subscribers that may have missed the live copy: to [new subscriptions](super::newcomers), and to all subscribers
+    /// if the value was delayed in a peer's queue.
     Silent,
 }
 
@@ -36,11 +36,11 @@ pub(super) enum DemandLevel {
     Nothing,
     /// Only the last retained message of each topic. The filter has no subscriber now.
     Values,
-    /// The messages of MQTT clients, as far as the link has room.
+    /// The messages of MQTT clients, which a congested link may drop.
     Lossy,
     /// All messages of MQTT clients.
     Reliable,
-    /// Also those of other protocols.
+    /// All messages of MQTT clients and of other protocols.
     Persistent,
 }
 
@@ -48,9 +48,9 @@ pub(super) enum DemandLevel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     Never,
-    /// It has QoS 0.
+    /// The message has QoS 0.
     Plain,
-    /// Only subscriptions with QoS 0 want it.
+    /// Only subscriptions with QoS 0 match the message.
     Lossy,
 }
 
@@ -124,22 +124,24 @@ impl ForClient {
 /// Contents of an entry for a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Item {
-    /// Only [`ForPeer::seen`] counts. An item of a later release reads as this one.
+    /// An empty item, which only carries [`ForPeer::seen`]. Unknown items of later releases are decoded as this
+    /// variant.
     Nothing,
     Message(Audience, Loss, Bytes),
     Want(WantChange),
-    /// Digest of all demands of the sender. A receiver that has other ones answers with [`Self::AskList`].
+    /// Digest of all demands of the sender. A receiver with a different digest responds with [`Self::AskList`].
     Check(u64),
+    /// Request for the complete list of the receiver's demands.
     AskList,
-    /// The sender has no demands but those that follow, up to [`Self::ListEnd`].
+    /// Starts the complete list of the sender's demands, which [`Self::ListEnd`] closes.
     ListBegin,
     ListEnd,
-    /// The home has no retained messages for this filter but those that follow, up to [`Self::ValuesEnd`].
+    /// Starts the complete list of the home's retained messages for this filter, which [`Self::ValuesEnd`] closes.
     ValuesBegin(RawFilter),
     ValuesEnd(RawFilter),
-    /// The home's rows are from a backup, which lacks the entries of the last so many milliseconds.
+    /// The home was restored from a backup. The value is the length of the lost period, in milliseconds.
     Restored(u64),
-    /// The home has no room for a filter without subscribers, and sends its retained messages no longer.
+    /// The home has no memory for this filter without subscribers, and has stopped sending its retained messages.
     Unfollowed(RawFilter),
 }
 
@@ -150,13 +152,13 @@ pub(super) struct WantChange {
     pub(super) want: DemandLevel,
     /// True if the store needs the filter's retained messages.
     pub(super) needs_values: bool,
-    /// Name that pays for the filter. It is `None` if several names hold it, or if the store is of release 0.7.0. The
-    /// store itself then pays.
+    /// Account that is charged for the filter. It is `None` if several identities hold the filter, or if the sender
+    /// runs release 0.7.0. The sending store is then charged.
     pub(super) payer: Option<AccountId>,
 }
 
 impl Item {
-    /// Returns the class in which the loss of the item is counted, or `None` if it is no message.
+    /// Returns the class in which the loss of the item is counted, or `None` if the item is not a message.
     pub(super) fn class(&self) -> Option<Class> {
         let Self::Message(_, loss, message) = self else { return None };
         Some(loss.class(Message::decode(message).map_or(1, |message| message.qos)))
@@ -166,7 +168,7 @@ impl Item {
 /// Entry for a peer, without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ForPeer {
-    /// Position of the sender in the opposite queue when it made the entry.
+    /// Position of the sender in the opposite queue when it created the entry.
     pub(super) seen: u64,
     pub(super) item: Item,
 }
@@ -199,18 +201,18 @@ impl ForPeer {
         out
     }
 
-    /// Returns the part that travels.
+    /// Returns the part of the entry that is sent to the peer.
     pub(super) fn body(&self) -> Bytes {
         Self::split(&self.encode(0).into()).map(|(_, body)| body).unwrap_or_default()
     }
 
-    /// Splits the value of a row into its time and the part that travels.
+    /// Splits the value of a row into its time and the part that is sent to the peer.
     pub(super) fn split(value: &Bytes) -> Option<(u64, Bytes)> {
         let mut read = Read(value);
         Some((read.number()?, value.slice_ref(read.0)))
     }
 
-    /// Reads the part that travels.
+    /// Decodes the part of an entry that is sent to the peer.
     pub(super) fn decode(body: &Bytes) -> Option<Self> {
         let read = &mut Read(body);
         let seen = read.number()?;

@@ -1,7 +1,8 @@
 //! Appends a message to the queues of all MQTT sessions that subscribe to it.
 //!
-//! A message for many receivers takes several steps, and a commit may follow each of them. It then has rows of its own
-//! until its last receiver has it. So after a kill, every receiver still gets it once.
+//! A message for many receivers takes several steps, and a commit may follow each step. The unfinished fan-out is then
+//! stored in its own rows until the last receiver has the message. Even after a crash, every receiver therefore gets
+//! the message exactly once.
 
 use bytes::Bytes;
 use glocal_core::limits::MQTT_OVERLAP_MS;
@@ -14,9 +15,10 @@ use super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
 
-/// Time by which the age of a peer's entry may be too low, in milliseconds. It lacks the time on the link.
+/// Allowance for the time on the link, which the age of a peer's entry does not include, in milliseconds.
 const JITTER_MS: u64 = 500;
 
+/// Progress of appending one message to the queues of its receivers.
 #[derive(Debug)]
 pub(super) struct FanOut {
     /// An encoded [`Message`].
@@ -26,16 +28,16 @@ pub(super) struct FanOut {
     pub(super) here: Audience,
     /// Receivers at other stores.
     pub(super) elsewhere: Audience,
-    /// Session from which the message has come, or 0.
+    /// Session that has sent the message, or 0.
     pub(super) source: Number,
-    /// Time at which it has arrived, for a live copy from another broker. It is not stored.
+    /// Arrival time, if the message is a live copy from another broker. The time is not stored.
     pub(super) arrived_at: Option<Time>,
     /// Lowest number of a session that may still lack the message.
     pub(super) next: Number,
-    /// Number of its rows, once it has some.
+    /// Number under which the fan-out is stored, or `None` if it has no rows yet.
     pub(super) row: Option<u64>,
-    /// The receivers that are left, highest number first: subscriptions of clients by their ids, and peers with their
-    /// demands.
+    /// Remaining receivers, highest session number first. The second value is the subscription id for a client, and the
+    /// [`DemandLevel`] for a peer.
     pub(super) receivers: Option<Vec<(Number, u64)>>,
 }
 
@@ -56,7 +58,7 @@ impl Sessions {
         self.fan_out(keeper);
     }
 
-    /// Queues the first unfinished message for some more receivers.
+    /// Appends the oldest unfinished message to the queues of as many receivers as one step allows.
     pub(super) fn fan_out(&mut self, keeper: &mut Keeper) {
         let Some(mut fan_out) = self.fan_outs.pop_front() else { return };
         let encoded = fan_out.message.clone();
@@ -96,7 +98,7 @@ impl Sessions {
     }
 
     /// Returns true if a session that this store has taken over gets a message by direct routing (its *live* copy), or
-    /// has got it so before.
+    /// has already received it that way.
     fn has_live_copy(&self, keeper: &Keeper, number: Number, fan_out: &FanOut, message: &Message<'_>) -> bool {
         let live_until = self.clients.get(&number).map_or(Time::IMMEDIATELY, |client| client.live_until);
         if let Some(arrived_at) = fan_out.arrived_at {
@@ -105,11 +107,12 @@ impl Sessions {
         if live_until == Time::IMMEDIATELY || message.id == 0 || !self.peers.contains_key(&fan_out.source) {
             return false;
         }
-        // The session knows the ids of live copies only from the takeover on.
+        // The session tracks the ids of live copies only from the takeover on, so it cannot deduplicate older messages.
         let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / 1_000_000;
         keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(JITTER_MS))
     }
 
+    /// Returns the receivers that still lack a message, in the form of [`FanOut::receivers`].
     fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {
         let is_for_clients = !matches!(fan_out.here, Audience::Nobody | Audience::Silent);
         let is_for_peers = fan_out.elsewhere != Audience::Nobody;
@@ -130,7 +133,7 @@ impl Sessions {
         if is_for_peers {
             self.add_unchecked(keeper, fan_out, message, &mut receivers);
         }
-        // The home has every retained message.
+        // A site sends every retained message to the home, whether or not the home has subscribers.
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
             receivers.extend(self.peers.keys().map(|home| (*home, DemandLevel::Values as u64)));
         }

@@ -1,5 +1,5 @@
 //! Indexes the MQTT subscription filters of a store: those of its own clients, and those that the tenant's other stores
-//! (*peers*) ask for.
+//! (*peers*) have requested.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -16,22 +16,23 @@ use crate::limits::MQTT_STORED_FILTER_BYTES;
 
 /// Time for which a site follows the retained messages of a filter without subscribers, in seconds: a week.
 const MQTT_LINGER_SECONDS: u64 = 7 * 86_400;
-/// The same for a filter with a leading wildcard, which costs the link far more.
+/// Linger time of a filter with a leading wildcard, in seconds. It is shorter, because the filter causes far more
+/// traffic.
 const MQTT_WILDCARD_LINGER_SECONDS: u64 = 600;
 
 /// Estimated memory of one demand of a peer without its filter, in bytes.
 pub(super) const WANT_BYTES: u64 = 64;
 
-/// Beginning of the names of topics that begin with `$`. A filter with a leading wildcard does not match them.
+/// Encoded form of a leading `$` in a topic. A filter with a leading wildcard does not match these topics.
 const DOLLAR: &str = "%24";
 
-/// Demand of this store's own clients, as its peers were told.
+/// Demand of this store's own clients, as last announced to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnDemand {
     pub(super) want: DemandLevel,
-    /// At a site: true once it has got the home's retained messages for the filter.
+    /// True once a site has received the home's retained messages for the filter. The home does not use it.
     pub(super) is_synced: bool,
-    /// With [`DemandLevel::Values`]: time at which the last subscriber has left.
+    /// Time at which the last subscriber left. It is valid only with [`DemandLevel::Values`].
     pub(super) unused_ns: u64,
     /// Account of one of the subscribers, or of the last one.
     pub(super) payer: AccountId,
@@ -45,10 +46,10 @@ pub(super) struct Demand {
     pub(super) payer: AccountId,
 }
 
-/// Different accounts among the holders of a filter, as far as that tells whether one name holds it alone.
+/// Distinct accounts among the holders of a filter. Two are enough to determine whether one account holds it alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Names {
-    /// The first two, each with the peer through which alone it holds the filter, if there is one.
+    /// The first two accounts. Each has the number of a peer if it holds the filter only through that peer.
     first: [Option<(AccountId, Option<Number>)>; 2],
     has_more: bool,
 }
@@ -64,13 +65,14 @@ pub(super) struct Holders {
     pub(super) own: OwnDemand,
 }
 
-/// Facts about the holders of a filter that peers and the broker learn.
+/// Summary of the holders of a filter, from which the announcements to peers and to the broker are derived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) own: OwnDemand,
     pub(super) interest: Interest,
-    /// The peer with the highest demand for messages, and the next highest demand.
+    /// Highest demand for messages among the peers, and the peer that has it.
     highest: (DemandLevel, Number),
+    /// Highest demand among the other peers.
     second: DemandLevel,
     names: Names,
 }
@@ -87,19 +89,23 @@ impl OwnDemand {
     pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
         let seconds = if has_leading_wildcard(filter) { MQTT_WILDCARD_LINGER_SECONDS } else { MQTT_LINGER_SECONDS };
         let ends_ns = self.unused_ns.saturating_add(seconds * 1_000_000_000);
-        (self.want == DemandLevel::Values)
-            .then(|| (self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
+        if self.want != DemandLevel::Values {
+            return None;
+        }
+        Some((self.payer, UnusedFilter { peer: None, ends_ns, filter: filter.clone() }))
     }
 }
 
 impl Demand {
     /// Returns the entry in the index of unused filters, if the filter has no subscribers at the peer.
     pub(super) fn unused(self, filter: &RawFilter) -> Option<(AccountId, UnusedFilter)> {
-        let unused = || UnusedFilter { peer: Some(self.peer), ends_ns: 0, filter: filter.clone() };
-        (self.want == DemandLevel::Values).then(|| (self.payer, unused()))
+        if self.want != DemandLevel::Values {
+            return None;
+        }
+        Some((self.payer, UnusedFilter { peer: Some(self.peer), ends_ns: 0, filter: filter.clone() }))
     }
 
-    /// Returns its payer, and its memory in bytes.
+    /// Returns the account that is charged for the demand, and the demand's memory in bytes.
     pub(super) fn charge(self) -> (AccountId, u64) {
         (self.payer, if self.want == DemandLevel::Nothing { 0 } else { WANT_BYTES })
     }
@@ -114,11 +120,11 @@ impl Names {
         }
     }
 
-    /// Returns the name that holds the filter alone, if that of a peer does not count.
+    /// Returns the only account that holds the filter, ignoring accounts that hold it only through `peer`.
     fn only_one_besides(&self, peer: Number) -> Option<AccountId> {
         let mut others = self.first.iter().flatten().filter(|(_, through)| *through != Some(peer));
         let (name, _) = others.next()?;
-        (others.next().is_none() && !self.has_more).then_some(*name)
+        if others.next().is_none() && !self.has_more { Some(*name) } else { None }
     }
 }
 
@@ -149,11 +155,16 @@ impl Holders {
         self.subscriptions.first().map(|(account, ..)| *account)
     }
 
-    /// Returns the account that pays for the filter itself. It is one of its holders, who would pay as much alone.
+    /// Returns the account that is charged for the filter itself. It is one of the holders, each of which would pay the
+    /// same amount as the only holder.
     pub(super) fn payer(&self) -> AccountId {
-        let unused = || (self.own.want != DemandLevel::Nothing).then_some(self.own.payer);
-        let of_peers = || self.peers.iter().map(|demand| demand.payer).min();
-        self.subscriber().or_else(unused).or_else(of_peers).unwrap_or(AccountId::NOBODY)
+        if let Some(subscriber) = self.subscriber() {
+            return subscriber;
+        }
+        if self.own.want != DemandLevel::Nothing {
+            return self.own.payer;
+        }
+        self.peers.iter().map(|demand| demand.payer).min().unwrap_or(AccountId::NOBODY)
     }
 
     pub(super) fn demand_of(&self, peer: Number) -> Demand {
@@ -179,11 +190,13 @@ impl Holders {
 
     pub(super) fn summary(&self) -> Summary {
         let mut summary = Summary { own: self.own, ..Summary::default() };
-        let first = (self.own.want != DemandLevel::Nothing).then_some(self.own.payer);
-        for name in first.into_iter().chain(self.subscriptions.last().map(|(account, ..)| *account)) {
-            summary.names.add(name, None);
+        if self.own.want != DemandLevel::Nothing {
+            summary.names.add(self.own.payer, None);
         }
-        // Sites send all their retained messages, so a demand for values alone goes no further than the home.
+        if let Some((account, ..)) = self.subscriptions.last() {
+            summary.names.add(*account, None);
+        }
+        // Sites send all their retained messages anyway, so the home does not forward a demand for values only.
         for &Demand { peer: number, want, payer } in
             self.peers.iter().filter(|demand| demand.want > DemandLevel::Values)
         {
@@ -203,18 +216,18 @@ impl Holders {
 }
 
 impl Summary {
-    /// Returns the demand that a peer must know: that of this store's clients and of its other peers.
+    /// Returns the demand to announce to a peer: that of this store's clients and of its other peers.
     pub(super) fn toward(&self, peer: Number) -> DemandLevel {
         let (highest, holder) = self.highest;
         self.own.want.max(if holder == peer { self.second } else { highest })
     }
 
-    /// Returns the name to which a peer must charge that demand, if one name has it alone.
+    /// Returns the account that a peer must charge for the demand, if only one account holds the filter.
     pub(super) fn payer_toward(&self, peer: Number) -> Option<AccountId> {
         self.names.only_one_besides(peer)
     }
 
-    /// Returns that demand as an entry for the peer.
+    /// Returns the entry that announces the demand to a peer.
     pub(super) fn change_for(&self, peer: Number, filter: &RawFilter, needs_values: bool) -> WantChange {
         WantChange { filter: filter.clone(), want: self.toward(peer), needs_values, payer: self.payer_toward(peer) }
     }
@@ -234,15 +247,25 @@ impl Filters {
     }
 
     fn descend(&self, prefix: &mut String, rest: &str, lookups: &mut usize, visit: &mut impl FnMut(&Holders)) {
-        let (token, later) = rest.split_once('.').map_or((rest, None), |(token, later)| (token, Some(later)));
+        let (token, later) = match rest.split_once('.') {
+            Some((token, later)) => (token, Some(later)),
+            None => (rest, None),
+        };
         let takes_wildcards = !prefix.is_empty() || !token.starts_with(DOLLAR);
-        let literal = Some(token).filter(|token| !matches!(*token, "*" | ">"));
+        let wildcards: &[&str] = if takes_wildcards { &["*", ">"] } else { &[] };
+        let literal = if matches!(token, "*" | ">") { None } else { Some(token) };
         let length = prefix.len();
-        for candidate in ["*", ">"].into_iter().filter(|_| takes_wildcards).chain(literal) {
+        for candidate in wildcards.iter().copied().chain(literal) {
             *lookups += 1;
             prefix.push_str(candidate);
-            match later.filter(|_| candidate != ">") {
-                None => self.all.get(prefix.as_str()).into_iter().for_each(&mut *visit),
+            // `>` matches all remaining tokens.
+            let remaining = if candidate == ">" { None } else { later };
+            match remaining {
+                None => {
+                    if let Some(holders) = self.all.get(prefix.as_str()) {
+                        visit(holders);
+                    }
+                }
                 Some(later) => {
                     prefix.push('.');
                     if self.has_prefix(prefix) {
@@ -259,7 +282,7 @@ impl Filters {
         first.is_some_and(|(filter, _)| filter.as_str().starts_with(prefix))
     }
 
-    /// Returns the digest of all demands that a peer must know.
+    /// Returns the digest of all demands that are announced to a peer.
     pub(super) fn digest_toward(&self, peer: Number, may_learn: impl Fn(&RawFilter) -> bool) -> u64 {
         self.all
             .iter()
@@ -273,7 +296,7 @@ pub(super) fn filter_bytes(filter: &RawFilter) -> u64 {
     MQTT_STORED_FILTER_BYTES + 2 * filter.as_str().len() as u64
 }
 
-/// Returns the part of one demand in a digest. Both stores compute it, so it has no key.
+/// Returns the contribution of one demand to a digest. Both stores compute it, so the hash has no secret key.
 pub(super) fn digest_of(filter: &RawFilter, want: DemandLevel) -> u64 {
     if want == DemandLevel::Nothing {
         0
@@ -282,7 +305,7 @@ pub(super) fn digest_of(filter: &RawFilter, want: DemandLevel) -> u64 {
     }
 }
 
-/// Returns true if MQTT hides a name from a filter that matches it.
+/// Returns true if a filter must not match a topic, because the topic begins with `$` and the filter with a wildcard.
 pub(super) fn is_hidden(filter: &RawFilter, name: &str) -> bool {
     name.starts_with(DOLLAR) && has_leading_wildcard(filter)
 }

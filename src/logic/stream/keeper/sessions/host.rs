@@ -24,7 +24,7 @@ use crate::rows::Stored;
 use crate::store::Row;
 
 impl Keeper {
-    /// Sets the terms of stored sessions. Returns true if the keeper must read its rows again.
+    /// Sets the configuration of stored sessions. Returns true if the keeper must reload its rows.
     pub(crate) fn set_mqtt(&mut self, terms: Option<MqttTerms>) -> bool {
         if let (Some(sessions), Some(terms)) = (&mut self.sessions, terms) {
             sessions.terms = terms;
@@ -43,38 +43,41 @@ impl Keeper {
         has_changed
     }
 
-    /// Returns a new session store for a keeper that begins again, and the notices about the end of this one.
+    /// Returns a new session store for a keeper that resets, and the notices that close the old store.
     pub(in crate::keeper) fn restart_sessions(&self) -> (Option<Box<Sessions>>, Vec<Answer>) {
         let Some(old) = &self.sessions else { return (None, Vec::new()) };
         let is_on = !old.is_switched_off;
         let state = if is_on && old.state != StoreState::Off { StoreState::Degraded } else { StoreState::Off };
-        // A store that was just switched on has told the broker nothing, and keeps its publishers waiting.
-        let state = (!is_on || old.state != StoreState::Opening).then_some(Notice::State(state));
+        let has_opened = old.state != StoreState::Opening;
+        // A store that was just switched on has reported no state yet, and keeps its publishers waiting.
+        let state = if !is_on || has_opened { Some(Notice::State(state)) } else { None };
         let notices = state.into_iter().chain(old.closing_notices());
         // A store that has never opened has lost no commit.
-        let gap_at = old.gap_at.max((old.state != StoreState::Opening).then_some(self.now));
+        let gap_at = if has_opened { old.gap_at.max(Some(self.now)) } else { old.gap_at };
         let debts = old.debts.after_reset(self);
-        (
-            is_on.then(|| Box::new(Sessions { gap_at, debts, ..Sessions::new(old.terms) })),
-            notices.map(Answer::notice).collect(),
-        )
+        let new = if is_on { Some(Box::new(Sessions { gap_at, debts, ..Sessions::new(old.terms) })) } else { None };
+        (new, notices.map(Answer::notice).collect())
     }
 
-    /// Notes that an operation is refused, so that later publishes of an MQTT client do not overtake its repeat.
+    /// Records that a publish was refused, so that later publishes of the MQTT client do not overtake its
+    /// retransmission.
     pub(crate) fn note_unqueued(&mut self, operation: &Operation) {
         let (Some(sessions), Some(Request::Publish(publish))) = (&mut self.sessions, operation.mqtt.as_deref()) else {
             return;
         };
-        // Otherwise a publisher that never pauses would be refused for ever.
+        // A publish that follows a gap does not extend it, or a publisher that never pauses would be refused for ever.
         if !sessions.follows_gap(publish) {
             sessions.gap_at = sessions.gap_at.max(Some(publish.sent_at));
         }
     }
 
-    /// Runs a function of an open session store, and plans its further work. Returns `None` if there is no such store.
+    /// Calls `run` with the session store, and schedules the store's next work. Returns `None` if the store is off or
+    /// not open yet.
     fn with_sessions<T>(&mut self, run: impl FnOnce(&mut Sessions, &mut Self) -> T) -> Option<T> {
-        let is_open = self.is_open();
-        let mut sessions = self.sessions.take_if(|_| is_open)?;
+        if !self.is_open() {
+            return None;
+        }
+        let mut sessions = self.sessions.take()?;
         let result = run(&mut sessions, self);
         sessions.announce_state(self);
         if let Some(time) = sessions.wakes_at(self) {
@@ -84,14 +87,14 @@ impl Keeper {
         Some(result)
     }
 
-    /// Loads a row of the session store. A damaged one is reported, and does not keep the streams from opening.
+    /// Loads a row of the session store. A damaged row is reported, and does not keep the streams from opening.
     pub(in crate::keeper) fn load_session_row(&mut self, row: &Row) {
         if self.sessions.as_mut().is_some_and(|sessions| sessions.load(row).is_none()) {
             self.output.damaged.push(row.key);
         }
     }
 
-    /// Starts the count of the retained messages and the session store, after the last row.
+    /// Starts the session store and the counting of retained messages, after the last row is loaded.
     pub(in crate::keeper) fn open_sessions(&mut self) {
         self.open_writers();
         self.with_sessions(Sessions::start);
@@ -102,8 +105,7 @@ impl Keeper {
         }
     }
 
-    /// Notes whether a session store passes the changes of the retained messages on. Returns true if one has done so
-    /// until now.
+    /// Records whether a session store replicates the changes of retained messages. Returns the previous value.
     pub(in crate::keeper) fn follow_retained(&mut self, is_followed: bool) -> bool {
         let Ok(id) = self.catalog.stream_id(RETAINED_STREAM) else { return false };
         let Ok(stream) = self.catalog.stream_mut(id) else { return false };
@@ -122,7 +124,7 @@ impl Keeper {
         }
     }
 
-    /// Makes one step of the request of a connection.
+    /// Runs one step of a connection's request.
     pub(in crate::keeper) fn serve_session(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let Some(request) = operation.mqtt.as_deref() else { return Ok(Progress::Done(())) };
         if let Some(result) = self.with_sessions(|sessions, keeper| sessions.serve(keeper, request, operation)) {
@@ -136,12 +138,12 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Makes one step of the request of a peer. Returns `None` if this store has no sessions.
+    /// Runs one step of a peer's request. Returns `None` if this store has no sessions.
     pub(in crate::keeper) fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>> {
         self.with_sessions(|sessions, keeper| sessions.serve_peer(keeper, operation))
     }
 
-    /// Makes one step of a request to retain a message, from a broker without a session store.
+    /// Runs one step of a request to retain a message, from a broker without a session store.
     pub(in crate::keeper) fn retain_for_broker(
         &mut self,
         message: &Retained<'_>,
@@ -152,9 +154,9 @@ impl Keeper {
             .unwrap_or_else(|| retain_for_broker(None, self, message, provenance, operation))
     }
 
-    /// Makes one step of timed work, and returns the time of the next one.
+    /// Runs one step of timed work, and returns the time of the next step.
     pub(in crate::keeper) fn maintain_sessions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
-        // A session store counts them between its other work.
+        // Without a session store, the retained messages are counted here. Otherwise, the store's maintenance does it.
         if self.sessions.is_none() && self.has_uncounted_retained() {
             self.count_retained()?;
             return Ok(Progress::More);
@@ -163,7 +165,7 @@ impl Keeper {
         Ok(Progress::Done(next.transpose()?.flatten()))
     }
 
-    /// Passes a message on to the other stores, if a client of another protocol has stored it as a retained one.
+    /// Replicates a message to the other stores, if a client of another protocol has stored it as a retained message.
     #[inline]
     pub(in crate::keeper) fn note_appended(&mut self, message: &Stored) {
         if self.sessions.is_some() && message.subject.starts_with(RETAINED_PREFIX) {
@@ -171,7 +173,7 @@ impl Keeper {
         }
     }
 
-    /// Makes one step of the import of a retained value. The other stores get it when the import ends.
+    /// Runs one step of the import of a retained value. The other stores get the value when the import is complete.
     pub(in crate::keeper) fn import_value(
         &mut self,
         message: &crate::protocol::Message,
@@ -193,7 +195,7 @@ impl Keeper {
         }
     }
 
-    /// Takes the answer of a peer. Returns false if the key is not that of a peer session.
+    /// Handles the response of a peer. Returns false if the key is not that of a peer session.
     pub(in crate::keeper) fn answer_peer(&mut self, from: Option<&SiteName>, key: &str, payload: &Bytes) -> bool {
         if key == PEER_KEY {
             self.with_sessions(|sessions, keeper| sessions.take_part(keeper, from, payload));
@@ -212,12 +214,12 @@ impl Keeper {
         self.ledger.total(Resource::Memory) + beside_bytes
     }
 
-    /// Tells the broker something after the commit.
+    /// Sends a notice to the broker after the next commit.
     pub(super) fn notify(&mut self, notice: Notice) {
         self.output.answers.push(Answer::notice(notice));
     }
 
-    /// Tells the broker something that depends on no commit.
+    /// Sends a notice to the broker without waiting for a commit.
     pub(super) fn notify_now(&mut self, notice: Notice) {
         self.output.heartbeats.push(Answer::notice(notice));
     }

@@ -25,21 +25,23 @@ enum WorkKind {
     Clean,
 }
 
+/// State of the background work.
 #[derive(Debug, Default)]
 pub(super) struct Maintenance {
     turn: WorkKind,
-    /// Sessions that have sent and received last.
+    /// Session that has sent last, for the round robin.
     last_sender: Number,
+    /// Peer session that has received last, for the round robin.
     last_receiver: Number,
     /// Sessions that have ended, and still have rows.
     pub(super) ended: BTreeSet<Number>,
-    /// Those of clients that still have subscriptions or packet ids.
+    /// Ended client sessions that still have subscriptions or packet ids.
     pub(super) dismantling: BTreeSet<Number>,
-    /// Filters whose holders may have changed with a start.
+    /// Filters whose holders may have changed during a restart.
     pub(super) unreviewed: Vec<RawFilter>,
     /// Number from which the sessions must be compared with a new bundle.
     review_from: Option<Number>,
-    /// True if the work that needs room on the disk has stopped.
+    /// True if the work that needs disk space is suspended.
     is_stopped: bool,
     /// Peer whose queue is too long for the current publish.
     pub(super) slowing_peer: Option<Number>,
@@ -57,7 +59,7 @@ impl WorkKind {
 }
 
 impl Maintenance {
-    /// Plans to compare all sessions with the bundle.
+    /// Schedules a check of all sessions against the bundle.
     pub(super) const fn review(&mut self) {
         self.review_from = Some(0);
     }
@@ -71,19 +73,22 @@ impl Sessions {
             return Some(keeper.now);
         }
         let linger_ends = self.filters.unused.next_end().map(|(ns, _)| keeper.clock.time_at(*ns));
-        // The keeper learns of free space only in a step.
-        let looks_at = (self.state == StoreState::Degraded).then(|| keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
-        earliest(earliest(self.timers.first(), self.debts.due_at(keeper)), earliest(linger_ends, looks_at))
+        // The keeper detects free disk space only in a step, so a degraded store polls.
+        let is_degraded = self.state == StoreState::Degraded;
+        let polls_at = if is_degraded { Some(keeper.now.plus_millis(MQTT_STORE_RETRY_MS)) } else { None };
+        earliest(earliest(self.timers.first(), self.debts.due_at(keeper)), earliest(linger_ends, polls_at))
     }
 
-    /// Makes one step.
+    /// Runs one step of background work.
     pub(super) fn work(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
         if self.is_behind() || self.debts.is_due(keeper) {
             return self.catch_up(keeper).map(drop);
         }
-        if std::mem::replace(&mut self.maintenance.is_stopped, keeper.is_full) && !keeper.is_full {
+        let was_stopped = std::mem::replace(&mut self.maintenance.is_stopped, keeper.is_full);
+        if was_stopped && !keeper.is_full {
             self.ready.extend(self.scans.keys());
         }
+        // Try each of the four kinds of work once, until one has something to do.
         for _ in 0..4 {
             let has_worked = match self.maintenance.turn {
                 WorkKind::Send => self.send_next(keeper)?,
@@ -101,7 +106,7 @@ impl Sessions {
 
     fn send_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         let Some(number) = following(&self.ready, self.maintenance.last_sender) else { return Ok(false) };
-        // A batch waits for the entries that the store makes itself, so that it is not sent for each of them.
+        // Generate the store's own entries first, so that they share a batch instead of causing one each.
         let made = match self.scan(keeper, number)? {
             Progress::Done(()) if self.make_up_for_limits(keeper, number) == Progress::Done(()) => {
                 self.list_filters(keeper, number)
@@ -115,7 +120,7 @@ impl Sessions {
             Progress::Done(()) if self.peers.contains_key(&number) => self.send_batch(keeper, number)?,
             Progress::Done(()) => self.send_backlog(keeper, number)?,
         };
-        // A cursor that has moved may let a scan go on.
+        // If the cursor has moved, a scan may be able to continue, so the session stays ready.
         if sent == Progress::Done(()) && cursor(self) == before {
             self.ready.remove(&number);
         }
@@ -124,9 +129,10 @@ impl Sessions {
     }
 
     fn receive_next(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
-        let Some(number) = following(&self.inbound, self.maintenance.last_receiver).filter(|_| !keeper.is_full) else {
+        if keeper.is_full {
             return Ok(false);
-        };
+        }
+        let Some(number) = following(&self.inbound, self.maintenance.last_receiver) else { return Ok(false) };
         self.take_entry(keeper, number)?;
         self.maintenance.last_receiver = number;
         Ok(true)
@@ -154,13 +160,13 @@ impl Sessions {
             || self.stale_filter(keeper).is_some()
     }
 
-    /// Returns a filter without subscribers that must end: its time is over, or it takes memory that sessions may need.
+    /// Returns a filter without subscribers that must be removed, because it has expired or because memory is short.
     fn stale_filter(&self, keeper: &Keeper) -> Option<UnusedFilter> {
         let unused = &self.filters.unused;
         if let Some((ends_ns, filter)) = unused.next_end().filter(|(ns, _)| *ns <= keeper.clock.ns) {
             return Some(UnusedFilter { peer: None, ends_ns: *ends_ns, filter: filter.clone() });
         }
-        unused.first_of_largest().filter(|_| keeper.is_short_of_memory()).cloned()
+        if keeper.is_short_of_memory() { unused.first_of_largest().cloned() } else { None }
     }
 
     fn clean(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
@@ -182,7 +188,7 @@ impl Sessions {
         Ok(true)
     }
 
-    /// Ends the sessions of some revoked clients, and those of sites that have left the plan.
+    /// Checks one step's worth of sessions, and ends those of revoked clients and of sites that have left the plan.
     fn review(&mut self, keeper: &mut Keeper, from: Number) {
         if from == 0 {
             self.review_peers(keeper);
@@ -227,7 +233,7 @@ impl Sessions {
     }
 }
 
-/// Returns the next number of a set after the last one, in a circle.
+/// Returns the first number of a set after `last`, and wraps around at the end.
 fn following(numbers: &BTreeSet<Number>, last: Number) -> Option<Number> {
     numbers.range(last.saturating_add(1)..).next().or_else(|| numbers.first()).copied()
 }

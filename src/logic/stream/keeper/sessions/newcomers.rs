@@ -1,8 +1,8 @@
-//! Remembers the MQTT subscriptions that are so new that other brokers may not know them.
+//! Tracks the MQTT subscriptions that are too new to have propagated to other brokers.
 //!
-//! A broker without a store sends a retained message twice: to the home for the table, and as a live copy to the
-//! subscribers that it knows. A new subscription can read the table before the first arrives, and miss the second. So
-//! the store offers it the value.
+//! A broker without a store sends a retained message twice: to the home for the retained table, and as a live copy to
+//! the subscribers that it has learned of. A new subscription can read the table before the home has the message, and
+//! also miss the live copy. The store therefore offers the value to new subscriptions.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,7 @@ use super::Number;
 #[derive(Debug, Default)]
 pub(super) struct Newcomers {
     until: BTreeMap<(Number, u64), Time>,
+    /// Earliest time of the next removal of expired entries.
     sweeps_at: Time,
 }
 
@@ -32,7 +33,7 @@ impl Newcomers {
         self.until.remove(&subscription);
     }
 
-    /// Returns false if no subscription is new. An entry ends at most one period after the sweep that follows it.
+    /// Returns false if no subscription can be new. Every entry expires at most one period after `sweeps_at`.
     pub(super) const fn may_have_any(&self, now: Time) -> bool {
         now.0 < self.sweeps_at.plus_millis(MQTT_NEW_SUBSCRIPTION_MS).0
     }

@@ -1,26 +1,27 @@
 //! Forwards MQTT messages reliably between a tenant's main store (the *home*) and its further stores on other brokers
 //! (*sites*). A site and the home each keep a durable queue for the other, called a *peer session*.
 //!
-//! Each end reads the other one's queue as a mirror reads the stream that it replicates. It sends its committed
-//! position, and the responses are batches, each of which names the position that it follows. A position commits
-//! together with all that its entry causes. So an entry has its effect once and in order, even if messages are lost or
-//! retransmitted, or a broker is killed.
+//! Each side reads the other side's queue as a mirror reads its origin. The reader sends its committed position, and
+//! gets batches in response, each of which names the position that it follows. A new position is committed together
+//! with all effects of its entry. An entry therefore takes effect exactly once and in order, even if messages are lost
+//! or retransmitted, or a broker crashes.
 //!
 //! The queue also carries the filters of its store, so a filter arrives before the later messages of its client. A
-//! digest at the beginning of each run of batches finds lists that differ, as after a restore. See [`unchecked`] for
-//! the time until then.
+//! digest at the beginning of each run of batches detects lists of filters that differ, for example after a restore.
+//! [`unchecked`] describes the behaviour until the digest arrives.
 //!
 //! # Retained messages
 //!
 //! The order of arrival at the home decides, so no clock is needed. The exception is in [`super::stale`].
 //!
-//! - A site's write is *pending* until an entry of the home shows that the home has taken it. Values before that entry
-//!   are older. Subscribers get them, but the table keeps its own value, and repeats it for them in the end.
-//! - If the home does not take a write, it sends its own value back.
-//! - For a new filter of a site, the home sends all its values. The site deletes the others.
-//! - After a [`restore`] of either end, their tables become equal again.
+//! - A site's write is *pending* until an entry from the home shows that the home has applied it. Values that arrive
+//!   before that entry are older. Subscribers get them, but the table keeps the pending value, and finally delivers it
+//!   to the subscribers again.
+//! - If the home rejects a write, it sends its own value back.
+//! - For a new filter of a site, the home sends all its matching values. The site deletes its other matching values.
+//! - After a [`restore`] of either side, the two tables converge again.
 //! - No limit drops a site's last write of a topic from its queue. The home drops a last value only if a queue has
-//!   nothing else to lose, and then sends the site all its values again.
+//!   nothing else to drop, and then sends all values to the site again.
 
 use std::collections::BTreeSet;
 
@@ -58,35 +59,37 @@ pub(in crate::keeper) use wire::is_peer_request;
 /// Last token of the reply subject of a peer session's requests.
 pub(super) const PEER_KEY: &str = "mqtt";
 
+/// Session with another store of the tenant.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     /// The other store; `None` for the home.
     pub(super) site: Option<SiteName>,
-    /// Account that pays for its queue.
+    /// Account that is charged for the peer's queue.
     pub(super) account: AccountId,
-    /// True once it has shown that it has peer sessions.
+    /// True once the peer has shown that it supports peer sessions.
     pub(super) has_answered: bool,
-    /// True if it has refused a request, as a home of an earlier release does.
+    /// True if the peer has refused a request, as a home of an earlier release does.
     pub(super) has_refused: bool,
     pub(super) has_ended: bool,
-    /// Number of acknowledged messages that its queue has dropped since the start.
+    /// Number of acknowledged messages that the peer's queue has dropped since the last restart.
     pub(super) lost: u64,
-    /// Number of the sessions of a site, by its last request.
+    /// Number of client sessions at a site, according to its last request.
     pub(super) sessions: u64,
     is_unreachable: bool,
-    /// State of the series of batches (the *run*) in which it reads this store's queue.
+    /// State of the series of batches (the *run*) in which the peer reads this store's queue.
     sending: Option<Sending>,
     receiving: Receiving,
-    /// Its filters, and their digest.
+    /// Filters that the peer has requested. `digest` is their digest.
     pub(super) wanted: BTreeSet<RawFilter>,
     pub(super) digest: u64,
-    /// While it sends the complete list of its filters: those in `wanted` that the list has not named yet.
+    /// Filters in `wanted` that the peer has not named yet, while it sends its complete list.
     unlisted: BTreeSet<RawFilter>,
-    /// Names for whose filters this store had no room. The peer is asked for its list when one of them has room again.
+    /// Accounts whose filters were refused for lack of memory. This store requests the peer's list again when one of
+    /// them has memory.
     refused_payers: BTreeSet<AccountId>,
     /// Progress of a list of this store's filters.
     listing: Option<Listing>,
-    /// True if it must be sent a digest of this store's filters, to compare with those that it knows.
+    /// True if the peer must be sent a digest of this store's filters, to compare with its own copy.
     pub(super) needs_check: bool,
     /// Sequence after the last check in the queue.
     checked: u64,
@@ -103,7 +106,7 @@ impl Peer {
         Self { site, account, has_answered, ..Self::default() }
     }
 
-    /// Returns the name of a store's account. No certificate has such a name.
+    /// Returns the name of a store's account. The leading `@` keeps it distinct from all client identities.
     pub(super) fn name_of(site: Option<&SiteName>) -> String {
         format!("@{}", SiteName::store_name(site))
     }
@@ -136,11 +139,11 @@ impl Sessions {
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
             self.skip_sequences(keeper, number);
             self.begin_run(keeper, number);
-            let Some(recovery) =
-                self.peers.get_mut(&number).filter(|peer| !peer.has_ended).map(|peer| &mut peer.recovery)
-            else {
+            let Some(peer) = self.peers.get_mut(&number) else { continue };
+            if peer.has_ended {
                 continue;
-            };
+            }
+            let recovery = &mut peer.recovery;
             recovery.received_at_start = self.queues.get(number).map_or(0, |queue| queue.received);
             if recovery.unchecked_ns != 0 {
                 self.unchecked.insert(number);
@@ -164,18 +167,19 @@ impl Sessions {
         }
     }
 
-    /// Continues a queue at the time in microseconds. So sequences never repeat, even if the rows come from a backup.
+    /// Advances a queue's next sequence to the current time in microseconds. Sequences therefore never repeat, even if
+    /// the rows come from a backup.
     fn skip_sequences(&mut self, keeper: &mut Keeper, number: Number) {
         let micros = keeper.clock.ns / 1000;
         let queue = self.queues.change(&mut keeper.cache, number);
         if queue.next_at_start == 0 {
-            // A peer that a new queue does not know can have a position, too.
+            // The minimum is 1, because the peer can hold a position even for a queue that is new at this store.
             queue.next_at_start = queue.next.max(1);
         }
         queue.next = queue.next.max(micros);
     }
 
-    /// Ends the sessions of stores that are no peers of this one any more.
+    /// Ends the sessions of stores that are no longer peers of this store.
     pub(super) fn review_peers(&mut self, keeper: &mut Keeper) {
         let has_left = |peer: &Peer| !peer.has_ended && !is_peer(keeper, peer.site.as_ref());
         let left: Vec<_> = self.peers.iter().filter(|(_, peer)| has_left(peer)).map(|(number, _)| *number).collect();
@@ -190,7 +194,8 @@ impl Sessions {
         self.review_permissions(keeper);
     }
 
-    /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
+    /// Returns the session that a row belongs to. If it is missing, creates an ended session, which only deletes its
+    /// rows.
     fn peer_of_row(&mut self, number: Number) -> &mut Peer {
         self.peers.entry(number).or_insert_with(|| {
             self.maintenance.ended.insert(number);
@@ -198,7 +203,7 @@ impl Sessions {
         })
     }
 
-    /// Deletes some rows of a peer session that has ended, and the session with the last of them.
+    /// Deletes one step's worth of rows of an ended peer session, and the session once no row is left.
     pub(super) fn dismantle_peer(&mut self, keeper: &mut Keeper, number: Number) {
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             let Some(peer) = self.peers.get(&number) else { return };
@@ -219,12 +224,12 @@ impl Sessions {
         if is_reachable {
             self.begin_run(keeper, number);
         } else {
-            // New subscriptions wait for the home no longer.
+            // New subscriptions stop waiting for the home.
             self.ready.extend(self.scans.keys());
         }
     }
 
-    /// Forgets both runs of a session. Its publishers go on.
+    /// Stops both runs of a session, and releases the delayed acknowledgements to its publishers.
     fn stop_runs(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         peer.sending = None;
@@ -250,13 +255,13 @@ impl Sessions {
         self.ready.insert(number);
     }
 
-    /// Appends an entry that is no message.
+    /// Appends a control entry with the current time.
     pub(super) fn append_item(&mut self, keeper: &mut Keeper, number: Number, item: Item) {
         self.append_entry(keeper, number, item, keeper.clock.ns);
         self.limit_queues(keeper);
     }
 
-    /// Appends an entry with a time.
+    /// Appends an entry with the time `ns`. Returns `None` if the peer may not get it, or if the session has ended.
     fn append_entry(&mut self, keeper: &mut Keeper, number: Number, item: Item, ns: u64) -> Option<Slot> {
         if !self.may_queue(keeper, number, &item) {
             return None;
@@ -273,7 +278,7 @@ impl Sessions {
         Some(self.queues.append(keeper, number, peer.account, value))
     }
 
-    /// Returns true if a peer can answer a new entry soon.
+    /// Returns true if a peer is likely to respond to a new entry soon: it is responsive, and its backlog is short.
     pub(super) fn is_near(&self, keeper: &Keeper, number: Number) -> bool {
         let Some(sending) = self.peers.get(&number).and_then(|peer| peer.sending.as_ref()) else { return false };
         let backlog_bytes = self.queues.get(number).map_or(0, |queue| queue.size.bytes);
@@ -281,13 +286,13 @@ impl Sessions {
             && backlog_bytes <= sending.window.max(COPY_BATCH_BYTES as u64)
     }
 
-    /// Returns the size of the batches that this store has not taken yet, in bytes.
+    /// Returns the size of the received batches that this store has not applied yet, in bytes.
     pub(super) fn inbound_bytes(&self) -> u64 {
         self.inbound.iter().filter_map(|number| self.peers.get(number)).map(|peer| peer.receiving.bytes).sum()
     }
 }
 
-/// Returns true if this store has a peer session with a site, or with `None` the home.
+/// Returns true if this store must have a peer session with `site`. `None` stands for the home.
 fn is_peer(keeper: &Keeper, site: Option<&SiteName>) -> bool {
     match site {
         Some(site) => keeper.site().is_none() && keeper.sites.all.contains(site),

@@ -1,5 +1,5 @@
-//! Takes new messages into the store of MQTT sessions: publishes at this broker, and retained messages from other
-//! brokers or protocols.
+//! Accepts new messages into the MQTT session store: publishes at this broker, and retained messages from other brokers
+//! or protocols.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
@@ -20,20 +20,20 @@ use super::{Number, Sessions};
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
-/// Publish that the store has accepted, and whose answer waits until the store has caught up.
+/// Publish that the store has accepted, and whose acknowledgement waits until the fan-out is complete.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct AcceptedPublish {
     /// See [`Enqueued::unretained`].
     unretained: Option<ApiError>,
 }
 
-/// Returns the answer to a publish that is in all its queues.
+/// Returns the acknowledgement of a publish that was appended to all its queues.
 pub(super) fn queued_answer(to: Address, unretained: Option<ApiError>) -> Answer {
     Answer::new(Target::Publisher(to, Enqueued { unretained: unretained.map(Box::new) }), Bytes::new())
 }
 
 impl Sessions {
-    /// Makes one step of a publish at this broker.
+    /// Runs one step of a publish at this broker.
     pub(super) fn publish(
         &mut self,
         keeper: &mut Keeper,
@@ -62,15 +62,17 @@ impl Sessions {
 
         let Some(to) = operation.reply.clone() else { return Ok(Progress::Done(())) };
         let answer = queued_answer(to, unretained);
-        // Only MQTT limits the number of a client's unanswered publishes. The live copies slow those of other
-        // protocols.
-        self.maintenance.slowing_peer.take_if(|_| publish.key.is_none());
+        // Only MQTT limits a client's unacknowledged publishes, so a delayed acknowledgement slows only MQTT clients.
+        // Publishers of other protocols are slowed by their live copies.
+        if publish.key.is_none() {
+            self.maintenance.slowing_peer = None;
+        }
         self.answer_publisher(keeper, answer, publish.message.len() as u64);
         Ok(Progress::Done(()))
     }
 
-    /// Returns false if a publish of QoS 2 finds no memory for its packet id, or would overtake the repeat of one that
-    /// has found none.
+    /// Returns false if there is no memory for the packet id of a QoS 2 publish, or if the publish would overtake the
+    /// retransmission of one that was refused for this reason.
     fn admit_packet_id(&mut self, keeper: &mut Keeper, publish: &Publish) -> bool {
         let Some((open, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
         let Some((&number, client)) = self.by_key.get(key).and_then(|number| self.clients.get_key_value(number)) else {
@@ -87,8 +89,8 @@ impl Sessions {
         false
     }
 
-    /// Begins the fan-out of a publish, unless it is a repeat. Returns the reason if it is not retained although it
-    /// asks for that.
+    /// Begins the fan-out of a publish, unless it is a duplicate. If the message has the retain flag but cannot be
+    /// retained, returns the reason.
     fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
@@ -112,7 +114,8 @@ impl Sessions {
         }
         let [here, elsewhere] = [publish.here, publish.elsewhere].map(Audience::of);
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
-        let fan_out = FanOut { arrived_at: publish.is_arrival.then_some(publish.sent_at), ..fan_out };
+        let arrived_at = if publish.is_arrival { Some(publish.sent_at) } else { None };
+        let fan_out = FanOut { arrived_at, ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
             let taken = PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
@@ -122,8 +125,8 @@ impl Sessions {
         Ok(Progress::Done(if let Outcome::Refused(error) = outcome { Some(error) } else { None }))
     }
 
-    /// Returns true if the store has a message already. Its packet id alone proves nothing, because rows from a backup
-    /// lack the releases since.
+    /// Returns true if a publish is a duplicate. A known packet id alone proves nothing, because rows from a backup
+    /// lack the later releases of ids.
     fn is_repeat(&self, source: Number, publish: &Publish) -> bool {
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else { return false };
         let Some(known) = client.unreleased(open.id) else { return false };
@@ -131,7 +134,7 @@ impl Sessions {
         is_same_request || (open.is_duplicate && [0, open.fingerprint].contains(&known.fingerprint))
     }
 
-    /// Returns true if a publish would overtake the repeat of an earlier one.
+    /// Returns true if a publish would overtake the retransmission of an earlier publish that was refused.
     pub(super) fn follows_gap(&self, publish: &Publish) -> bool {
         publish.follows_since.is_some() && publish.follows_since <= self.gap_at
     }
@@ -141,18 +144,19 @@ impl Sessions {
         let Some(message) = Message::decode(&fan_out.message).filter(|message| message.writer.is_some()) else {
             return Ok(Progress::Done(Outcome::Changed));
         };
-        // The value of another table has no connection, and keeps its writer.
-        let agent = (message.writer != Some(Writer::default())).then(|| name_in(message.author, keeper.tenant_name()));
-        let way = if self.peers.contains_key(&fan_out.source) {
+        // A value from another store's table has no connection, and keeps its writer.
+        let has_connection = message.writer != Some(Writer::default());
+        let agent = if has_connection { Some(name_in(message.author, keeper.tenant_name())) } else { None };
+        let path = if self.peers.contains_key(&fan_out.source) {
             ArrivalPath::Peer(fan_out.source)
         } else {
             ArrivalPath::Here
         };
-        let message = tagged(message, way);
+        let message = tagged(message, path);
         table::write(keeper, Write { message: &message, ns: fan_out.ns, agent: agent.as_deref() })
     }
 
-    /// Begins the fan-out of a message, as far as the outcome of its retaining allows that.
+    /// Begins the fan-out of a message, unless the outcome of [`Self::retain`] shows that it is stale or redundant.
     pub(super) fn pass_on(&mut self, keeper: &mut Keeper, mut fan_out: FanOut, outcome: &Outcome) {
         let class = || class_of(Message::decode(&fan_out.message).map_or(1, |message| message.qos));
         match outcome {
@@ -172,7 +176,7 @@ impl Sessions {
         self.begin_fan_out(keeper, fan_out);
     }
 
-    /// Passes on a value that a client of another protocol has written to the table.
+    /// Replicates a value that a client of another protocol has written to the table.
     pub(super) fn pass_value_on(&mut self, keeper: &mut Keeper, stored: &Stored) {
         if !self.peers.is_empty() {
             let Value { message, ns, .. } = Value::of(keeper, stored);
@@ -181,8 +185,8 @@ impl Sessions {
     }
 }
 
-/// Retains a message of a client at a broker without a session store. Its live copy goes to the subscribers. `sessions`
-/// is `None` if this broker has no such store either.
+/// Retains a message for a client at a broker without a session store. Subscribers get the message's live copy directly
+/// from that broker. `sessions` is `None` if this broker has no session store either.
 pub(super) fn retain_for_broker(
     mut sessions: Option<&mut Sessions>,
     keeper: &mut Keeper,
@@ -196,14 +200,18 @@ pub(super) fn retain_for_broker(
     let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
     let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
     let origin = operation.reply.as_ref().map(|to| to.origin);
-    let delay_ms =
-        origin.zip(provenance).map_or(0, |(origin, from)| keeper.writers.transits.delay_ms(origin, from, keeper.now));
+    let delay_ms = match (origin, provenance) {
+        (Some(origin), Some(from)) => keeper.writers.transits.delay_ms(origin, from, keeper.now),
+        _ => 0,
+    };
     let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(1_000_000));
     let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
     let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
     let agent = operation.permissions.author().name();
-    let written =
-        provenance.map_or(message, |from| Message { writer: Some(from.writer), is_will: from.is_will, ..message });
+    let written = match provenance {
+        Some(from) => Message { writer: Some(from.writer), is_will: from.is_will, ..message },
+        None => message,
+    };
     if let Some(sessions) = &mut sessions {
         sessions.supersede_will(keeper, &written, agent, ns);
     }

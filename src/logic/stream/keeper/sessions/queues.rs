@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   first           cursor       sent                    next
-//!     │  in flight    │  to repeat │       waiting         │
+//!     │  in flight    │  to resend │       waiting         │
 //! ```
 //!
 //! Any part may have gaps. `trim` keeps the queues within their limits.
@@ -29,12 +29,12 @@ pub(super) struct Amount {
     pub(super) bytes: u64,
 }
 
-/// Facts about an entry that the counts need.
+/// Sequence, size and author of an entry, which the queue's counters need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot {
     pub(super) seq: u64,
     pub(super) bytes: u64,
-    /// It is only known in a queue that has [`Authors`].
+    /// Author of the entry. It is set only in a queue that has [`Authors`].
     pub(super) author: AccountId,
 }
 
@@ -46,6 +46,7 @@ pub(super) struct ReadEntry {
     pub(super) value: Bytes,
 }
 
+/// Positions and counters of one queue.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     /// No entry has a lower sequence.
@@ -55,25 +56,25 @@ pub(super) struct Queue {
     /// Sequence of the next new entry.
     pub(super) next: u64,
     pub(super) size: Amount,
-    /// Part of that before `sent`.
+    /// Part of `size` that lies before `sent`: entries that were sent, but not acknowledged.
     pub(super) unanswered: Amount,
     /// Number of messages that a limit has ever dropped.
     pub(super) dropped: u64,
     /// For a peer: sequence of the next entry in the opposite queue.
     pub(super) received: u64,
-    /// For a peer: time of the last entry that was taken from the opposite queue.
+    /// For a peer: time of the last entry that was applied from the opposite queue.
     pub(super) heard_ns: u64,
-    /// For a peer: `next` before a start has advanced it. Further starts keep it, and the peer's first request resets
-    /// it to 0.
+    /// For a peer: value of `next` before a restart advanced it. Further restarts keep the value, and the peer's first
+    /// request resets it to 0.
     pub(super) next_at_start: u64,
-    /// For a peer: highest position that it has confirmed.
+    /// For a peer: highest position that the peer has confirmed.
     pub(super) confirmed: u64,
 
     /// Account that pays for the entries. This field and the following ones are not stored.
     pub(super) account: AccountId,
-    /// Sequence from which the present receiver has got nothing.
+    /// Sequence of the next entry to send to the current receiver.
     pub(super) cursor: u64,
-    /// Entries that it has got and not confirmed, by sequence.
+    /// Entries that were sent to the current receiver and are not confirmed, by sequence.
     pub(super) in_flight: BTreeMap<u64, Slot>,
     pub(super) in_flight_bytes: u64,
     pub(super) authors: Option<Box<Authors>>,
@@ -93,7 +94,7 @@ impl Amount {
         self.bytes += bytes;
     }
 
-    /// Takes an entry away. Only a damaged row can be larger than the rest.
+    /// Subtracts an entry. The subtraction saturates, because the size of a damaged row may be wrong.
     const fn remove(&mut self, bytes: u64) {
         self.messages = self.messages.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -129,7 +130,7 @@ impl Queue {
         Slot { seq, bytes: value.len() as u64, author }
     }
 
-    /// Begins, changes or ends the count of the authors, and charges its memory.
+    /// Creates, changes or drops the counts by author, and updates the charge for their memory.
     pub(super) fn change_authors(&mut self, ledger: &mut Ledger, change: impl FnOnce(&mut Option<Box<Authors>>)) {
         let old_bytes = self.memory_bytes();
         change(&mut self.authors);
@@ -155,7 +156,7 @@ impl Queues {
         self.all.get(&number).map(Box::as_ref)
     }
 
-    /// Returns a queue for a change of the fields that its row lacks.
+    /// Returns a queue for a change of the fields that are not stored.
     pub(super) fn get_mut(&mut self, number: Number) -> Option<&mut Queue> {
         self.all.get_mut(&number).map(Box::as_mut)
     }
@@ -170,7 +171,7 @@ impl Queues {
         self.all.entry(number).or_default()
     }
 
-    /// Appends an entry, for which `account` pays.
+    /// Appends an entry, and charges it to `account`.
     pub(super) fn append(&mut self, keeper: &mut Keeper, number: Number, account: AccountId, value: Vec<u8>) -> Slot {
         let queue = self.change(&mut keeper.cache, number);
         queue.account = account;
@@ -189,7 +190,7 @@ impl Queues {
         slot
     }
 
-    /// Leaves some sequences unused.
+    /// Skips `count` sequences.
     pub(super) fn skip(&mut self, cache: &mut Cache, number: Number, count: u64) {
         let queue = self.change(cache, number);
         if queue.cursor == queue.next {
@@ -241,7 +242,7 @@ impl Queues {
         queue.in_flight_bytes -= slot.bytes;
         keeper.ledger.credit(queue.account, Resource::InFlight, slot.bytes);
         if queue.in_flight.is_empty() {
-            // An empty map keeps its last node.
+            // Replace the map to free its memory, because an empty `BTreeMap` keeps its last node.
             queue.in_flight = BTreeMap::new();
         }
         queue.move_first();
@@ -298,7 +299,7 @@ impl Queues {
         Some(out)
     }
 
-    /// Reverses [`Self::encode`]. The start gives the queue its account.
+    /// Loads a queue from the output of [`Self::encode`]. Its account is set later, when the store starts.
     pub(super) fn load(&mut self, number: Number, read: &mut Read<'_>) -> Option<()> {
         let first = read.number()?;
         let sent = read.number()?;
@@ -325,7 +326,7 @@ const fn entry_key(number: Number, seq: u64) -> Key {
     Key::new(Kind::Queued, number, seq, 0)
 }
 
-/// Returns the sequence and the value of the first entry from one sequence to before another one.
+/// Returns the sequence and the value of the first entry in `from..end`. A damaged row yields an empty value.
 fn read(cache: &Cache, number: Number, from: u64, end: u64) -> Result<Option<(u64, Bytes)>, MissingRows> {
     let end = entry_key(number, end);
     let mut key = entry_key(number, from);

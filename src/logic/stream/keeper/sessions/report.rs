@@ -13,58 +13,58 @@ use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{Account, AccountId, Resource};
 use crate::keeper::{Keeper, Now};
 
-/// Figures of all sessions of one tenant at a store.
+/// Statistics of all sessions of one tenant at a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionsReport {
     /// Number of persistent sessions.
     pub persistent: u64,
-    /// Number of those that have no connection.
+    /// Number of persistent sessions without a connection.
     pub absent: u64,
-    /// Number of messages that wait for them.
+    /// Number of messages that are queued for persistent sessions.
     pub backlog: u64,
     /// Size of all queues in bytes.
     pub bytes: u64,
-    /// Limit of that size.
+    /// Limit of `bytes`.
     pub bytes_max: u64,
-    /// The first persistent sessions in the order of the survey.
+    /// Persistent sessions with the largest backlogs or the most drops, as the survey has requested.
     pub clients: Vec<SessionReport>,
     /// All sessions of other stores.
     pub peers: Vec<SessionReport>,
-    /// The names that hold the largest part of one of the store's limits, largest first.
+    /// Accounts that hold the largest share of one of the store's limits, largest first.
     pub holders: Vec<HolderReport>,
-    /// Number of all names that hold anything.
+    /// Number of all accounts that hold any resource.
     pub holder_count: usize,
     /// Estimated memory of sessions and filters, in bytes.
     pub memory_bytes: u64,
-    /// Limit of that memory.
+    /// Limit of `memory_bytes`.
     pub memory_bytes_max: u64,
     /// Size of all retained messages in bytes.
     pub retained_bytes: u64,
-    /// Limit of that size.
+    /// Limit of `retained_bytes`.
     pub retained_bytes_max: u64,
 }
 
-/// Figures of one name.
+/// Statistics of one account: a client identity, or another store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HolderReport {
     /// `<region>/<agent>` for a client, and `@<store>` for another store. It is `#<hash>` for a client of which this
     /// store has seen neither a session nor a write since its start.
     pub name: Arc<str>,
-    /// Number of its sessions at this store.
+    /// Number of the account's sessions at this store.
     pub sessions: u64,
-    /// Number of their subscriptions.
+    /// Number of subscriptions in these sessions.
     pub filters: u64,
-    /// Estimated memory of these, and of its filters at other stores, in bytes.
+    /// Estimated memory of the sessions and subscriptions, and of the account's filters at other stores, in bytes.
     pub memory_bytes: u64,
-    /// Size of its queues in bytes.
+    /// Size of the account's queues in bytes.
     pub queued_bytes: u64,
-    /// Size of its retained messages in bytes.
+    /// Size of the account's retained messages in bytes.
     pub retained_bytes: u64,
-    /// Number of messages that limits have kept from its present sessions.
+    /// Number of messages that limits have dropped for the account's current sessions.
     pub dropped: u64,
-    /// Number of its requests that were refused for lack of room, since it has held anything.
+    /// Number of the account's requests that were refused for lack of capacity, since it began to hold resources.
     pub refused: u64,
-    /// Its largest part of one of the store's limits, in percent.
+    /// The account's largest share of one of the store's limits, in percent.
     pub percent: u8,
 }
 
@@ -73,38 +73,41 @@ pub struct HolderReport {
 pub enum Receiver {
     /// Client with this key, see [`glocal_core::mqtt::stored::Open::key`].
     Client(Arc<str>),
-    /// A site, or with `None` the home.
+    /// A site, or the home if the name is `None`.
     Store(Option<SiteName>),
 }
 
-/// Figures of one session.
+/// Statistics of one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionReport {
-    /// Its owner.
+    /// Receiver of the session's queue.
     pub receiver: Receiver,
-    /// True if the owner reads its queue now.
+    /// True if the receiver is reading its queue now.
     pub is_connected: bool,
-    /// Time since the connection of a client has ended, in seconds.
+    /// Time since a client's connection was closed, in seconds.
     pub absent_seconds: Option<u64>,
-    /// Number of entries that the owner has not acknowledged.
+    /// Number of entries that the receiver has not acknowledged.
     pub backlog: u64,
-    /// Their size in bytes.
+    /// Size of the unacknowledged entries in bytes.
     pub backlog_bytes: u64,
-    /// Number of messages that a limit has ever kept from it.
+    /// Number of messages that limits have ever dropped from the queue.
     pub dropped: u64,
-    /// For another store, the number of those since the start that it was owed.
+    /// For another store, the number of acknowledged messages that were dropped since the last restart.
     pub lost: u64,
     /// For a site, the number of its own sessions.
     pub sessions: u64,
-    /// For another store, true if it is known to have no message for this one.
+    /// For another store, true if it is known to have no message for this store.
     pub is_drained: bool,
 }
 
 impl Keeper {
-    /// Returns the figures of the session store, if there is one. It lists the `limit` clients with the largest
-    /// backlogs, or with the most drops.
+    /// Returns the statistics of the session store, if it is open. The report lists the `limit` clients with the
+    /// largest backlogs, or with the most drops if `is_by_drops` is true.
     pub(crate) fn survey_sessions(&self, limit: usize, is_by_drops: bool, now: Now) -> Option<SessionsReport> {
-        let sessions = self.sessions.as_deref().filter(|_| self.is_open())?;
+        if !self.is_open() {
+            return None;
+        }
+        let sessions = self.sessions.as_deref()?;
         let Sessions { clients, peers, queues, .. } = sessions;
         let mut report = SessionsReport {
             bytes: self.ledger.total(Resource::Queued),
@@ -148,14 +151,14 @@ impl Keeper {
 }
 
 impl Sessions {
-    /// Returns the figures of the `limit` largest accounts.
+    /// Returns the statistics of the `limit` largest accounts.
     fn report_holders(&self, keeper: &Keeper, limit: usize) -> Vec<HolderReport> {
         let limits = [
             (Resource::Memory, keeper.memory_bytes_max),
             (Resource::Queued, self.queues_bytes_max(keeper)),
             (Resource::Retained, keeper.retained_limits().all),
         ];
-        // In billionths, so that small holders keep their order.
+        // Shares are computed in billionths, so that even small holders are ranked correctly.
         let part_of = |account: &Account| {
             let parts = limits
                 .map(|(resource, limit)| u128::from(account.held(resource)) * 1_000_000_000 / u128::from(limit.max(1)));
@@ -184,7 +187,7 @@ impl Sessions {
         ranked.iter().filter_map(|((_, id), _)| holders.remove(id)).collect()
     }
 
-    /// Adds the names and the figures that only the sessions know.
+    /// Adds the names and the statistics that are kept in the sessions rather than in the ledger.
     fn add_sessions_to(&self, holders: &mut BTreeMap<AccountId, HolderReport>) {
         let dropped = |number: &Number| self.queues.get(*number).map_or(0, |queue| queue.dropped);
         for (number, client) in self.clients.iter().filter(|(_, client)| !client.has_ended) {
@@ -208,7 +211,8 @@ impl Sessions {
         let is_connected = client.attachment.is_some();
         let absent_ns = clock_ns.saturating_sub(client.absent_ns);
         let report = self.report(number, Receiver::Client(Arc::clone(&client.key)), is_connected);
-        Some(SessionReport { absent_seconds: (!is_connected).then_some(absent_ns / 1_000_000_000), ..report })
+        let absent_seconds = if is_connected { None } else { Some(absent_ns / 1_000_000_000) };
+        Some(SessionReport { absent_seconds, ..report })
     }
 
     fn report(&self, number: Number, receiver: Receiver, is_connected: bool) -> SessionReport {

@@ -41,11 +41,11 @@ const LAST_VALUE_TABLE: u32 = 6;
 const OWN_TABLE: u32 = 7;
 const FAN_OUT_TABLE: u32 = 8;
 
-/// Part of the key of a packet id that a delivery uses.
+/// Bit in the key of a packet id that marks [`PacketId::Releasing`].
 const RELEASING: u64 = 1 << 16;
 
 impl Keeper {
-    /// Writes a row of the session store, or deletes it if there is no function for its value.
+    /// Writes a row of the session store with the encoder `write`, or deletes the row if `write` is `None`.
     fn put_session_row(&mut self, table: u32, (a, b): (u64, u64), write: Option<impl FnOnce(&mut Vec<u8>)>) {
         let value = write.map(|write| {
             let mut value = Vec::new();
@@ -72,13 +72,14 @@ impl Keeper {
 
     pub(super) fn store_own(&mut self, filter: &RawFilter, own: OwnDemand) {
         let hash = self.catalog.hash(filter.as_str());
-        let write = (own.want != DemandLevel::Nothing).then_some(|out: &mut Vec<u8>| {
+        let write = |out: &mut Vec<u8>| {
             out.bytes(filter.as_str().as_bytes())
                 .number(own.want as u64)
                 .number(own.is_synced.into())
                 .number(own.unused_ns)
                 .number(own.payer.0);
-        });
+        };
+        let write = if own.want == DemandLevel::Nothing { None } else { Some(write) };
         self.put_session_row(OWN_TABLE, (hash.high, hash.low), write);
     }
 
@@ -96,9 +97,10 @@ impl Keeper {
 
     pub(super) fn store_want(&mut self, filter: &RawFilter, Demand { peer: number, want, payer }: Demand) {
         let id = self.catalog.hash(filter.as_str()).low;
-        let write = (want != DemandLevel::Nothing).then_some(|out: &mut Vec<u8>| {
-            _ = out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0);
-        });
+        let write = |out: &mut Vec<u8>| {
+            out.bytes(filter.as_str().as_bytes()).number(want as u64).number(payer.0);
+        };
+        let write = if want == DemandLevel::Nothing { None } else { Some(write) };
         self.put_session_row(WANT_TABLE, (number.into(), id), write);
     }
 
@@ -106,7 +108,9 @@ impl Keeper {
         let write = value.map(|LastValue { name, bytes, writer, is_unwanted, needs_repeat }| {
             |out: &mut Vec<u8>| {
                 out.bytes(name.as_bytes()).number(*bytes).number((*is_unwanted).into()).number((*needs_repeat).into());
-                writer.iter().for_each(|writer| _ = out.number(writer.0));
+                if let Some(writer) = writer {
+                    out.number(writer.0);
+                }
             }
         });
         self.put_session_row(LAST_VALUE_TABLE, (number.into(), seq), write);
@@ -116,14 +120,15 @@ impl Keeper {
 impl Client {
     /// Writes the row of a persistent session, or deletes it if the session has ended.
     pub(super) fn store(&self, keeper: &mut Keeper, number: Number) {
-        let write = (!self.has_ended).then_some(|out: &mut Vec<u8>| {
+        let write = |out: &mut Vec<u8>| {
             out.bytes(self.key.as_bytes()).bytes(&self.credential);
             out.number(self.expiry_seconds.into()).number(self.absent_ns);
             if let Some(StoredWill { will, connection, connected_ns, .. }) = self.will.as_deref() {
                 out.bytes(&will.message).number(will.delay_seconds.into());
                 out.number((*connection).into()).number(*connected_ns);
             }
-        });
+        };
+        let write = if self.has_ended { None } else { Some(write) };
         keeper.put_session_row(CLIENT_TABLE, (number.into(), 0), write);
     }
 
@@ -155,7 +160,8 @@ impl PacketId {
                 out.number(taken.sent_at.0);
             }
         };
-        keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), is_used.then_some(write));
+        let write = if is_used { Some(write) } else { None };
+        keeper.put_session_row(PACKET_ID_TABLE, (number.into(), b), write);
     }
 
     fn decode(key: Key, read: &mut Read<'_>) -> Option<Self> {
@@ -167,7 +173,7 @@ impl PacketId {
 }
 
 impl FanOut {
-    /// Writes its next receiver. The first call also writes the message, in the rows with this number.
+    /// Stores the next receiver of the fan-out. The first call also stores the message, under the number `first_row`.
     pub(super) fn store(&mut self, keeper: &mut Keeper, first_row: u64) {
         if self.row.is_none() {
             let write = |out: &mut Vec<u8>| {
@@ -180,7 +186,7 @@ impl FanOut {
         keeper.put_session_row(FAN_OUT_TABLE, (row, 1), Some(|out: &mut Vec<u8>| _ = out.number(self.next.into())));
     }
 
-    /// Deletes its rows, if it has any.
+    /// Deletes the rows of the fan-out, if it has any.
     pub(super) fn erase(&self, keeper: &mut Keeper) {
         let Some(row) = self.row else { return };
         for part in [0, 1] {
@@ -194,7 +200,7 @@ impl Sessions {
         key.stream == QUEUE_TABLE
     }
 
-    /// Returns the value of a queue's row, or `None` if the queue has ended.
+    /// Returns the value of a queue's row, or `None` if the queue was deleted.
     pub(super) fn encode_queue(&self, key: Key) -> Option<Bytes> {
         let number = key.a.try_into().ok()?;
         let mut out = self.queues.encode(number)?;
@@ -202,7 +208,7 @@ impl Sessions {
         Some(out.into())
     }
 
-    /// Loads a row. They come in the order of their keys. Returns `None` if it is damaged.
+    /// Loads a row. Rows must be loaded in the order of their keys. Returns `None` if the row is damaged.
     pub(super) fn load(&mut self, Row { key, value }: &Row) -> Option<()> {
         let read = &mut Read(value);
         match key.stream {
@@ -250,7 +256,8 @@ impl Sessions {
         Some(())
     }
 
-    /// Returns the session of a row. If the session has ended, the result is one that only deletes its rows.
+    /// Returns the session that a row belongs to. If it is missing, creates an ended session, which only deletes its
+    /// rows.
     pub(super) fn owner(&mut self, number: Number) -> &mut Client {
         self.clients.entry(number).or_insert_with(|| {
             let ended = Client { is_persistent: true, has_ended: true, ..Client::default() };
@@ -287,7 +294,7 @@ impl Sessions {
         Some(())
     }
 
-    /// Begins the work of a store that has read all its rows. No session has a connection.
+    /// Starts a store that has loaded all its rows. No session has a connection at this point.
     pub(super) fn start(&mut self, keeper: &mut Keeper) {
         keeper.cache.visit(8 * (self.clients.len() + self.filters.all.len()));
         self.open_accounts(keeper);
@@ -308,7 +315,7 @@ impl Sessions {
                 holders.own.want = local;
                 holders.own.payer = holders.subscriber().unwrap_or(AccountId::NOBODY);
             }
-            // Clean sessions have ended with the broker.
+            // Clean sessions did not survive the restart, so the stored demand may be too high.
             if holders.own.want != local && (holders.own.want, local) != (DemandLevel::Values, DemandLevel::Nothing) {
                 self.maintenance.unreviewed.push(filter.clone());
             }

@@ -1,11 +1,13 @@
-//! Finds and queues the retained MQTT messages for a client's new subscription, or for a new filter of a *site*, a
-//! further store of the tenant.
+//! Finds and queues the retained MQTT messages for a client's new subscription, or for a new filter of a *site*, an
+//! additional store of the tenant.
 //!
-//! A scan appends them to the session's queue a few at a time. It leaves out the values that have changed since it
-//! began, because the queue has those as news. So the last message of each topic is always the present one.
+//! A scan appends the values to the session's queue a few at a time. It skips the values that have changed since it
+//! began, because the queue already has them as new messages. The last message of each topic is therefore always the
+//! current one.
 //!
-//! The name for which a scan works pays for the values from the tenant's rate. Its scans pause while it is in debt. The
-//! row of a queue notes the unfinished scans, so that a start goes on with them.
+//! The values are charged to the account that has requested the scan, within the tenant's rate limit. The account's
+//! scans pause while it exceeds its rate. The row of a queue records the unfinished scans, so that they resume after a
+//! restart.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -23,7 +25,7 @@ use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
 use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 
-/// Number of scans for retained messages whose positions the row of a queue has. Each commit of the queue writes them.
+/// Maximum number of scans whose positions are stored in a queue's row. Each commit of the queue writes them.
 const MQTT_NOTED_SCANS_MAX: usize = 16;
 
 /// Payer of a scan, and its position among that payer's scans.
@@ -40,13 +42,13 @@ struct Scan {
     waits_until: Time,
 }
 
-/// Scans of one session. They run one after the other, and their payers take turns.
+/// Scans of one session. They run one at a time, in round robin between their payers.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
     in_order: BTreeMap<ScanKey, Scan>,
-    /// Places by id.
+    /// Keys in `in_order`, by the id of the scan.
     places: BTreeMap<u64, ScanKey>,
-    /// Place of the scan that runs, or that has run last.
+    /// Key of the scan that is running, or that has run last.
     current: ScanKey,
     last_position: u64,
     pace: ScanPacing,
@@ -55,14 +57,14 @@ pub(super) struct Scans {
 /// Retained messages that a session has yet to get.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct OwedValues {
-    /// The first scans, each as its id, its next sequence and its last one.
+    /// The first scans, each as its id, its next sequence and its last sequence.
     scans: Vec<[u64; 3]>,
     /// True if any other filter of the session may lack values, too.
     has_more: bool,
 }
 
-/// Pacing of the entries that the store makes itself. After a group of them, the next group waits until this one is
-/// sent, so they never crowd out a message.
+/// Pacing of the entries that the store generates itself. Each group of these entries waits until the previous group is
+/// sent, so they never crowd out messages.
 #[derive(Debug, Default)]
 pub(super) struct ScanPacing {
     entries: usize,
@@ -72,7 +74,7 @@ pub(super) struct ScanPacing {
 }
 
 impl OwedValues {
-    /// Appends nothing if nothing is owed.
+    /// Appends the encoded scans to `out`, or nothing if no values are owed.
     pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
         if *self != Self::default() {
             out.number(self.has_more.into());
@@ -88,14 +90,19 @@ impl OwedValues {
 }
 
 impl Scans {
-    /// Chooses the scan for the next step. If all payers are in debt, returns the time at which the first may go on.
+    /// Chooses the scan for the next step. If all payers exceed their rate, returns the earliest time at which one may
+    /// continue.
     ///
-    /// A site takes the values of one filter at a time, so the scan for it does not pause once it has begun.
+    /// A site receives the values of one filter at a time, so a scan for a site does not pause once it has begun.
     fn choose(&mut self, keeper: &mut Keeper, is_of_peer: bool) -> Result<&mut Scan, Time> {
         let pause = |payer| keeper.budget.values_pause_until(payer, keeper.now);
         let (last_payer, _) = self.current;
         if self.in_order.get(&self.current).is_some_and(|scan| scan.has_begun) {
-            pause(last_payer).filter(|_| !is_of_peer).map_or(Ok(()), Err)?;
+            if let Some(time) = pause(last_payer)
+                && !is_of_peer
+            {
+                return Err(time);
+            }
             return self.in_order.get_mut(&self.current).ok_or(keeper.now);
         }
         let first_after = |payer| {
@@ -131,12 +138,12 @@ impl ScanPacing {
 }
 
 impl Sessions {
-    /// Adds a scan that the store itself needs. It replaces an earlier one with the same id.
+    /// Adds a scan that the store itself needs, and that is not charged. It replaces an earlier scan with the same id.
     pub(super) fn begin_scan(&mut self, keeper: &mut Keeper, number: Number, id: u64, filters: &[RawFilter]) {
         self.begin_paid_scan(keeper, (number, AccountId::NOBODY), id, filters);
     }
 
-    /// Same as [`Self::begin_scan`], for a scan that a name has asked for.
+    /// Same as [`Self::begin_scan`], for a scan that is charged to the account that has requested it.
     pub(super) fn begin_paid_scan(
         &mut self,
         keeper: &mut Keeper,
@@ -192,20 +199,22 @@ impl Sessions {
         self.clients.get(&number).is_some_and(|client| client.is_persistent)
     }
 
-    /// Returns the note for the row of a queue. A site asks again itself for the values of a new filter.
+    /// Returns the unfinished scans to store in a queue's row. Scans for a site's new filter are omitted, because the
+    /// site requests these values again.
     pub(super) fn owed_values(&self, number: Number) -> OwedValues {
         if let Some(peer) = self.peers.get(&number) {
             return OwedValues { scans: Vec::new(), has_more: peer.is_owed_values() };
         }
-        let Some(scans) = self.scans.get(&number).filter(|_| self.is_persistent(number)) else {
-            return OwedValues::default();
+        let scans = match self.scans.get(&number) {
+            Some(scans) if self.is_persistent(number) => scans,
+            _ => return OwedValues::default(),
         };
         let first = scans.in_order.values().take(MQTT_NOTED_SCANS_MAX);
         let noted = first.map(|Scan { id, search, .. }| [*id, search.cursor, search.last]).collect();
         OwedValues { scans: noted, has_more: scans.in_order.len() > MQTT_NOTED_SCANS_MAX }
     }
 
-    /// Begins the scans again that the rows name.
+    /// Resumes the unfinished scans that were loaded from the rows.
     pub(super) fn resume_scans(&mut self, keeper: &mut Keeper) {
         for (number, OwedValues { scans, has_more }) in std::mem::take(&mut self.owed) {
             if let Some(peer) = self.peers.get_mut(&number) {
@@ -240,16 +249,17 @@ impl Sessions {
         scan.is_some_and(|scan| !scan.has_begun && scan.search.cursor <= 1)
     }
 
-    /// Makes one step of a session's scans. It also returns `Done` if the scan must wait.
+    /// Runs one step of a session's scans. Returns `Done` if no scan is left, or if the scan must wait.
     pub(super) fn scan(&mut self, keeper: &mut Keeper, number: Number) -> Result<Progress, MissingRows> {
         if self.may_owe_values(number) {
             return Ok(Progress::Done(()));
         }
         let cursor = self.queues.get(number).map_or(0, |queue| queue.cursor);
         let is_absent = self.clients.get(&number).is_some_and(|client| client.attachment.is_none());
-        let scans =
-            self.scans.get_mut(&number).filter(|scans| scans.pace.is_open(cursor) && !is_absent && !keeper.is_full);
-        let Some(scans) = scans else { return Ok(Progress::Done(())) };
+        let Some(scans) = self.scans.get_mut(&number) else { return Ok(Progress::Done(())) };
+        if !scans.pace.is_open(cursor) || is_absent || keeper.is_full {
+            return Ok(Progress::Done(()));
+        }
         let scan = match scans.choose(keeper, self.peers.contains_key(&number)) {
             Ok(scan) => scan,
             Err(time) => {
@@ -265,7 +275,9 @@ impl Sessions {
         let filter = scan.filters.first().cloned();
         let Some(stored) = done!(scan.search.next(keeper)?) else {
             self.end_scan(keeper, number, id);
-            if let Some(filter) = filter.filter(|_| self.peers.contains_key(&number)) {
+            if self.peers.contains_key(&number)
+                && let Some(filter) = filter
+            {
                 self.append_item(keeper, number, Item::ValuesEnd(filter));
                 self.ask_for_values(keeper, number);
             }
@@ -285,7 +297,7 @@ impl Sessions {
                 audience: Audience::Value,
                 is_own: false,
             };
-            // A connected client gets the entry within the offer, so the mark must come first.
+            // `offer` sends the entry to a connected client at once, so `scanned_until` must be raised first.
             self.clients.entry(number).and_modify(|client| client.scanned_until = u64::MAX);
             self.offer(keeper, number, &[id], offer);
         }
@@ -304,6 +316,7 @@ impl Sessions {
         Ok(Progress::More)
     }
 
+    /// Starts the current scan of a session. At a site, the scan first waits briefly for the home's values.
     fn start_scan(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let is_of_peer = self.peers.contains_key(&number);
         let is_home_near = keeper.site().is_some() && self.peers.iter().any(|(home, _)| self.is_near(keeper, *home));
@@ -317,8 +330,9 @@ impl Sessions {
             return Progress::Done(());
         }
         scan.has_begun = true;
-        if let Some(filter) = scan.filters.first().filter(|_| is_of_peer).cloned() {
-            // The site deletes the values that it has at this place of the queue, and does not get again.
+        if is_of_peer && let Some(filter) = scan.filters.first().cloned() {
+            // The search restarts here, because the site deletes each value that it has at `ValuesBegin`
+            // and that the scan does not send again.
             scan.search = Search::new(keeper, &scan.filters);
             self.append_item(keeper, number, Item::ValuesBegin(filter));
         }

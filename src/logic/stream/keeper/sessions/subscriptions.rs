@@ -14,12 +14,12 @@ use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 /// Progress of a `SUBSCRIBE` or `UNSUBSCRIBE`.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct SubscriptionChange {
-    /// Number of its items that are applied.
+    /// Number of the request's items that have been applied.
     applied: usize,
 }
 
 impl Sessions {
-    /// Makes one step of a `SUBSCRIBE`.
+    /// Runs one step of a `SUBSCRIBE`.
     pub(super) fn subscribe(
         &mut self,
         keeper: &mut Keeper,
@@ -57,13 +57,13 @@ impl Sessions {
         progress
     }
 
-    /// Returns the memory of a subscription, and of those of its filters that nobody holds, in bytes.
+    /// Returns the memory of a subscription, plus that of its filters that are not in the index yet, in bytes.
     fn new_bytes(&self, subscription: &Subscription) -> u64 {
         let new_filters = subscription.filters.iter().filter(|filter| !self.filters.all.contains_key(*filter));
         bytes_of(subscription) + new_filters.map(filter_bytes).sum::<u64>()
     }
 
-    /// Makes one step of an `UNSUBSCRIBE`.
+    /// Runs one step of an `UNSUBSCRIBE`.
     pub(super) fn unsubscribe(&mut self, keeper: &mut Keeper, attachment: Attachment, texts: &[Box<str>]) -> Progress {
         let Some(&number) = self.attached.get(&attachment) else { return Progress::Done(()) };
         let (part, progress) = self.next_part(keeper, texts);
@@ -115,7 +115,7 @@ impl Sessions {
             (account, new.map_or(0, bytes_of)),
         );
 
-        // One change for each filter, so that peers never learn of a gap.
+        // Change each filter only once, so that peers never see a temporary withdrawal.
         let mut filters: Vec<_> = old.into_iter().chain(new).flat_map(|subscription| &subscription.filters).collect();
         filters.sort_unstable();
         filters.dedup();
@@ -131,7 +131,7 @@ impl Sessions {
         }
     }
 
-    /// Adds a subscription that a row has. Nobody is told.
+    /// Adds a subscription that was loaded from a row, without notifying peers or the broker.
     pub(super) fn load_subscription(&mut self, number: Number, id: u64, subscription: Subscription) {
         let account = self.owner(number).account;
         for filter in &subscription.filters {
@@ -140,7 +140,7 @@ impl Sessions {
         self.owner(number).subscriptions.insert(id, Box::new(subscription));
     }
 
-    /// Changes the holders of a filter, and tells those who must know the result.
+    /// Changes the holders of a filter, and announces the result to the broker and the peers.
     pub(super) fn change_filter(&mut self, keeper: &mut Keeper, filter: &RawFilter, change: impl FnOnce(&mut Holders)) {
         keeper.cache.visit(16 + self.peers.len());
         let holders = self.holders(filter);
@@ -157,7 +157,8 @@ impl Sessions {
 
         if before.own != after.own {
             self.filters.unused.replace(before.own.unused(filter), after.own.unused(filter));
-            // Without sites, no peer has been told anything that a start would have to take back.
+            // Without sites, the demand is not stored: no peer has an announcement that a restart would have to
+            // withdraw.
             if !keeper.sites.all.is_empty() {
                 keeper.store_own(filter, after.own);
             }
@@ -174,12 +175,12 @@ impl Sessions {
     }
 
     fn tell_peers(&mut self, keeper: &mut Keeper, filter: &RawFilter, before: Summary, after: Summary) {
-        let told = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
-        let changed = self.peers.keys().copied().filter(|peer| told(&before, *peer) != told(&after, *peer));
+        let announced = |summary: &Summary, peer| (summary.toward(peer), summary.payer_toward(peer));
+        let changed = self.peers.keys().copied().filter(|peer| announced(&before, *peer) != announced(&after, *peer));
         for peer in changed.collect::<Vec<_>>() {
             let needs_values = keeper.site().is_some() && before.own.want == DemandLevel::Nothing;
             let change = after.change_for(peer, filter, needs_values);
-            // The end of a demand names its last payer, who is then its author in the queue.
+            // A withdrawal names the demand's last payer, which then counts as the entry's author in the queue.
             let payer = if change.want == DemandLevel::Nothing { before.payer_toward(peer) } else { change.payer };
             self.append_item(keeper, peer, Item::Want(WantChange { payer, ..change }));
         }
@@ -192,7 +193,7 @@ fn next_own(keeper: &Keeper, holders: &Holders) -> OwnDemand {
     match holders.local_want() {
         DemandLevel::Nothing if keeper.site().is_none() || own.want == DemandLevel::Nothing => OwnDemand::default(),
         DemandLevel::Nothing if own.want == DemandLevel::Values => own,
-        // A sleeping device finds its values in a cut only if the site has gone on following them.
+        // The site keeps following the values, so that a sleeping device still finds them during a partition.
         DemandLevel::Nothing => OwnDemand { want: DemandLevel::Values, unused_ns: keeper.clock.ns, ..own },
         want => OwnDemand { want, unused_ns: 0, payer: holders.subscriber().unwrap_or(own.payer), ..own },
     }

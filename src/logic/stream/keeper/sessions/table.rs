@@ -1,7 +1,7 @@
 //! Stores the retained MQTT message of each topic in the stream [`RETAINED_STREAM`] (*the table*), and searches it.
 //!
-//! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. `writers` limits what
-//! each agent has.
+//! The header [`WRITER_HEADER`] of each message names its client (*agent*) and its connection. The module `writers`
+//! limits the retained messages of each agent.
 
 use std::sync::Arc;
 
@@ -28,16 +28,16 @@ use crate::keeper::writers::WRITER_HEADER;
 use crate::keeper::{Keeper, MissingRows, Progress, StepError, StreamId, done};
 use crate::rows::{Entry, Stored};
 
-/// Room for the headers that the table adds, without the response topic.
+/// Space reserved for the headers that the table adds, excluding the response topic, in bytes.
 const ADDED_HEADER_BYTES: usize = 256;
 
-/// Retained message on its way into the table.
+/// Request to write a retained message to the table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write<'m> {
     pub(super) message: &'m Message<'m>,
-    /// Time of its publish.
+    /// Time at which the message was published.
     pub(super) ns: u64,
-    /// Name of its agent. `None` for a value of another table, which keeps its writer.
+    /// Name of the publishing agent. It is `None` for a value from another store's table, which keeps its writer.
     pub(super) agent: Option<&'m str>,
 }
 
@@ -47,7 +47,7 @@ pub(super) enum Outcome {
     Changed,
     /// Nothing has changed: the table already has this value from another store, or has no value to delete.
     Same,
-    /// A later connection of the message's client has retained the present value, see [`super::stale`].
+    /// A later connection of the message's client has retained the current value, see [`super::stale`].
     Stale,
     Refused(ApiError),
 }
@@ -70,7 +70,7 @@ pub(super) struct Search {
     /// `$`.
     shown: Option<RawFilter>,
     pub(super) cursor: u64,
-    /// Last sequence of the search. Later values reach the subscriber as news.
+    /// Last sequence of the search. Later values reach the subscriber as new messages.
     pub(super) last: u64,
 }
 
@@ -94,7 +94,7 @@ impl Value {
         Self { name: name.into(), ns: keeper.clock.ns, message: message.encode().into() }
     }
 
-    /// Returns the present value of a name.
+    /// Returns the current value of a topic.
     pub(super) fn read(keeper: &mut Keeper, name: &str) -> Result<Progress<Self>, StepError> {
         let Some(stream) = stream_of(keeper) else { return Ok(Progress::Done(Self::deleted(keeper, name))) };
         let Some(entry) = done!(entry_of(keeper, stream, &format!("{RETAINED_PREFIX}{name}"))?) else {
@@ -114,17 +114,17 @@ impl Search {
         Self { filters: filters.iter().filter_map(prefixed).collect(), shown: filters.last().cloned(), cursor: 1, last }
     }
 
-    /// Returns the next value without passing it, or `None` at the end. A damaged index ends the search.
+    /// Returns the next value without advancing, or `None` at the end. A damaged index ends the search.
     pub(super) fn peek(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Entry>>, MissingRows> {
         Ok(tolerate(self.find(keeper))?.unwrap_or(Progress::Done(None)))
     }
 
-    /// Passes the value that [`Self::peek`] has returned.
+    /// Advances past the value that [`Self::peek`] has returned.
     pub(super) const fn pass(&mut self, entry: &Entry) {
         self.cursor = entry.seq + 1;
     }
 
-    /// Returns the next value, or `None` at the end. It leaves out damaged ones.
+    /// Returns the next value and advances, or returns `None` at the end. Damaged values are skipped.
     pub(super) fn next(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Stored>>, MissingRows> {
         let (Some(entry), Some(stream)) = (done!(self.peek(keeper)?), stream_of(keeper)) else {
             return Ok(Progress::Done(None));
@@ -132,39 +132,44 @@ impl Search {
         let ahead = if self.only_subject().is_some() { 1 } else { READ_AHEAD.min(self.last - entry.seq + 1) };
         let stored = tolerate(keeper.read_for_sessions(stream, entry.seq, ahead))?;
         self.pass(&entry);
-        // Other protocols can store an empty message.
-        let stored = stored.filter(|stored| !stored.payload.is_empty());
-        Ok(stored.map_or(Progress::More, |stored| Progress::Done(Some(stored))))
+        match stored {
+            Some(stored) if !stored.payload.is_empty() => Ok(Progress::Done(Some(stored))),
+            // Skip a damaged value, or an empty one, which other protocols can store.
+            _ => Ok(Progress::More),
+        }
     }
 
+    /// Returns the subject of a search with one literal filter.
     fn only_subject(&self) -> Option<&str> {
         let [only] = self.filters.as_slice() else { return None };
-        literal(only.as_str()).map(|_| only.as_str())
+        if literal(only.as_str()).is_some() { Some(only.as_str()) } else { None }
     }
 
     fn find(&mut self, keeper: &mut Keeper) -> Result<Progress<Option<Entry>>, StepError> {
-        let Some(stream) = stream_of(keeper).filter(|_| !self.filters.is_empty() && self.cursor <= self.last) else {
+        if self.filters.is_empty() || self.cursor > self.last {
             return Ok(Progress::Done(None));
-        };
+        }
+        let Some(stream) = stream_of(keeper) else { return Ok(Progress::Done(None)) };
         if let Some(subject) = self.only_subject() {
             let entry = done!(entry_of(keeper, stream, subject)?);
             return Ok(Progress::Done(entry.filter(|entry| (self.cursor..=self.last).contains(&entry.seq))));
         }
-        // Until then, a subject may still have its older message.
+        // Until the stream is settled, a subject may still have its replaced message.
         done!(keeper.settle(stream)?);
         let walk = Walk::new(keeper.spans(stream)?, &self.filters, self.last.min(keeper.state(stream)?.last));
         let found = done!(walk.find(&mut keeper.cache, &mut self.cursor)?);
-        let hides =
-            |entry: &&Entry| self.shown.as_ref().is_some_and(|shown| is_hidden(shown, ruled_name(&entry.subject)));
-        if let Some(hidden) = found.as_ref().filter(hides) {
-            self.pass(hidden);
+        if let Some(entry) = &found
+            && let Some(shown) = &self.shown
+            && is_hidden(shown, ruled_name(&entry.subject))
+        {
+            self.pass(entry);
             return Ok(Progress::More);
         }
         Ok(Progress::Done(found))
     }
 }
 
-/// Stores a retained message, or deletes the value of its name. The table changes only in the step that returns the
+/// Stores a retained message, or deletes the value of its topic. The table changes only in the step that returns the
 /// outcome.
 pub(super) fn write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>, MissingRows> {
     match try_write(keeper, write) {
@@ -185,11 +190,13 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     }
     let stream = keeper.ensure_retained_stream()?;
     let old = done!(entry_of(keeper, stream, &new.subject)?);
-    let is_judged = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
-    if let Some(old) = old.as_ref().filter(|_| is_judged || write.agent.is_none())
+    // Only the home checks for stale messages, and only for those that come from a connection.
+    let may_be_stale = write.message.writer != Some(Writer::default()) && keeper.site().is_none();
+    if (may_be_stale || write.agent.is_none())
+        && let Some(old) = &old
         && let Some(old) = tolerate(keeper.read_for_sessions(stream, old.seq, 1))?
     {
-        if is_judged && is_stale(keeper, write, &new, &old) {
+        if may_be_stale && is_stale(keeper, write, &new, &old) {
             return Ok(Progress::Done(Outcome::Stale));
         }
         if write.agent.is_none() && is_same(&old, &new) {
@@ -208,11 +215,13 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
     keeper.check_shape(stream, &Shape::of(&new), Allowance::credit(credit_bytes))?;
     let admission = Keeper::admit_retained(stream, new)?;
     keeper.append_expiring(&admission, Entry::default(), ttl)?;
-    write.agent.into_iter().for_each(|agent| keeper.ledger.introduce(agent));
+    if let Some(agent) = write.agent {
+        keeper.ledger.introduce(agent);
+    }
     Ok(Progress::Done(Outcome::Changed))
 }
 
-/// Stores an exported value with its time and its writer, unless its name has one that is as new.
+/// Stores an exported value with its time and its writer, unless its topic has a value that is at least as new.
 pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress, StepError> {
     let stream = keeper.ensure_retained_stream()?;
     let value = Value::of(keeper, exported);
@@ -256,45 +265,46 @@ fn entry_of(keeper: &mut Keeper, stream: StreamId, subject: &str) -> Result<Prog
     Ok(Progress::Done(keeper.entry(stream, seq)?.cloned()))
 }
 
-/// Returns a message as the table stores it, and its life, or 0 if that is over. It keeps the time of its publish,
-/// which decides between the values of two stores after a restore.
+/// Returns a message as the table stores it, and its TTL, which is 0 if the message has expired. The stored message
+/// keeps the time of its publish, which resolves conflicts between two stores after a restore.
 fn stored_form(keeper: &Keeper, Write { message, ns, agent }: Write<'_>) -> Result<(Stored, Option<Ttl>), ApiError> {
     let subject = format!("{RETAINED_PREFIX}{}", message.name);
     let added_bytes = if agent.is_some() { message.reply.len() + ADDED_HEADER_BYTES } else { 0 };
     if literal(&subject).is_none() || message.headers.len() + added_bytes > HEADERS_BYTES_MAX {
         return Err(ApiError::message_too_large());
     }
-    let mut facts = vec![(QOS_HEADER, message.qos.to_string())];
+    let mut added = vec![(QOS_HEADER, message.qos.to_string())];
     if !message.reply.is_empty() {
-        facts.push((RESPONSE_HEADER, String::from_utf8_lossy(message.reply).into_owned()));
+        added.push((RESPONSE_HEADER, String::from_utf8_lossy(message.reply).into_owned()));
     }
     let age_seconds = keeper.clock.ns.saturating_sub(ns) / 1_000_000_000;
-    let life = number_in(message.headers, EXPIRY_HEADER).or_else(|| number_in(message.headers, Header::Ttl.name()));
-    let life = life.map(|seconds| if age_seconds < seconds.max(1) { seconds.max(1) } else { 0 });
-    if let Some(life) = life {
-        facts.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, life.to_string())));
+    let expiry = number_in(message.headers, EXPIRY_HEADER).or_else(|| number_in(message.headers, Header::Ttl.name()));
+    let ttl_seconds = expiry.map(|seconds| if age_seconds < seconds.max(1) { seconds.max(1) } else { 0 });
+    if let Some(seconds) = ttl_seconds {
+        added.extend([EXPIRY_HEADER, Header::Ttl.name()].map(|name| (name, seconds.to_string())));
     }
     if let Some(agent) = agent {
-        facts.push((WRITER_HEADER, writer_header(agent, message.writer, ns)));
+        added.push((WRITER_HEADER, writer_header(agent, message.writer, ns)));
     }
-    let facts: Vec<_> = facts.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let headers = rewrite(message.headers, &facts, &[]);
+    let added: Vec<_> = added.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let headers = rewrite(message.headers, &added, &[]);
     let payload = Bytes::copy_from_slice(message.payload);
-    Ok((Stored { subject: subject.into(), ns: ns.max(1), headers, payload }, life.map(Ttl::Seconds)))
+    Ok((Stored { subject: subject.into(), ns: ns.max(1), headers, payload }, ttl_seconds.map(Ttl::Seconds)))
 }
 
 fn number_in(block: &[u8], name: &str) -> Option<u64> {
     std::str::from_utf8(raw_value(block, name)?).ok()?.parse().ok()
 }
 
-/// Returns the numbers of [`WRITER_HEADER`].
+/// Returns the fields of [`WRITER_HEADER`]: agent, client, connection, and start of the connection in milliseconds.
 pub(super) fn writer_of(message: &Stored) -> Option<[u64; 4]> {
     let text = std::str::from_utf8(raw_value(&message.headers, WRITER_HEADER)?).ok()?;
     let mut numbers = text.split(' ').map(|number| u64::from_str_radix(number, 16).ok());
     Some([numbers.next()??, numbers.next()??, numbers.next()??, numbers.next()??])
 }
 
-/// Returns true if two values are equal for subscribers. Each store dates the writer by its own clock.
+/// Returns true if two values are equal for subscribers. The writer header is ignored, because each store dates the
+/// connection by its own clock.
 fn is_same(one: &Stored, other: &Stored) -> bool {
     let shown = |stored: &Stored| without(&stored.headers, &[WRITER_HEADER]);
     one.payload == other.payload && shown(one) == shown(other)

@@ -1,9 +1,9 @@
-//! Estimates the time that a message of another broker has spent on its way.
+//! Estimates the time that a message from another broker was delayed in transit.
 //!
-//! A message states its age when it leaves, but it can wait in a link for the whole of a short cut. So it also has the
-//! monotonic time of its sender. The difference from the time of its arrival means nothing by itself. But it is
-//! smallest for a message that has not waited, and each other message has waited for the excess. The usual latency of
-//! the link stays unknown.
+//! A message states its age when it is sent, but it can then wait in a link for the whole of a short outage. It
+//! therefore also carries the monotonic time of its sender. The two clocks are unrelated, so the difference between
+//! that time and the arrival time means nothing by itself. But the difference is smallest for a message that was not
+//! delayed, and any excess over this minimum is a delay. The base latency of the link remains unknown.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,9 @@ use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::Provenance;
 use glocal_core::time::Time;
 
-/// Delay on a link up to which it counts as jitter or as drift of the clocks, in milliseconds.
+/// Longest delay on a link that counts as jitter or clock drift, in milliseconds.
 const MQTT_TRANSIT_JITTER_MS_MAX: u64 = 250;
-/// Time after which a longer delay that persists counts as the usual one, in milliseconds. The sender's clock may have
-/// paused.
+/// Time after which a persistent delay becomes the new baseline, in milliseconds. The sender's clock may have paused.
 const MQTT_TRANSIT_LATE_MS_MAX: u64 = 10_000;
 
 /// Estimate for one sender.
@@ -31,7 +30,7 @@ pub(super) struct Transit {
 pub(in crate::keeper) struct Transits(BTreeMap<BrokerIndex, (u64, Transit)>);
 
 impl Transit {
-    /// Notes a message that arrives now. Returns the time by which it is late, in milliseconds.
+    /// Records a message that arrives now, and returns its delay in milliseconds.
     pub(super) fn delay_ms(&mut self, sent_ms: u64, now: Time) -> u64 {
         let difference_ms = i128::from(now.as_millis()) - i128::from(sent_ms);
         let usual_ms = self.usual_ms.unwrap_or(difference_ms);
@@ -48,7 +47,7 @@ impl Transit {
 }
 
 impl Transits {
-    /// See [`Transit::delay_ms`].
+    /// Calls [`Transit::delay_ms`] for a broker. A restart of the broker resets its estimate.
     pub(super) fn delay_ms(&mut self, broker: BrokerIndex, from: Provenance, now: Time) -> u64 {
         let (incarnation, transit) = self.0.entry(broker).or_default();
         if std::mem::replace(incarnation, from.incarnation) != from.incarnation {

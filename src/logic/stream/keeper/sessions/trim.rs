@@ -1,10 +1,11 @@
-//! Keeps the queues of MQTT sessions within their limits, at the cost of those who use most.
+//! Keeps the queues of MQTT sessions within their limits. The largest users lose messages first.
 //!
-//! - **Between queues, the receiver pays.** If all queues together are too large, the largest accounts shrink to a
-//!   common level. So do the longest queues within each of these accounts.
+//! - **Between queues, the receiver is charged.** If all queues together are too large, the largest accounts shrink to
+//!   a common level. Within each of these accounts, the longest queues shrink to a common level.
 //! - **Within a queue, the largest authors lose** their oldest entries, see [`Authors::is_large`].
 //!
-//! Entries in flight stay. Those that an earlier connection has got count only for the limit of all queues.
+//! Entries in flight are never dropped. Entries that were sent to an earlier connection count only towards the limit of
+//! all queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,29 +22,30 @@ use crate::keeper::writers::percent_of;
 use crate::keeper::{Keeper, MissingRows};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
-/// A queue keeps the count of its authors even without free memory, if its entries are so many times as large. Another
-/// count would cost more than the memory.
+/// A queue keeps its counts by author even when memory is short, if its entries are at least this many times as large
+/// as the counts. Counting again would cost more than the memory is worth.
 const KEPT_COUNT_RATIO: u64 = 256;
 
 /// Size to which one queue must shrink.
 #[derive(Clone, Copy, Debug)]
 struct Plan {
-    /// Limit of its unsent entries.
+    /// Limit of the queue's unsent entries.
     backlog: Amount,
-    /// Limit of all its entries in bytes. It applies only while all queues are too large, and its account is above the
-    /// level.
+    /// Limit of all the queue's entries, in bytes. It applies only while all queues together are too large, and the
+    /// queue's account is above the common level.
     bytes: u64,
     /// Number of times that the search has reached the end of the queue.
     passes: u8,
 }
 
+/// State of the trimming of all queues.
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
     plans: BTreeMap<Number, Plan>,
     /// Size to which the largest accounts must shrink.
     level_bytes: u64,
-    /// Size of all queues up to which no more trimming is tried, because entries that must stay have exceeded the
-    /// limit.
+    /// Total size up to which no new trimming starts. It is above the limit if entries that cannot be dropped have
+    /// exceeded the limit.
     tolerated_bytes: u64,
     /// Queues whose authors are counted in the background.
     pub(super) uncounted: BTreeSet<Number>,
@@ -65,20 +67,20 @@ impl Sessions {
         percent_of(keeper.quota.bytes, self.terms.queues_percent)
     }
 
-    /// Returns the size to which all queues shrink. Its distance from the limit lets many messages pass before the next
-    /// plan.
+    /// Returns the total size to which the queues are trimmed. It is below the limit, so that many messages can arrive
+    /// before the next trim.
     fn trimmed_bytes(&self, keeper: &Keeper) -> u64 {
         let bytes_max = self.queues_bytes_max(keeper);
         bytes_max - bytes_max / 32
     }
 
-    /// Plans to trim a client's queue if its new entry, of this size, has made it too long.
+    /// Plans to trim a client's queue if a new entry of `new_bytes` has made it too long.
     pub(super) fn limit_backlog(&mut self, number: Number, new_bytes: u64) {
         let limit = Amount { messages: self.terms.backlog_messages.into(), bytes: self.terms.backlog_bytes };
         let unsent = self.queues.get(number).map(Queue::unsent).unwrap_or_default();
-        // A queue takes one message of any size.
+        // A queue always accepts one message, whatever its size.
         if unsent.exceeds(limit) && unsent.messages > 1 {
-            // A long queue loses several entries at once, so that it needs no read for each new one.
+            // Trim slightly below the limit, so that a full queue does not need a read for each new entry.
             let rest = |limit: u64| limit - limit / 256;
             let backlog = Amount { messages: rest(limit.messages), bytes: rest(limit.bytes).max(new_bytes) };
             self.trimming.plans.entry(number).or_insert(Plan::NONE).backlog = backlog;
@@ -99,7 +101,7 @@ impl Sessions {
         if total_bytes <= *tolerated_bytes || !plans.is_empty() {
             return;
         }
-        // Each later call lowers it to what the trimming has left.
+        // Later calls lower the tolerance to the size that the trimming has left, plus the margin.
         *tolerated_bytes = total_bytes + bytes_max - trimmed_bytes;
 
         keeper.cache.visit(keeper.ledger.accounts().len() + self.queues.all().len());
@@ -113,8 +115,8 @@ impl Sessions {
         }
         for (account, queues) in of_large {
             let droppable = |queue: &Queue| queue.size.bytes.saturating_sub(queue.in_flight_bytes);
-            let room_bytes = level_bytes.saturating_sub(keeper.ledger.held(account, Resource::InFlight));
-            let level = fair_level(queues.iter().map(|(_, queue)| droppable(queue)).collect(), room_bytes);
+            let allowed_bytes = level_bytes.saturating_sub(keeper.ledger.held(account, Resource::InFlight));
+            let level = fair_level(queues.iter().map(|(_, queue)| droppable(queue)).collect(), allowed_bytes);
             let long = queues.into_iter().filter(|(_, queue)| droppable(queue) > level);
             plans.extend(
                 long.map(|(number, queue)| (number, Plan { bytes: queue.in_flight_bytes + level, ..Plan::NONE })),
@@ -138,7 +140,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Counts, spares or drops one entry of a queue, or ends its plan.
+    /// Counts, spares or drops one entry of a queue, or completes the queue's plan.
     fn trim_next(&mut self, keeper: &mut Keeper, number: Number, plan: Plan) -> Result<(), MissingRows> {
         let Some((from, limit)) = self.excess(keeper, number, plan) else {
             self.end_plan(keeper, number);
@@ -155,8 +157,8 @@ impl Sessions {
         let Some(authors) = &mut queue.authors else { return Ok(()) };
 
         let Some(found) = found else {
-            // An author that was spared may have grown since, so a second pass is complete. The home gives up last
-            // values only in a third one. A site never does, because the home would miss these writes.
+            // An author that was spared may have grown since, so the queue gets a second pass. The home drops last
+            // values only in a third pass. A site never drops them, because the home would miss these writes.
             let last_pass = if peer.is_some() && keeper.site().is_none() { 2 } else { 1 };
             authors.spared_until = 0;
             authors.drops_values = plan.passes == 1 && last_pass == 2;
@@ -175,8 +177,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Returns the first sequence that a queue may lose, and the limit that it exceeds. Returns `None` if it needs no
-    /// more trimming.
+    /// Returns the first sequence that may be dropped from a queue, and the limit that the queue exceeds. Returns
+    /// `None` if the queue needs no more trimming.
     fn excess(&self, keeper: &Keeper, number: Number, plan: Plan) -> Option<(u64, Amount)> {
         let queue = self.queues.get(number)?;
         let unsent = queue.unsent();
@@ -189,7 +191,7 @@ impl Sessions {
         let is_over = queue.size.bytes > plan.bytes
             && keeper.ledger.held(queue.account, Resource::Queued) > self.trimming.level_bytes
             && keeper.ledger.total(Resource::Queued) > self.trimmed_bytes(keeper);
-        is_over.then_some((queue.cursor, Amount { bytes: plan.bytes, ..Amount::UNLIMITED }))
+        if is_over { Some((queue.cursor, Amount { bytes: plan.bytes, ..Amount::UNLIMITED })) } else { None }
     }
 
     fn end_plan(&mut self, keeper: &mut Keeper, number: Number) {
@@ -228,7 +230,7 @@ impl Sessions {
         Ok(true)
     }
 
-    /// Makes one step of the counts in the background.
+    /// Runs one step of counting authors in the background.
     pub(super) fn count_authors(&mut self, keeper: &mut Keeper) -> Result<(), MissingRows> {
         for step in 0..MQTT_STEP_ITEMS_MAX {
             let Some(&number) = self.trimming.uncounted.first() else { break };
@@ -263,7 +265,7 @@ impl Sessions {
         }
     }
 
-    /// Counts a message that a limit has kept from a session.
+    /// Counts a message that was dropped for a session because of a limit.
     pub(super) fn count_loss(&mut self, keeper: &mut Keeper, number: Number, class: Class, reason: DropReason) {
         self.queues.change(&mut keeper.cache, number).dropped += 1;
         self.peers.entry(number).and_modify(|peer| peer.lost += u64::from(class.is_reliable()));

@@ -1,5 +1,5 @@
 //! Indexes the filters that a store follows only for their retained messages, because their last subscriber has left.
-//! They stay charged to that subscriber, and end first when memory is short.
+//! These filters stay charged to that subscriber, and are evicted first when memory is short.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +11,25 @@ use crate::keeper::bounds::ledger::AccountId;
 /// Filter without subscribers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct UnusedFilter {
-    /// The site that follows it; `None` for this store.
+    /// Site that follows the filter, or `None` for this store.
     pub(super) peer: Option<Number>,
-    /// Time of its end. It is 0 for that of a site, which keeps the time itself.
+    /// Time at which the filter expires. It is 0 for a site's filter, because the site tracks the expiry itself.
     pub(super) ends_ns: u64,
     pub(super) filter: RawFilter,
 }
 
+/// Unused filters, indexed by payer and by expiry.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Unused {
     by_payer: BTreeMap<AccountId, BTreeSet<UnusedFilter>>,
-    /// Payers after the number of their filters.
+    /// Payers, ordered by their number of filters.
     ranking: BTreeSet<(usize, AccountId)>,
-    /// Those that this store follows itself, each after the time of its end.
+    /// Filters that this store itself follows, ordered by expiry.
     by_end: BTreeSet<(u64, RawFilter)>,
 }
 
 impl Unused {
-    /// Replaces an entry. Each comes with its payer.
+    /// Replaces the entry `old` with `new`. Each entry is given with its payer.
     pub(super) fn replace(&mut self, old: Option<(AccountId, UnusedFilter)>, new: Option<(AccountId, UnusedFilter)>) {
         if old == new {
             return;
@@ -59,7 +60,7 @@ impl Unused {
         }
     }
 
-    /// Returns the filter of a payer that ends first.
+    /// Returns the filter of a payer that expires first.
     pub(super) fn first_of(&self, payer: AccountId) -> Option<&UnusedFilter> {
         self.by_payer.get(&payer)?.first()
     }
@@ -68,17 +69,17 @@ impl Unused {
         self.by_payer.get(&payer).map_or(0, BTreeSet::len)
     }
 
-    /// Returns the payer that has most filters.
+    /// Returns the payer with the most filters.
     pub(super) fn largest_payer(&self) -> Option<AccountId> {
         self.ranking.last().map(|(_, payer)| *payer)
     }
 
-    /// Returns the first filter of that payer.
+    /// Returns the first filter of the payer with the most filters.
     pub(super) fn first_of_largest(&self) -> Option<&UnusedFilter> {
         self.first_of(self.largest_payer()?)
     }
 
-    /// Returns this store's own filter that ends first, after the time of its end.
+    /// Returns the expiry time and the filter, for this store's own filter that expires first.
     pub(super) fn next_end(&self) -> Option<&(u64, RawFilter)> {
         self.by_end.first()
     }

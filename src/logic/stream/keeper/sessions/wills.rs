@@ -1,11 +1,13 @@
-//! Retains and queues the wills of MQTT connections, also those that a killed broker has left in the rows of its
+//! Retains and queues the wills of MQTT connections, including those that a crashed broker has left in the rows of its
 //! sessions.
 //!
-//! Nobody repeats a will, so the store refuses none. Each becomes a [`Debt`], which the store pays before any later
-//! message: at once, or when the disk has room again. The row of a session loses its will in the commit that queues it.
+//! A will is never retransmitted, so the store never refuses one. Each will becomes a [`Debt`], which the store pays
+//! before any later message: at once, or when the disk has free space again. The commit that queues a will also removes
+//! it from the row of its session.
 //!
-//! Meanwhile the client may return, and retain another message for the topic. The full store refuses that message, and
-//! the device would count as gone while it is connected. So that message takes the place of the will.
+//! While the disk is full, the client may reconnect and retain another message for the topic. The store refuses that
+//! message, so the pending will would show the device as offline although it is connected. The refused message
+//! therefore replaces the will.
 
 use std::sync::Arc;
 
@@ -28,12 +30,12 @@ use super::{Number, Sessions, tolerate};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, Target, done};
 
-/// Marks a will that needs only its answer, which follows when the store has caught up.
+/// Marks a will that was accepted, and whose acknowledgement is sent once the store has caught up.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct AcceptedWill;
 
 impl Sessions {
-    /// Makes one step of the will of a connection at this broker. The store has caught up before each step.
+    /// Runs one step of publishing the will of a connection at this broker. The store has caught up before each step.
     pub(super) fn take_will(
         &mut self,
         keeper: &mut Keeper,
@@ -43,11 +45,16 @@ impl Sessions {
     ) -> Progress {
         let is_accepted = keeper.job.as_deref().is_some_and(|job| job.find_state::<AcceptedWill>().is_some());
         let is_new = !is_accepted && self.state != StoreState::Off;
-        let (true, Some(key), Some(will)) = (is_new, &publish.key, Message::decode(&publish.message)) else {
-            keeper.output.answers.extend(operation.reply.clone().map(|to| queued_answer(to, None)));
-            return Progress::Done(());
+        let (key, will) = match (&publish.key, Message::decode(&publish.message)) {
+            (Some(key), Some(will)) if is_new => (key, will),
+            _ => {
+                if let Some(to) = operation.reply.clone() {
+                    keeper.output.answers.push(queued_answer(to, None));
+                }
+                return Progress::Done(());
+            }
         };
-        // A store that has begun again publishes the wills in its rows, because it takes their connections for dead.
+        // After a reset, the store assumes that all connections are dead, and may already have published this will.
         let client = self.by_key.get(key).and_then(|number| self.clients.get(number));
         let is_published = client.is_some_and(|client| client.published_will == Some(connection));
         let will_of = (Arc::clone(key), connection);
@@ -63,7 +70,7 @@ impl Sessions {
         Progress::More
     }
 
-    /// Publishes the will of a connection that was open when the store began again.
+    /// Publishes the will of a connection that was open when the store was last restarted or reset.
     pub(super) fn publish_will(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let Some(stored) = client.will.as_mut() else { return };
@@ -98,7 +105,7 @@ impl Sessions {
         self.owe(keeper, debt, Time::IMMEDIATELY);
     }
 
-    /// Adds a debt. Counts a will that it replaces, or that finds no room.
+    /// Adds a debt. Counts a will as dropped if the debt replaces it, or if there is no memory for it.
     pub(super) fn owe(&mut self, keeper: &mut Keeper, debt: Debt, due: Time) {
         let replaces_will =
             self.debts.get(debt.slot).is_some_and(|old| old.duty == Duty::Publish && !old.here.is_value());
@@ -110,8 +117,8 @@ impl Sessions {
         }
     }
 
-    /// Lets a retained message of an agent take the place of a will that its client is owed for the same topic. If the
-    /// store takes the message itself, the debt finds a value that is not older, and ends.
+    /// Replaces a client's pending will with a later retained message of the same client for the same topic. If the
+    /// store accepts the message itself, the debt later finds a value that is not older, and has no effect.
     pub(super) fn supersede_will(&mut self, keeper: &mut Keeper, message: &Message<'_>, agent: &str, ns: u64) {
         let owed = Slot::of_value(keeper, message).and_then(|slot| self.debts.get(slot));
         let Some(owed) = owed.filter(|owed| owed.agent == AccountId::of(agent) && owed.ns <= ns).cloned() else {
@@ -123,13 +130,14 @@ impl Sessions {
         self.owe(keeper, debt, keeper.now.plus_millis(MQTT_STORE_RETRY_MS));
     }
 
-    /// Makes one step of the first debt. Returns false if none is due.
+    /// Runs one step of the first debt. Returns false if no debt is due.
     pub(super) fn pay_debt(&mut self, keeper: &mut Keeper) -> Result<bool, MissingRows> {
         self.debts.confirm(keeper);
         let Some(debt) = self.debts.due(keeper).cloned() else { return Ok(false) };
         keeper.cache.visit(8);
         let Progress::Done(is_refused) = self.pay(keeper, &debt)? else { return Ok(true) };
-        // The row loses such a will in this commit, so a store that begins again sees there whether it is still owed.
+        // A will from a session's row is removed from the row in this commit. After a failed commit, the row still has
+        // the will, so the debt need not be kept.
         let is_from_row = debt.will_of.as_ref().is_some_and(|(key, connection)| self.has_left_will(key, *connection));
         if let Some((key, connection)) = &debt.will_of {
             self.end_will(keeper, key, *connection);
@@ -146,15 +154,15 @@ impl Sessions {
         Ok(true)
     }
 
-    /// Returns true if the row of a session has the will of this connection, and the store has taken that connection
-    /// for dead.
+    /// Returns true if the row of a session has the will of this connection, and the store has assumed that the
+    /// connection is dead.
     fn has_left_will(&self, key: &str, connection: u32) -> bool {
         let Some(client) = self.by_key.get(key).and_then(|number| self.clients.get(number)) else { return false };
         client.published_will == Some(connection)
             && client.will.as_ref().is_some_and(|will| will.connection == connection)
     }
 
-    /// Makes one step of a debt. Returns true if a limit has kept its message out of the table.
+    /// Runs one step of a debt. Returns true if a limit has kept its message out of the table.
     fn pay(&mut self, keeper: &mut Keeper, debt: &Debt) -> Result<Progress<bool>, MissingRows> {
         let Some(message) = Message::decode(&debt.message) else { return Ok(Progress::Done(false)) };
         let source = debt.will_of.as_ref().and_then(|(key, _)| self.by_key.get(key)).copied().unwrap_or(0);
@@ -166,7 +174,7 @@ impl Sessions {
                 self.begin_fan_out(keeper, FanOut { message: value.message, ns: value.ns, ..fan_out });
                 return Ok(Progress::Done(false));
             }
-            // A topic without a value has the present time.
+            // A topic without a value reports the current time, so the debt is dropped in that case, too.
             if value.ns >= debt.ns {
                 return Ok(Progress::Done(false));
             }

@@ -1,8 +1,8 @@
 //! Implements read-ahead for the cache of stored rows: a cache miss also reads the rows that the next operations will
 //! need.
 //!
-//! A publish to a bucket needs the row of its subject, and then the block of the index with the message that it
-//! replaces. These rows lie anywhere. One read for each would limit a tenant to a few thousand keys per second.
+//! A publish to a bucket needs the row of its subject, and then the index block of the message that it replaces. These
+//! rows are scattered. A separate read for each would limit a tenant to a few thousand keys per second.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::limits::ROWS_AHEAD_MAX;
 use crate::rows::{Entry, SubjectRow};
 use crate::store::{KeyRange, Row, Rows};
 
-/// Part of the cache for each block of the index that is read ahead, in bytes. A block takes a quarter of it.
+/// Cache size that allows one index block to be read ahead, in bytes. A block takes a quarter of this size.
 const BLOCK_SHARE_BYTES: u64 = 32 * 1024;
 
 impl Keeper {
@@ -27,7 +27,7 @@ impl Keeper {
         waiting: impl Iterator<Item = &'o Operation>,
     ) -> Vec<KeyRange> {
         let mut keys = self.cache.take_wanted();
-        // These rows do not go to the cache.
+        // Rows that are read while the keeper opens or rebuilds are not cached, so reading ahead would not help.
         if !self.is_open() || !self.rebuilds.is_empty() {
             return vec![missing];
         }
@@ -41,8 +41,8 @@ impl Keeper {
         std::iter::once(missing).chain(single_rows).collect()
     }
 
-    /// Returns the row of a message's subject. If it is missing, those of the next messages in its block are read with
-    /// it, because purges and expiry go through a stream in sequence.
+    /// Returns the row of a message's subject. On a cache miss, the subject rows of the block's later messages are read
+    /// too, because purges and expiry process a stream in sequence.
     pub(in crate::keeper) fn subject_in_sequence(
         &mut self,
         stream: StreamId,
@@ -58,7 +58,7 @@ impl Keeper {
     }
 
     fn add_rows_of_publishes<'o>(&mut self, keys: &mut BTreeSet<Key>, waiting: impl Iterator<Item = &'o Operation>) {
-        // Too many blocks would empty the cache before their publishes have had their turn.
+        // Too many blocks would be evicted from the cache before their publishes are processed.
         let mut blocks_left = self.cache_bytes_max() / BLOCK_SHARE_BYTES;
         for operation in waiting.take(ROWS_AHEAD_MAX - keys.len()).filter(|operation| operation.is_publish()) {
             self.cache.visit(4);
@@ -85,17 +85,21 @@ impl Keeper {
         }
         let max = limit(stream.row.config.max_msgs_per_subject)?;
         let row = self.subject(stream_id, subject).ok().filter(|row| row.messages >= max)?;
-        Some(block_key(stream_id, row.oldest()?)).filter(|key| !self.cache.knows(*key))
+        let block = block_key(stream_id, row.oldest()?);
+        if self.cache.knows(block) { None } else { Some(block) }
     }
 
     /// Passes the result of a read to the cache. `ahead` are the keys that were read besides the range `asked`.
     pub(in crate::keeper) fn cache_rows(&mut self, asked: KeyRange, ahead: &[Key], Rows { rows, rest }: Rows) {
-        let (own, others): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| asked.contains(&row.key));
-        // The cache must not take the unread rest for empty. Ranges are read in order, so the rest consists of the last
-        // ones.
+        let (requested, others): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| asked.contains(&row.key));
+        // The cache must not treat the unread `rest` as empty. Ranges are read in order, so `rest` consists of the last
+        // ranges. It includes a part of `asked` only if it is longer than `ahead`.
         let read_ahead = ahead.len().checked_sub(rest.len());
-        let end = rest.first().filter(|_| read_ahead.is_none()).map_or(asked.end, |rest| rest.start);
-        let mut damaged = self.cache.give(KeyRange::new(asked.start, end), own);
+        let end = match rest.first() {
+            Some(unread) if read_ahead.is_none() => unread.start,
+            _ => asked.end,
+        };
+        let mut damaged = self.cache.give(KeyRange::new(asked.start, end), requested);
 
         let mut others = others.into_iter().peekable();
         for &key in ahead.iter().take(read_ahead.unwrap_or(0)) {

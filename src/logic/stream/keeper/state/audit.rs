@@ -1,9 +1,9 @@
 //! Audits a keeper: recounts its counters, indexes and queues from the tenant's rows, and compares them with the stored
 //! counts and with the keeper's memory.
 //!
-//! The keeper updates all these numbers step by step, so a wrong one would stay wrong, and would show only much later.
-//! An audit reads every row and changes nothing. Tests and the simulator make one with each commit. A broker of a
-//! release build never does.
+//! The keeper updates all these numbers incrementally, so an error would persist, and would become visible only much
+//! later. An audit reads every row and changes nothing. Tests and the simulator run an audit with each commit. A
+//! release build of the broker never does.
 //!
 //! | file | recounts |
 //! | --- | --- |
@@ -33,7 +33,7 @@ const AUDIT_SHOWN_CHARS_MAX: usize = 400;
 const ALWAYS_AUDITED_ROWS: u64 = 128;
 /// Number of rows of a larger tenant that may be audited for each commit, on average.
 const AUDITED_ROWS_PER_COMMIT: u64 = 16;
-/// Work for the configuration of a stream or consumer, as a number of other rows.
+/// Cost of auditing the configuration of a stream or consumer, as an equivalent number of rows.
 const CONFIG_ROWS: u64 = 16;
 
 /// Difference that an audit has found.
@@ -41,7 +41,7 @@ const CONFIG_ROWS: u64 = 16;
 pub(crate) struct Mismatch {
     /// Name of the count, or the rule that is broken.
     pub(crate) what: String,
-    /// Value that the keeper has, and the result of the recount. A broken rule has none.
+    /// Value that the keeper has, and the result of the recount. It is `None` for a broken rule.
     pub(crate) values: Option<(String, String)>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct AuditPace {
 }
 
 impl Findings {
-    /// Notes a mismatch if the value that the keeper has `kept` differs from the recounted one.
+    /// Records a mismatch if the keeper's value `kept` differs from `recounted`.
     pub(in crate::keeper) fn compare<T: PartialEq + Debug>(&mut self, what: impl Display, kept: T, recounted: T) {
         if kept != recounted {
             let shown = |value: T| format!("{value:?}").chars().take(AUDIT_SHOWN_CHARS_MAX).collect();
@@ -65,14 +65,14 @@ impl Findings {
         }
     }
 
-    /// Notes a mismatch if a rule does not hold.
+    /// Records a mismatch if a rule does not hold.
     pub(in crate::keeper) fn require(&mut self, rule: impl Display, holds: bool) {
         if !holds {
             self.0.push(Mismatch { what: rule.to_string(), values: None });
         }
     }
 
-    /// Returns the decoded value of a row, and notes a mismatch if there is none.
+    /// Returns the decoded value of a row, and records a mismatch if there is none.
     pub(in crate::keeper) fn decoded<T>(&mut self, key: Key, value: Option<T>) -> Option<T> {
         self.require(format_args!("the row {key} exists and decodes"), value.is_some());
         value
@@ -91,10 +91,10 @@ impl Display for Mismatch {
 impl AuditPace {
     /// Counts a commit. Returns true if it is to be audited.
     pub(crate) fn is_due(&mut self, keeper: &Keeper, rows: &BTreeMap<Key, Bytes>) -> bool {
-        // Each consumer looks at the messages of its stream, which is cheaper than decoding them.
-        let looks = keeper.catalog.consumers.len() as u64 * keeper.catalog.tenant.messages;
+        // The audit of each consumer scans the messages of its stream, which is cheaper than decoding them.
+        let scanned = keeper.catalog.consumers.len() as u64 * keeper.catalog.tenant.messages;
         let configs = (keeper.catalog.consumers.len() + keeper.catalog.streams.len()) as u64;
-        let size = rows.len() as u64 + looks / 4 + configs * CONFIG_ROWS;
+        let size = rows.len() as u64 + scanned / 4 + configs * CONFIG_ROWS;
         self.skipped += 1;
         let is_due = size <= ALWAYS_AUDITED_ROWS.max(self.skipped * AUDITED_ROWS_PER_COMMIT);
         if is_due {
@@ -129,7 +129,8 @@ impl Keeper {
 
     /// Recounts the indexes and sizes that have no rows.
     fn audit_memory(&self, streams: &streams::Messages, findings: &mut Findings) {
-        // A change of a consumer or copy wakes it, and its next step updates the tenant's totals.
+        // A change wakes its consumer or source, whose next step updates the tenant's totals. The totals are therefore
+        // exact only when no work is due.
         let is_at_rest = !self.has_begun() && self.wakes_at().is_none_or(|time| time > self.now);
         self.catalog.audit(is_at_rest, findings);
         self.sources.audit(is_at_rest, findings);

@@ -1,7 +1,8 @@
 //! Write-back cache for the rows that need not fit into memory: index, summaries, subjects, messages and schedules.
 //!
-//! A read of the store may overlap a commit, and then returns either version of a row. That is harmless: a changed row
-//! stays here until its commit has succeeded, nothing is evicted while a read runs, and rows in the cache win.
+//! A read of the store may overlap a commit, and then returns either version of a row. This is harmless: a changed row
+//! stays in the cache until its commit has succeeded, nothing is evicted while a read runs, and cached rows take
+//! precedence over the rows that were read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -21,16 +22,19 @@ mod table;
 
 use table::{Table, Value};
 
-/// Cost of deferred confirmations from which they get a commit of their own, in bytes: about a hundred deletions, or
-/// 128 KiB of messages.
+/// Cost at which deferred changes get a commit of their own, in bytes: about a hundred deletions, or 128 KiB of
+/// messages.
 const DEFERRED_COST_BYTES_MAX: u64 = 16 * 1024;
 
 /// Memory of a cached row or index entry besides its contents, in bytes.
 const OVERHEAD_BYTES: usize = 96;
-/// Number of bytes that are read or sent for the cost of one written byte.
+/// Cost of examining one item in memory, in the unit of [`Cache::cost`].
+const VISIT_COST: u64 = 4;
+/// Number of bytes that can be read or sent for the cost of writing one byte.
 pub(in crate::keeper) const READ_BYTES_PER_COST: u64 = 8;
 
-/// Large value that is not needed any more. Freeing all at once would stop the home for a moment.
+/// Large value that is no longer needed. Values are freed one per step, because freeing all at once would pause the
+/// home.
 #[derive(Debug)]
 struct Garbage {
     _memory: Box<dyn Debug + Send + Sync>,
@@ -40,20 +44,21 @@ struct Garbage {
 /// Deadline for the commit of some changes, from the latest to the earliest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Deadline {
-    /// The changes are *deferred*: they ride on the next commit. They only repeat the position that a source or mirror
-    /// has stored, and that copy tells it again after a crash.
+    /// The changes are *deferred* until another change causes a commit. They only record the position that a source or
+    /// mirror has stored, and that replica reports it again after a crash.
     #[default]
     NextCommit,
-    /// No answer waits, because a consumer's setting allows a crash to forget the changes of a moment.
+    /// No response waits for the commit, because a consumer's setting allows a crash to lose the most recent changes.
     Soon,
-    /// No answer may leave before the changes are stored.
+    /// No response may be sent before the changes are stored.
     BeforeAnswers,
 }
 
+/// Cached rows of one tenant, and their uncommitted changes.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Cache {
     rows: Table,
-    /// Ranges, as start and end, that have no rows besides those in `rows`.
+    /// Ranges that are completely cached, by start and end. The store has no other rows in them.
     known: BTreeMap<Key, Key>,
     /// Ranges of damaged pages. The readers of their rows get an error, unless the cache has the row.
     lost: Vec<KeyRange>,
@@ -67,9 +72,9 @@ pub(in crate::keeper) struct Cache {
     deferred_cost: u64,
     /// Ranges of the catalog that the next commit deletes.
     cleared: Vec<KeyRange>,
-    /// Values that are freed one in each step.
+    /// Values that are waiting to be freed, one per step.
     garbage: Vec<Garbage>,
-    /// Rows that the next read should bring along.
+    /// Rows that the next read should prefetch.
     wanted: BTreeSet<Key>,
     commits_begun: u64,
     commits_stored: u64,
@@ -77,12 +82,12 @@ pub(in crate::keeper) struct Cache {
     pub(in crate::keeper) added_bytes: u64,
     /// Cost of the tenant's work, see [`crate::keeper::Keeper::take_cost`].
     pub(in crate::keeper) cost: u64,
-    /// Place in the code at which [`Self::lowered`] has met a count that was too low. Only debug builds note it.
+    /// Source location at which [`Self::lowered`] has found a count that was too low. Only debug builds record it.
     pub(in crate::keeper) underflow: Option<&'static Location<'static>>,
 }
 
 impl Cache {
-    /// Returns the value of a row. If it is missing, the rows up to `end` are read with it.
+    /// Returns the value of a row. On a cache miss, the error requests all rows from `key` to `end`.
     pub(in crate::keeper) fn value(&self, key: Key, end: Key) -> Result<Option<&Bytes>, StepError> {
         match self.row(key, end)? {
             Some(Value::Encoded(bytes)) => Ok(Some(bytes)),
@@ -101,7 +106,7 @@ impl Cache {
         self.first_before(start, Key { a: u64::MAX, b: u64::MAX, ..start })
     }
 
-    /// Returns the first key from `start` to before `end`.
+    /// Returns the first key in `start..end`.
     pub(in crate::keeper) fn first_before(&self, start: Key, end: Key) -> Result<Option<Key>, StepError> {
         let first = self.rows.first(start, end);
         if first == Some(start) {
@@ -112,7 +117,8 @@ impl Cache {
         if first.unwrap_or(end) <= known { Ok(first) } else { Err(self.missing(known, end)) }
     }
 
-    /// Asks for a range, but only up to the next cached row. So a damaged row does not hide the rows before it.
+    /// Returns the error for a cache miss. The requested range stops at the next cached row, so that a damaged row does
+    /// not hide the rows before it.
     fn missing(&self, start: Key, end: Key) -> StepError {
         if self.lost.iter().any(|lost| lost.contains(&start)) {
             return ApiError::damaged().into();
@@ -121,6 +127,7 @@ impl Cache {
         StepError::Missing(KeyRange::new(start, next_cached.unwrap_or(end)))
     }
 
+    /// Returns the end of the completely cached range that contains `key`, or `key` itself if there is none.
     fn known_until(&self, key: Key) -> Key {
         self.known.range(..=key).next_back().map_or(key, |(_, end)| key.max(*end))
     }
@@ -165,7 +172,7 @@ impl Cache {
             }
         });
         if is_empty {
-            // A search must be able to pass the deleted block without a read.
+            // A search must be able to skip the deleted block without a read.
             self.learn(key, block_key(stream, seq + INDEX_BLOCK));
         }
     }
@@ -175,8 +182,8 @@ impl Cache {
         self.write(key, entries.len() * OVERHEAD_BYTES, |value| *value = Some(Value::Block(entries)));
     }
 
-    /// Deletes a range of the catalog. Rows in it that are touched are written again. `memory` has `count` items, and
-    /// is freed later.
+    /// Deletes a range of the catalog. Touched rows in the range are written again. `memory` is the range's obsolete
+    /// in-memory form, with `count` items, and is freed in a later step.
     pub(in crate::keeper) fn clear(
         &mut self,
         range: KeyRange,
@@ -227,13 +234,14 @@ impl Cache {
         }
     }
 
-    /// Gives the latest changes a later deadline. `before` is that of the changes before them.
+    /// Postpones the deadline of the latest changes to `allowed`. `before` is the deadline of the earlier changes,
+    /// which still applies.
     pub(in crate::keeper) fn relax(&mut self, before: Deadline, allowed: Deadline) {
         self.deadline = self.deadline.min(before.max(allowed));
     }
 
-    /// Defers the latest changes, which have this cost, unless too many are deferred. `before` is the deadline of those
-    /// before them.
+    /// Defers the latest changes, whose cost is `cost`, unless too much is already deferred. `before` is the deadline
+    /// of the earlier changes.
     pub(in crate::keeper) fn defer(&mut self, before: Deadline, cost: u64) {
         self.deferred_cost += cost;
         if self.deferred_cost <= DEFERRED_COST_BYTES_MAX {
@@ -241,15 +249,15 @@ impl Cache {
         }
     }
 
-    /// Charges the work of looking at some things in memory.
+    /// Charges the work of examining `count` items in memory.
     pub(in crate::keeper) const fn visit(&mut self, count: usize) {
-        self.cost += 4 * count as u64;
+        self.cost += VISIT_COST * count as u64;
     }
 
-    /// Returns a count without a part of it, or 0 if the count is too low.
+    /// Returns `count - part`, or 0 if the count is too low.
     ///
-    /// That is a fault of the keeper, unless the rows contradict each other, as those of an import can. Only an audit
-    /// knows that they do not. So this is a debug assertion that fails in the next audit, see [`super::audit`].
+    /// An underflow is a bug in the keeper, unless the rows contradict each other, as imported rows can. Only an audit
+    /// can rule that out. Debug builds therefore record the underflow, and the next audit fails, see [`super::audit`].
     #[cfg_attr(debug_assertions, track_caller)]
     pub(in crate::keeper) const fn lowered(&mut self, count: u64, part: u64) -> u64 {
         if cfg!(debug_assertions) && part > count {
@@ -258,7 +266,7 @@ impl Cache {
         count.saturating_sub(part)
     }
 
-    /// Asks for further rows beside those that the step has missed.
+    /// Requests more rows to be prefetched with those that the step has missed.
     pub(in crate::keeper) fn want(&mut self, keys: impl Iterator<Item = Key>) {
         self.wanted = keys.take(ROWS_AHEAD_MAX).filter(|key| !self.knows(*key)).collect();
         self.visit(4 * self.wanted.len());
@@ -268,11 +276,11 @@ impl Cache {
         std::mem::take(&mut self.wanted)
     }
 
-    /// Takes all stored rows of a range. Returns the keys of those that do not decode.
+    /// Caches all stored rows of a range. Returns the keys of the rows that do not decode.
     pub(in crate::keeper) fn give(&mut self, range: KeyRange, rows: Vec<Row>) -> Vec<Key> {
         let mut damaged = Vec::new();
         for Row { key, value } in rows {
-            // The cache may have a newer version, or know of a deletion that the store does not have yet.
+            // The cache may have a newer version, or a deletion that is not committed yet.
             if self.knows(key) {
                 self.visit(1);
                 continue;
@@ -300,8 +308,8 @@ impl Cache {
         damaged
     }
 
-    /// Notes that the store cannot read a row. Returns false if that does not help the reader, because the row has
-    /// changed.
+    /// Records that the store cannot read a row. Returns false, and records nothing, if the cache already has a newer
+    /// state of the row.
     pub(in crate::keeper) fn give_damaged(&mut self, key: Key) -> bool {
         if self.knows(key) {
             return false;
@@ -310,19 +318,19 @@ impl Cache {
         true
     }
 
-    /// Notes that the store cannot tell which rows a range has.
+    /// Records that the store cannot list the rows of a range, because their page is damaged.
     pub(in crate::keeper) fn give_lost(&mut self, range: KeyRange) {
         self.added_bytes += OVERHEAD_BYTES as u64;
         self.lost.push(range);
     }
 
-    /// Returns true if the cache has a row, or knows that it does not exist: it was deleted here, or a read has covered
-    /// its key.
+    /// Returns true if the cache has a row, or can prove that the row does not exist, because it was deleted here or a
+    /// read has covered its key.
     pub(in crate::keeper) fn knows(&self, key: Key) -> bool {
         self.rows.knows(key) || self.known_until(key) > key
     }
 
-    /// Adds a range to the known ones, and joins it with those that it touches.
+    /// Marks a range as completely cached, and merges it with adjacent or overlapping ranges.
     fn learn(&mut self, mut start: Key, mut end: Key) {
         while let Some((&old_start, &old_end)) = self.known.range(..=end).next_back()
             && old_end >= start
@@ -362,7 +370,7 @@ impl Cache {
         self.commits_stored = self.commits_begun;
     }
 
-    /// Returns the number of the commit that will have the present changes.
+    /// Returns the number of the commit that will store the current changes.
     pub(in crate::keeper) const fn next_commit(&self) -> u64 {
         self.commits_begun + 1
     }
@@ -375,7 +383,7 @@ impl Cache {
         self.rows.is_empty() && self.known.is_empty() && self.lost.is_empty()
     }
 
-    /// Forgets all rows that the store has.
+    /// Evicts all rows that have no uncommitted change.
     pub(in crate::keeper) fn evict(&mut self) {
         // Changes whose commit has not succeeded yet exist only here.
         self.rows.evict(self.commits_stored);
@@ -384,7 +392,7 @@ impl Cache {
         self.added_bytes = 0;
     }
 
-    /// Frees the room of the forgotten rows.
+    /// Frees the memory of the evicted rows.
     pub(in crate::keeper) fn shrink(&mut self) {
         self.rows.shrink();
     }

@@ -20,7 +20,7 @@ use crate::keeper::publishing::room::{Shape, Shares};
 use crate::keeper::{ConsumerId, StreamId};
 use crate::rows::{StateRow, StreamRow, TenantRow};
 
-/// Numbers of consumers without rows. Stored streams and consumers have lower ones.
+/// Numbers of transient consumers, which have no rows. Stored streams and consumers have lower numbers.
 const TRANSIENT_NUMBERS: RangeInclusive<u32> = 0xff00_0000..=u32::MAX;
 
 /// Keyed hash of a text, with 128 bits.
@@ -30,6 +30,7 @@ pub(in crate::keeper) struct Hash {
     pub(in crate::keeper) low: u64,
 }
 
+/// Configuration and state of one stream in memory.
 #[derive(Debug)]
 pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) row: StreamRow,
@@ -41,23 +42,26 @@ pub(in crate::keeper) struct Stream {
     pub(in crate::keeper) debt: Debt,
     /// True if the stream was read from the store, and has stored nothing since.
     pub(in crate::keeper) is_loaded: bool,
-    /// Parsed settings, if the stream has any. [`Catalog::insert_stream`] sets them.
+    /// Parsed `subject_transform` and `republish`, if the stream has either. [`Catalog::insert_stream`] sets them.
     pub(in crate::keeper) mappings: Option<Box<Mappings>>,
-    /// Sequence from which messages are yet to be republished, or 0. It is not stored, so a start repeats no message.
+    /// Sequence from which messages are yet to be republished, or 0. It is not stored, so no message is republished
+    /// twice after a restart.
     pub(in crate::keeper) republish_from: u64,
-    /// The last publish that has found no room, with the stream's last sequence at that time. It is not stored.
+    /// Last publish that was refused for lack of capacity, with the stream's last sequence at that time. It is not
+    /// stored.
     pub(in crate::keeper) last_refused: Option<Box<(Shape, u64)>>,
 }
 
-/// Schedules at the front of a stream that its limits have passed over. They were confirmed and have not run, so they
-/// stay, and count only for the quota. This is not stored: after a restart, the limits pass them again.
+/// Schedules at the front of a stream that are exempt from its limits. They were acknowledged and have not run yet, so
+/// they are kept, and count only towards the quota. This state is not stored: after a restart, the limits skip these
+/// schedules again.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Spared {
     /// Sequence from which the limits apply.
     pub(in crate::keeper) end: u64,
     pub(in crate::keeper) messages: u64,
     pub(in crate::keeper) bytes: u64,
-    /// Sequence after the messages that only `max_age` has passed over, because they live for ever.
+    /// Sequence after the messages that are exempt only from `max_age`, because they never expire.
     pub(in crate::keeper) ageless_end: u64,
 }
 
@@ -89,9 +93,10 @@ impl Stream {
         self.row.config.subjects_in(&self.filters)
     }
 
-    /// Returns the filters that a client must be allowed to read for a consumer of the whole stream. The sites of a
-    /// stream at every site store its own subjects, although it collects from them without a filter. Each delivery is
-    /// checked, too.
+    /// Returns the filters that a client must be allowed to read for a consumer of the whole stream.
+    ///
+    /// A stream that exists at every site collects from the sites without a filter, but the sites store only the
+    /// stream's own subjects, so permission for these is enough. Each delivery is checked, too.
     pub(in crate::keeper) fn read_filters(&self) -> &[RawFilter] {
         if self.row.config.collects_only_sites() && !self.subjects().is_empty() {
             self.subjects()
@@ -107,7 +112,7 @@ impl Stream {
 
     /// Returns the maximum number of messages of one subject. No limit applies while a migration fills the stream.
     pub(in crate::keeper) fn subject_limit(&self) -> Option<u64> {
-        limit(self.row.config.max_msgs_per_subject).filter(|_| !self.row.is_closed())
+        if self.row.is_closed() { None } else { limit(self.row.config.max_msgs_per_subject) }
     }
 
     /// Returns the number of messages that count for the limits.
@@ -120,8 +125,8 @@ impl Stream {
         self.state.bytes - self.spared.bytes
     }
 
-    /// Returns true if the stream must delete its oldest message when it has this much more. With `discard: new` it
-    /// never must, even if an update has lowered a limit.
+    /// Returns true if the stream would have to delete its oldest message after growing by these amounts. A stream with
+    /// `discard: new` never does, even if an update has lowered a limit.
     pub(in crate::keeper) fn is_over(&self, more_messages: u64, more_bytes: u64) -> bool {
         let config = &self.row.config;
         if config.discard == Discard::New {
@@ -171,12 +176,12 @@ pub(in crate::keeper) struct Catalog {
     /// Consumers by their filters.
     pub(in crate::keeper) routes: Routes,
     stream_names: BTreeMap<Hash, StreamId>,
-    /// Names of the streams that a migration is filling. Clients do not find them.
+    /// Names of the streams that a migration is filling. These streams are hidden from clients.
     closed_names: BTreeMap<Hash, StreamId>,
     consumer_names: BTreeMap<(StreamId, Hash), u32>,
     /// Open streams that exist at every site.
     pub(in crate::keeper) marked: BTreeSet<StreamId>,
-    /// Hidden streams that are quarantines. No name leads to them.
+    /// Hidden streams that are quarantines. They cannot be looked up by name.
     pub(in crate::keeper) quarantined: BTreeSet<StreamId>,
     /// Filters of all streams, sorted by their prefix.
     pub(in crate::keeper) filters: Vec<StreamFilter>,
@@ -188,7 +193,8 @@ pub(in crate::keeper) struct Catalog {
     pub(in crate::keeper) pulls: usize,
     /// Number of chosen sequences of all consumers, see [`Self::recount`].
     pub(in crate::keeper) chosen: usize,
-    /// Memory of the runs of all copies that read here, in bytes, see [`Self::recount`].
+    /// Memory of the replication runs of all sources and mirrors that read from this store, in bytes, see
+    /// [`Self::recount`].
     pub(in crate::keeper) run_bytes: usize,
     /// Number of times that a consumer was added or replaced.
     pub(in crate::keeper) consumer_changes: u64,
@@ -224,7 +230,7 @@ impl Catalog {
         SipHasher13::new_with_keys(self.tenant.secret_high, self.tenant.secret_low)
     }
 
-    /// Returns the order of a subject at a consumer, see [`crate::rows::Open::order`].
+    /// Returns the ordering key of a subject at a consumer, see [`crate::rows::Open::order`].
     #[expect(clippy::cast_possible_truncation, reason = "two subjects with one hash only wait for each other")]
     pub(in crate::keeper) fn order(&self, config: &ConsumerConfig, subject: &str) -> u32 {
         if config.per_subject().is_some() { self.hash(subject).high as u32 } else { 0 }
@@ -239,13 +245,13 @@ impl Catalog {
         Ok(self.tenant.number)
     }
 
-    /// Returns a number for a consumer without rows. Clients make one for each read of an object, so these numbers go
-    /// round.
+    /// Returns a number for a transient consumer. Clients create one for each read of an object, so these numbers wrap
+    /// around.
     pub(in crate::keeper) fn next_transient_number(&mut self, stream: StreamId) -> u32 {
         loop {
             let next = self.transient_number.checked_add(1).filter(|number| TRANSIENT_NUMBERS.contains(number));
             self.transient_number = next.unwrap_or(*TRANSIENT_NUMBERS.start());
-            // A stream has far fewer consumers than there are such numbers.
+            // The loop ends, because a stream has far fewer consumers than there are transient numbers.
             if !self.consumers.contains_key(&ConsumerId { stream, number: self.transient_number }) {
                 return self.transient_number;
             }
@@ -322,8 +328,8 @@ impl Catalog {
     pub(in crate::keeper) fn look_up(&self, name: RawName<'_>) -> Lookup {
         let text = name.as_str();
         let mut compared = 0;
-        // A filter can match only if its prefix consists of the first tokens of the subject. That of a leading wildcard
-        // is empty.
+        // A filter can match only if its prefix consists of the first tokens of the subject. A filter with a leading
+        // wildcard has an empty prefix.
         let dots = text.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
         let prefixes = dots.filter_map(|(end, _)| text.get(..end)).chain([text, ""]);
         for prefix in prefixes {
@@ -351,7 +357,9 @@ impl Catalog {
             self.quarantined.insert(id);
         } else if !stream.row.is_deleted {
             self.stream_names.insert(self.hash(&stream.row.config.name), id);
-            self.marked.extend(stream.row.config.is_at_sites().then_some(id));
+            if stream.row.config.is_at_sites() {
+                self.marked.insert(id);
+            }
             for filter in stream.subjects() {
                 let stored = StreamFilter::new(filter.clone(), id);
                 let index = self.filters.partition_point(|other| other.prefix() <= stored.prefix());
@@ -412,7 +420,7 @@ impl Catalog {
         self.pulls = self.pulls + new.pulls - old.pulls;
     }
 
-    /// Recounts the indexes and totals. With `is_at_rest`, the totals must have the latest changes of the consumers.
+    /// Recounts the indexes and totals. With `is_at_rest`, the totals must include the latest changes of the consumers.
     pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
         let hidden = self.streams.iter().filter(|(_, stream)| !stream.row.is_deleted && !stream.row.is_visible());
         findings.compare("quarantines", &self.quarantined, &hidden.map(|(id, _)| *id).collect());
@@ -447,8 +455,14 @@ impl Catalog {
         findings.compare("pulls of the tenant", self.pulls, sum(|counted| counted.pulls));
         findings.compare("chosen sequences of the tenant", self.chosen, sum(|counted| counted.chosen));
         findings.compare("memory of the tenant's runs", self.run_bytes, sum(|counted| counted.run_bytes));
-        for consumer in consumers().filter(|_| is_at_rest) {
-            findings.compare(format_args!("counted memory of {:?}", consumer.id), consumer.counted, consumer.count());
+        if is_at_rest {
+            for consumer in consumers() {
+                findings.compare(
+                    format_args!("counted memory of {:?}", consumer.id),
+                    consumer.counted,
+                    consumer.count(),
+                );
+            }
         }
     }
 }
@@ -459,9 +473,13 @@ const fn consumer_ids(stream: StreamId) -> RangeInclusive<ConsumerId> {
 
 /// Estimates the memory of a stream or consumer in bytes. Lists of short texts take many times the size of their JSON.
 pub(in crate::keeper) fn config_bytes(config: &impl Serialize) -> u64 {
+    // A typical configuration has up to this much JSON, and takes `BASE_BYTES` of memory.
     const PLAIN_JSON_BYTES: usize = 512;
+    const BASE_BYTES: usize = 768;
+    // Memory for each further byte of JSON.
+    const BYTES_PER_JSON_BYTE: usize = 16;
     let json_bytes = serde_json::to_vec(config).map_or(0, |json| json.len());
-    (768 + 16 * json_bytes.saturating_sub(PLAIN_JSON_BYTES)) as u64
+    (BASE_BYTES + BYTES_PER_JSON_BYTE * json_bytes.saturating_sub(PLAIN_JSON_BYTES)) as u64
 }
 
 /// Returns true if a subject matches one of the filters, or if there are none.

@@ -1,5 +1,5 @@
-//! Handling of corrupt data: rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Nothing
-//! is deleted because of them.
+//! Handles corrupt data: rows that do not decrypt or decode, and rows that are *lost* with a damaged page. Corruption
+//! never causes a deletion.
 //!
 //! - A damaged message becomes a dead message of each consumer that reaches it. The consumer continues.
 //! - A damaged row of the index is rebuilt from its messages, and a lost row of a subject from the index.
@@ -18,10 +18,10 @@ use crate::key::{Key, Kind};
 use crate::rows::{Entry, INDEX_BLOCK, Open, Phase, Stored, SubjectRow, decode_block_at};
 use crate::store::{KeyRange, Row, Rows};
 
-/// Rows that are being rebuilt from others. The keeper makes no other step meanwhile.
+/// Progress of rebuilding damaged rows from other rows. The keeper runs no other step meanwhile.
 #[derive(Debug)]
 pub(in crate::keeper) struct Rebuild {
-    /// Keys of the rows.
+    /// Keys of the rows that are rebuilt.
     keys: KeyRange,
     /// Rows that are yet to be read.
     ranges: VecDeque<KeyRange>,
@@ -30,11 +30,11 @@ pub(in crate::keeper) struct Rebuild {
 
 #[derive(Debug)]
 enum Work {
-    /// Search for the first message of lost blocks of the index. Only blocks with a message have had a row.
+    /// Finds the first message in a range of lost index blocks. Only blocks with a message had a row.
     FirstBlock(Option<Key>),
-    /// One block, from its messages and then the stream's schedules.
+    /// Rebuilds one index block from its messages and the stream's schedules.
     Block(Vec<Entry>),
-    /// The row of a subject, from the entries of the index with the sequences that it has counted.
+    /// Rebuilds the row of a subject from the index entries in the range of sequences that the row has counted.
     Subject(SubjectRow, Range<u64>),
 }
 
@@ -76,7 +76,7 @@ fn messages_of(blocks: KeyRange) -> KeyRange {
 fn add_to_block(entries: &mut Vec<Entry>, Row { key, value }: &Row) -> Option<()> {
     if key.kind == Kind::Message {
         let message = Stored::decode(value)?;
-        // A roll-up has long had its effect, and must not delete anything again.
+        // The entry is not marked as a roll-up, because a roll-up has already taken effect, and must not run again.
         let bytes = message.size();
         entries.push(Entry { seq: key.a, ns: message.ns, bytes, subject: message.subject, ..Entry::default() });
     } else if let Some(entry) = entries.iter_mut().find(|entry| entry.seq == key.b) {
@@ -86,13 +86,13 @@ fn add_to_block(entries: &mut Vec<Entry>, Row { key, value }: &Row) -> Option<()
 }
 
 impl Keeper {
-    /// Reports a damaged row. One of the index is rebuilt before the next step.
+    /// Reports a damaged row. A row of the index is rebuilt before the next step.
     pub(in crate::keeper) fn note_damaged(&mut self, key: Key) {
         self.output.damaged.push(key);
         self.rebuilds.extend(Rebuild::of_block(key));
     }
 
-    /// Takes the keys of a damaged page, at which the read of `asked` has ended without a row.
+    /// Handles a damaged page with the keys `lost`, at which the read of `asked` has stopped without returning a row.
     pub(in crate::keeper) fn note_lost(&mut self, asked: KeyRange, lost: KeyRange) {
         self.output.damaged.push(lost.start);
         if asked.start < lost.start {
@@ -111,7 +111,7 @@ impl Keeper {
         }
     }
 
-    /// Passes rows to the first rebuild. If they cannot be read either, its rows stay damaged.
+    /// Passes the result of a read to the first rebuild. If the read has failed, the rebuild's rows stay damaged.
     pub(in crate::keeper) fn rebuild(&mut self, rows: Option<Rows>) {
         let Some(mut rebuild) = self.rebuilds.pop_front() else { return };
         if rows.and_then(|rows| self.continue_rebuild(&mut rebuild, rows)).is_none() {
@@ -123,7 +123,7 @@ impl Keeper {
         }
     }
 
-    /// Takes the first rows of the missing range. Returns `None` if one of them is damaged, too.
+    /// Processes the first rows of the missing range. Returns `None` if one of them is damaged, too.
     fn continue_rebuild(&mut self, rebuild: &mut Rebuild, Rows { rows, rest }: Rows) -> Option<()> {
         rebuild.ranges.pop_front();
         if let Some(rest) = rest.first() {
@@ -133,18 +133,20 @@ impl Keeper {
         match &mut rebuild.work {
             Work::FirstBlock(first) => {
                 *first = rows.first().map(|message| block_key(stream, message.key.a));
-                rebuild.ranges.retain(|_| first.is_none());
+                if first.is_some() {
+                    rebuild.ranges.clear();
+                }
             }
             Work::Block(entries) => rows.iter().try_for_each(|row| add_to_block(entries, row))?,
-            // A change of these entries would have put the subject's row into the cache, so the stored index is not too
-            // old.
+            // The stored index is current enough: any change of these entries would have put the subject's row into the
+            // cache.
             Work::Subject(subject, counted) => {
                 for Row { key, value } in &rows {
                     let entries = decode_block_at(*key, value)?;
                     self.cache.visit(4 * entries.len());
-                    let is_own =
+                    let has_subject =
                         |entry: &&Entry| subject_key(&self.catalog, stream, &entry.subject) == rebuild.keys.start;
-                    for entry in entries.iter().filter(|entry| counted.contains(&entry.seq)).filter(is_own) {
+                    for entry in entries.iter().filter(|entry| counted.contains(&entry.seq)).filter(has_subject) {
                         subject.add(entry.seq);
                     }
                 }

@@ -1,8 +1,8 @@
 //! Corrects the stored times of a tenant's streams and consumers after the wall clock has jumped.
 //!
-//! After a jump back, stored times lie in the future. [`crate::clock::Clock::past`] takes care of ages. Delays are
-//! stored again at once, and repeating schedules and times to live are set again by the work of their streams.
-//! [`crate::keeper::copies::aging`] has the rules for mirrors.
+//! After a backward jump, stored times lie in the future. [`crate::clock::Clock::past`] corrects the ages of messages.
+//! Redelivery delays are rewritten at once. Repeating schedules and TTLs are corrected by the maintenance of their
+//! streams. [`crate::keeper::copies::aging`] has the rules for mirrors.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,9 @@ use crate::key::{Key, Kind};
 use crate::limits::CLOCK_AHEAD_NS_MAX;
 use crate::rows::Entry;
 
+/// Smallest jump of the wall clock after which all timers are recomputed, in nanoseconds.
+const TIMER_JUMP_NS_MIN: u64 = 1_000_000_000;
+
 /// Progress of the search for repeating schedules that were set before a jump back.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Rescheduling {
@@ -25,7 +28,8 @@ pub(in crate::keeper) struct Rescheduling {
 }
 
 impl Rescheduling {
-    /// Returns the time to store. It stays ahead until all searches are over, so that a restart repeats the jump.
+    /// Returns the clock value to store. It stays at the time before the jump until all searches are complete, so that
+    /// a restart detects the jump again.
     pub(in crate::keeper) fn stored_ns(&self, clock_ns: u64) -> u64 {
         if self.next.is_empty() { clock_ns } else { clock_ns.max(self.before_ns) }
     }
@@ -35,7 +39,7 @@ impl Keeper {
     /// Moves the tenant's clock to the present.
     pub(in crate::keeper) fn follow_clock(&mut self, now: Now) {
         let expected_ns = self.clock.advance(now);
-        // Stored delays count from the stored clock, so it goes back only after they are read.
+        // Stored delays are relative to the stored clock, so the clock may go back only after they are loaded.
         if !self.is_open() {
             return;
         }
@@ -46,7 +50,7 @@ impl Keeper {
 
         let jump_ns = self.clock.ns.abs_diff(expected_ns);
         // The agenda has monotonic times, which were computed from the clock before the jump.
-        if jump_ns >= 1_000_000_000 {
+        if jump_ns >= TIMER_JUMP_NS_MIN {
             self.agenda.wake_all(now.time);
         }
         if jump_ns > CLOCK_AHEAD_NS_MAX {
@@ -73,7 +77,7 @@ impl Keeper {
         }
     }
 
-    /// Looks at the schedules after a jump back, one in each step. A repeating one waits at most for its period.
+    /// Corrects one schedule per step after a backward jump, so that a repeating schedule waits at most one period.
     pub(in crate::keeper) fn reschedule_next(&mut self, stream: StreamId) -> Result<Progress, StepError> {
         let Some(&next) = self.rescheduling.next.get(&stream) else { return Ok(Progress::Done(())) };
         let Some(key) = self.cache.first_key(next)? else {
@@ -82,7 +86,7 @@ impl Keeper {
         };
         match self.reschedule(key) {
             Err(missing @ StepError::Missing(_)) => return Err(missing),
-            // A damaged schedule is an error for its own run, and must not hold up the others.
+            // A damaged schedule fails when it runs, and must not block the correction of the others.
             Ok(()) | Err(StepError::Refused(_)) => {}
         }
         self.rescheduling.next.insert(stream, key.next());
@@ -97,7 +101,7 @@ impl Keeper {
         if !self.is_schedule(stream, &entry)? {
             return self.restart_ttl(key, entry, &directives);
         }
-        // A schedule with a fixed time is right again after the jump.
+        // A schedule with a fixed time needs no correction.
         let due_ns = repeating(&directives).and_then(|pattern| self.due_ns(&pattern, self.clock.ns, self.clock.ns));
         if let Some(due_ns) = due_ns.filter(|ns| *ns < entry.due_ns) {
             self.move_schedule(key, Entry { due_ns, ..entry })?;

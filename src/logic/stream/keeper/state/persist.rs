@@ -23,7 +23,7 @@ use crate::rows::{
 };
 use crate::store::{KeyRange, ReadError, Row, Rows};
 
-/// Rows of the catalog that do not lie beside its other rows.
+/// Range of the catalog's rows of pending counts, which is not adjacent to its other rows.
 const PENDING_ROWS: KeyRange = KeyRange::new(Key::new(Kind::Pending, 0, 0, 0), Key::new(Kind::Summary, 0, 0, 0));
 
 /// Progress of a keeper that reads its catalog and its message ids.
@@ -33,13 +33,14 @@ pub(in crate::keeper) struct Opening {
     /// Pulls that have waited since before a failed commit.
     pulls: BTreeMap<ConsumerId, Pulls>,
     revisions: Revisions,
-    /// Rows of states and positions that must still come.
+    /// Rows of states and positions that are expected, but have not been read yet.
     awaited: BTreeSet<Key>,
-    /// Ranges after damaged rows of sessions, the next one last.
+    /// Remaining ranges after damaged session rows, as a stack.
     later: Vec<KeyRange>,
 }
 
 impl Opening {
+    /// Records a loaded row. Each stream must be followed by its state, and each consumer by its position.
     fn note(&mut self, key: Key) {
         match key.kind {
             Kind::Stream => self.awaited.insert(Key { kind: Kind::State, ..key }),
@@ -80,7 +81,7 @@ impl Keeper {
         self.output.damaged.push(damaged.start);
     }
 
-    /// Takes the result of reading the range `asked`. After an error the caller must call [`Self::reset`].
+    /// Handles the result of reading the range `asked`. After an error, the caller must call [`Self::reset`].
     pub(crate) fn give(&mut self, asked: KeyRange, result: Result<Rows, ReadError>) -> Result<(), ReadError> {
         let ahead = std::mem::take(&mut self.ahead);
         let Rows { rows, rest } = match result {
@@ -110,7 +111,7 @@ impl Keeper {
             self.cache.cost += STEP_COST + row.value.len() as u64 / READ_BYTES_PER_COST;
         }
 
-        // `step` asks for the rows of a rebuild before any others, so these are its rows.
+        // `step` requests the rows of a rebuild before any others, so these rows belong to the rebuild.
         if !self.rebuilds.is_empty() {
             self.rebuild(Some(Rows { rows, rest }));
             return Ok(());
@@ -128,7 +129,9 @@ impl Keeper {
             }
             // Without its state a stream would use its sequences again, and without its position a consumer would start
             // over.
-            if let Some(missing) = opening.awaited.first().filter(|_| rest.is_empty()) {
+            if rest.is_empty()
+                && let Some(missing) = opening.awaited.first()
+            {
                 return Err(ReadError::Damaged(*missing));
             }
         }
@@ -149,7 +152,10 @@ impl Keeper {
         if read.end < KeyRange::SOURCES.end && !self.catalog.copying_streams().is_empty() {
             return Some(KeyRange::SOURCES);
         }
-        (read.end.kind < Kind::Session && self.sessions.is_some()).then_some(KeyRange::SESSIONS)
+        if read.end.kind < Kind::Session && self.sessions.is_some() {
+            return Some(KeyRange::SESSIONS);
+        }
+        None
     }
 
     fn load(&mut self, row: &Row) -> Option<()> {
@@ -168,7 +174,8 @@ impl Keeper {
             // Without the row of the tenant, numbers would be used twice.
             Kind::Stream if key.stream <= self.catalog.tenant.number => {
                 let row: StreamRow = serde_json::from_slice(value).ok()?;
-                // Lists that have grown leave holes in the heap. Their copies have the exact size.
+                // Vectors that grew during parsing have spare capacity and fragment the heap. Clones have the exact
+                // size.
                 let filters = row.config.filters()?.as_slice().into();
                 let row = row.clone();
                 self.catalog.insert_stream(
@@ -251,7 +258,7 @@ impl Keeper {
 
     /// Returns the deadline for the commit of the changes, or `None` without any.
     pub(crate) fn deadline(&self) -> Option<Deadline> {
-        self.has_changes().then_some(self.cache.deadline)
+        if self.has_changes() { Some(self.cache.deadline) } else { None }
     }
 
     /// Returns true if the changes need a commit of their own.
@@ -259,12 +266,12 @@ impl Keeper {
         self.deadline() > Some(Deadline::NextCommit)
     }
 
-    /// Returns true if no answer may leave before the changes are stored.
+    /// Returns true if no response may be sent before the changes are stored.
     pub(crate) fn has_awaited_changes(&self) -> bool {
         self.cache.deadline == Deadline::BeforeAnswers
     }
 
-    /// Makes deferred changes need a commit.
+    /// Ends the deferral of changes, so that they are committed soon.
     pub(crate) fn end_deferral(&mut self) {
         self.cache.deadline = self.cache.deadline.max(Deadline::Soon);
     }
@@ -280,7 +287,7 @@ impl Keeper {
         let mut written = Vec::with_capacity(keys.len());
         for key in keys {
             if let Some(value) = self.value(key) {
-                // The step that stored a message has paid for it. The size of other rows is known only now.
+                // The step that stored a message was charged for it. The size of other rows is known only now.
                 if key.kind != Kind::Message {
                     self.cache.cost += value.len() as u64;
                 }
@@ -297,7 +304,7 @@ impl Keeper {
         (deleted, written)
     }
 
-    /// Returns the present value of a row, or `None` if it is deleted.
+    /// Returns the current value of a row, or `None` if it is deleted.
     fn value(&self, key: Key) -> Option<Bytes> {
         let stream = || self.catalog.streams.get(&StreamId::of(key));
         let consumer = || self.catalog.consumers.get(&ConsumerId::of(key)?).filter(|consumer| !consumer.is_transient);
@@ -317,20 +324,20 @@ impl Keeper {
             _ => return self.cache.encoded(key),
         };
         // A block without open messages has no row.
-        (!value.is_empty()).then(|| value.into())
+        if value.is_empty() { None } else { Some(value.into()) }
     }
 
-    /// Notes that the last changes are stored.
+    /// Records that the last commit is stored.
     pub(crate) const fn committed(&mut self) {
         self.cache.committed();
         self.stored_ns = self.catalog.tenant.clock_ns;
     }
 
-    /// Forgets everything except waiting pulls and listeners, so that the next steps begin with the stored rows.
+    /// Discards all state except waiting pulls and listeners, so that the next steps reload the stored rows.
     ///
-    /// `lost` are answers of a failed commit. A pull that has lost an answer cannot count its messages any more. It
-    /// ends with a status after which clients pull again. Returns these statuses, and the batches that make copies ask
-    /// again.
+    /// `lost` holds the responses of a failed commit. A pull that has lost a response can no longer count its messages,
+    /// so it is closed with a status that makes clients pull again. Returns these statuses, and the batches that make
+    /// sources and mirrors repeat their requests.
     pub(crate) fn reset(&mut self, lost: Vec<Answer>) -> Vec<Answer> {
         let revisions = match &mut self.opening {
             Some(opening) => std::mem::take(&mut opening.revisions),
@@ -356,15 +363,15 @@ impl Keeper {
         self.refusals = old.refusals;
         self.rolled = old.rolled;
         self.lost = old.lost;
-        // The failed commit may have had their messages.
+        // The outbox is dropped, because its messages may have been in the failed commit.
         self.lost.unavailable += old.outbox.messages();
 
-        // The answers for the next commit are lost, too.
+        // The responses that were waiting for the next commit are lost, too.
         let mut ended = BTreeSet::new();
         for answer in lost.into_iter().chain(old.output.answers) {
             if answer.is_delivery
                 && let Target::Requester { to, shown } = answer.target
-                // Information for a listener travels with deliveries, but is neither a message nor a status.
+                // An info response to a listener is ordered with deliveries, but is neither a message nor a status.
                 && (shown.is_some() || !answer.headers.is_empty())
                 && !self.listeners.has_subject(&to)
             {
@@ -395,7 +402,7 @@ impl Keeper {
             .collect()
     }
 
-    /// Resets the keeper, and ends all pulls. Returns their statuses.
+    /// Resets the keeper, and closes all pulls. Returns their statuses.
     pub(crate) fn close(&mut self) -> Vec<Answer> {
         let mut statuses = self.reset(Vec::new());
         let pulls = std::mem::take(&mut self.opening.get_or_insert_default().pulls);

@@ -1,11 +1,11 @@
 //! Detects that a stream was rolled back, by an import or by the restore of a disk or a database.
 //!
-//! Such a stream uses sequences a second time. The home cannot always know that, so each stream notes the sequence and
-//! the time of its first message after the rows were read: a *resumption*. A reader that had seen this sequence at an
-//! earlier time knows that the stream was replaced.
+//! A stream that was rolled back reuses sequences. The home cannot always detect a rollback, so each stream records the
+//! sequence and the time of its first message after the rows were loaded: a *resumption*. A reader that has seen this
+//! sequence with an earlier time can conclude that the stream was replaced.
 //!
-//! A writer to a key-value bucket knows only a revision (a sequence), and not its time. So if the keeper itself sees
-//! its rows go back, buckets skip the revisions that they have given out.
+//! A writer to a key-value bucket has only a revision (a sequence), but not its time. If the keeper itself detects a
+//! rollback of its rows, buckets therefore skip the revisions that they have already issued.
 
 use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
@@ -17,17 +17,17 @@ use crate::key::Kind;
 use crate::limits::RESUMPTIONS_MAX;
 use crate::rows::Resumption;
 
-/// Revisions that a tenant's buckets had reached before the keeper forgot its state.
+/// Revisions that a tenant's buckets had reached before the keeper was reset.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Revisions {
-    /// Time in the tenant's row, as the store had it then.
+    /// Clock value in the tenant's row at the last successful commit before the reset.
     stored_ns: u64,
     /// Last sequence, by the name of the stream.
     last: Vec<(String, u64)>,
 }
 
 impl Keeper {
-    /// Notes that a stream goes on with its next sequence.
+    /// Records a resumption at the stream's next sequence.
     pub(in crate::keeper) fn resume(&mut self, id: StreamId) -> Result<(), ApiError> {
         self.copies().end_life(id)?;
         let stream = self.catalog.stream_mut(id)?;
@@ -39,7 +39,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns the resumptions of a stream for an answer.
+    /// Returns the resumptions of a stream as JSON for a response.
     pub(in crate::keeper) fn resumptions(&self, id: StreamId) -> Result<Value, ApiError> {
         let resumed = self.catalog.stream(id)?.row.resumed.iter();
         Ok(resumed.map(|resumption| json!({ "seq": resumption.seq, "ts": text_of(resumption.ns) })).collect())
@@ -54,7 +54,7 @@ impl Keeper {
         Revisions { stored_ns: self.stored_ns, last }
     }
 
-    /// Makes buckets skip their used revisions, if the rows that were just read are older than the stored ones were.
+    /// Makes buckets skip their used revisions, if the rows that were just loaded are older than the last commit.
     pub(in crate::keeper) fn skip_revisions(&mut self, before: &Revisions) {
         self.stored_ns = self.catalog.tenant.clock_ns;
         if self.stored_ns >= before.stored_ns {
@@ -66,7 +66,7 @@ impl Keeper {
         }
     }
 
-    /// Continues a stream as if its messages up to the sequence `last` had been stored until the time `ns`, and
+    /// Advances a stream to the sequence `last` and the time `ns`, as if the skipped messages had been stored and
     /// deleted.
     pub(in crate::keeper) fn skip_to(&mut self, id: StreamId, last: u64, ns: u64) -> Result<(), ApiError> {
         if self.state(id)?.last >= last {

@@ -1,5 +1,5 @@
-//! Run queue and timers for the background work of one tenant's streams and consumers. Those without work have no
-//! entry, and cost nothing.
+//! Run queue and timers for the background work of one tenant's streams and consumers. A stream or consumer without
+//! work has no entry, and costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,21 +8,21 @@ use glocal_core::time::{Time, Timers};
 use crate::keeper::{ConsumerId, Owner, SourceId, StreamId};
 use crate::limits::COMMIT_QUANTUM_BYTES;
 
-/// Number of steps for which deletions by a stream's own rules precede the tenant's operations. The rest runs beside
-/// them.
+/// Number of steps for which a stream's retention deletions take priority over the tenant's operations. Any remaining
+/// deletions are interleaved with the operations.
 const SETTLING_STEPS_MAX: u64 = 1024;
-/// Number of such steps for each publish to a stream that is behind, so that it catches up.
+/// Number of priority steps for each publish to a stream that is behind, so that the stream catches up.
 const SETTLING_STEPS_MIN: u64 = 8;
 
 /// Times at which streams and consumers have work. A time may be too early, but never too late.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Agenda {
     timers: Timers<Rank>,
-    /// Streams that may break their retention rules, each with a number of steps. These steps come first, so that no
-    /// client sees that state.
+    /// Streams that may exceed their retention rules, each with its remaining priority steps. These steps run before
+    /// any operation, so that no client sees that state.
     unsettled: BTreeMap<StreamId, u64>,
-    /// Streams for which these steps were not enough. They continue as timed work, so that the tenant's other streams
-    /// go on.
+    /// Streams that have used up their priority steps. They continue as timed work, so that they do not block the
+    /// tenant's other streams.
     behind: BTreeSet<StreamId>,
     /// Consumers that wait for a congested broker, or for credit.
     pub(in crate::keeper) blocked: BTreeSet<ConsumerId>,
@@ -30,8 +30,8 @@ pub(in crate::keeper) struct Agenda {
     lead: u64,
 }
 
-/// Order of the owners whose work is due at the same time: the tenant, its outbox, its sessions, its definitions, each
-/// stream before its consumers and then its sources, the long requests.
+/// Sort key for owners whose work is due at the same time. The order is: the tenant, its outbox, its sessions, its
+/// definitions, each stream with its consumers and then its sources, and finally the long requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     stream: u32,
@@ -79,7 +79,7 @@ impl Agenda {
     /// operation.
     pub(in crate::keeper) fn next(&mut self, now: Time, has_operation: bool) -> Option<Owner> {
         let due = self.timers.due(now).next();
-        // Work that has delayed nothing else owes nothing.
+        // The lead counts only while timed work and an operation compete.
         if due.is_none() || !has_operation {
             self.lead = 0;
         }
@@ -89,8 +89,8 @@ impl Agenda {
         if self.lead < COMMIT_QUANTUM_BYTES { due.map(Rank::owner) } else { None }
     }
 
-    /// Notes that a stream may break its retention rules. `more_steps` are those that a large message needs to make its
-    /// room.
+    /// Records that a stream may exceed its retention rules. `more_steps` is the number of additional deletions that a
+    /// large message needs.
     pub(in crate::keeper) fn unsettle(&mut self, stream: StreamId, more_steps: u64) {
         let steps = if self.behind.contains(&stream) { SETTLING_STEPS_MIN } else { SETTLING_STEPS_MAX };
         let left = self.unsettled.entry(stream).or_default();
@@ -111,7 +111,7 @@ impl Agenda {
         }
     }
 
-    /// Notes that a stream keeps its rules, or cannot make progress.
+    /// Records that a stream is within its retention rules, or cannot make progress.
     pub(in crate::keeper) fn note_settled(&mut self, stream: StreamId) {
         self.unsettled.remove(&stream);
         self.behind.remove(&stream);
@@ -122,11 +122,12 @@ impl Agenda {
         self.lead = self.lead.max(COMMIT_QUANTUM_BYTES);
     }
 
+    /// Accounts for the cost of a step. Timed work increases the lead, and an operation reduces it.
     pub(in crate::keeper) const fn charge(&mut self, is_timed: bool, cost: u64) {
         self.lead = if is_timed { self.lead + cost } else { self.lead.saturating_sub(cost) };
     }
 
-    /// Gives an owner a step at `time` or earlier.
+    /// Schedules a step for an owner at `time` or earlier.
     pub(in crate::keeper) fn wake(&mut self, owner: Owner, time: Time) {
         self.timers.wake(Rank::of(owner), time);
     }

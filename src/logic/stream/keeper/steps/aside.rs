@@ -1,14 +1,14 @@
 //! Runs long JetStream requests in the background, so that they do not block the tenant's queue of operations.
 //!
-//! A tenant's streams share one queue, so a long request at its front would stop them all. A request that can bear
-//! changes between its steps therefore leaves the queue after one quantum, and continues as timed work. Later
-//! operations overtake it.
+//! A tenant's streams share one queue, so a long request at its front would block them all. A request that tolerates
+//! changes between its steps therefore *steps aside* after one quantum: it leaves the queue, and continues as timed
+//! work. Later operations overtake it.
 //!
-//! A publish steps aside while it waits for the rows of its stream's subjects. Later publishes to that stream must not
+//! A publish steps aside while it waits for the subject rows of its stream. Later publishes to that stream must not
 //! overtake it, so they are *held* behind it.
 //!
-//! A request that waits for the tenant's rate or for another store *pauses*. It leaves the queue at once, and makes no
-//! steps.
+//! A request that waits for the tenant's rate limit or for another store *pauses*. It leaves the queue at once, and
+//! runs no steps until it resumes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,10 +21,14 @@ use crate::keeper::state::audit::Findings;
 use crate::keeper::{Keeper, MissingRows, Operation, Owner, Progress, StepError, StreamId};
 use crate::limits::{COMMIT_QUANTUM_BYTES, LONG_REQUESTS_MAX, LONG_REQUESTS_RUNNING_MAX};
 
-/// Maximum size of a tenant's publishes that are held behind a long one, in bytes. Above it, the tenant's queue waits.
+/// Maximum size of a tenant's publishes that are held behind a long publish, in bytes. Above this size, the tenant's
+/// whole queue waits.
 const HELD_PUBLISHES_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Position in the queue for a request that has had its step: behind the others that run, and before those that wait.
+/// Held publishes may use at most this fraction of the keeper's memory limit.
+const HELD_MEMORY_DIVISOR: u64 = 4;
+/// Queue position for a request that has just run a step: behind the other running requests, and before the waiting
+/// ones.
 const LAST_TURN: usize = LONG_REQUESTS_RUNNING_MAX - 1;
 
 #[derive(Debug)]
@@ -33,9 +37,10 @@ struct LongRequest {
     job: Box<Job>,
 }
 
+/// Requests that have left the tenant's queue, and the publishes that are held behind them.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Aside {
-    /// Queue of requests. The first ones run in turns.
+    /// Queue of requests. The first [`LONG_REQUESTS_RUNNING_MAX`] run in round robin.
     requests: VecDeque<LongRequest>,
     /// Requests that continue at [`Job::resumes_at`].
     paused: Vec<LongRequest>,
@@ -58,12 +63,12 @@ impl Aside {
         self.requests.iter_mut().map(|request| &mut *request.job)
     }
 
-    /// Returns the jobs of the paused requests, too.
+    /// Returns the jobs of all requests, including the paused ones.
     pub(in crate::keeper) fn all_jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
         self.requests.iter_mut().chain(&mut self.paused).map(|request| &mut *request.job)
     }
 
-    /// Puts the paused requests back into the queue whose time has come.
+    /// Moves the paused requests that are due back into the queue.
     fn resume(&mut self, now: Time) {
         for mut request in self.paused.extract_if(.., |request| request.job.resumes_at <= Some(now)) {
             request.job.resumes_at = None;
@@ -71,7 +76,7 @@ impl Aside {
         }
     }
 
-    /// Lets the next held publish of a stream begin, after the one before it is complete.
+    /// Starts the next held publish of a stream, after the previous publish is complete.
     fn release(&mut self, stream: StreamId) {
         let Some(operation) = self.held.get_mut(&stream).and_then(VecDeque::pop_front) else {
             self.held.remove(&stream);
@@ -97,9 +102,10 @@ impl Aside {
 }
 
 impl Keeper {
-    /// Ends the step of a request, and repeats it at this time or earlier. Other operations run meanwhile.
+    /// Pauses the current request, and repeats its step at `time` or earlier. Other operations run meanwhile.
     pub(in crate::keeper) fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError> {
-        // In the queue, it would stop the tenant for the whole time.
+        // Without a free place, the request is refused. In the tenant's queue, it would block all operations for the
+        // pause.
         if self.aside.requests.len() + self.aside.paused.len() >= 2 * LONG_REQUESTS_MAX {
             return Err(ApiError::unavailable().into());
         }
@@ -107,7 +113,7 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Lets all paused requests look again if they must wait.
+    /// Resumes all paused requests, so that they check again whether they must wait.
     pub(in crate::keeper) fn resume_paused(&mut self) {
         if !self.aside.paused.is_empty() {
             self.aside.resume(Time(u64::MAX));
@@ -115,7 +121,8 @@ impl Keeper {
         }
     }
 
-    /// Takes over an operation that has begun, if it is long and may step aside. Returns true if it has.
+    /// Moves the current operation to the background if it has paused, or if it is long and may step aside. Returns
+    /// true if the operation was moved.
     pub(in crate::keeper) fn set_aside(&mut self, operation: &Operation, step_cost: u64) -> bool {
         if let Some(job) = &mut self.job {
             job.cost += step_cost;
@@ -132,7 +139,7 @@ impl Keeper {
         };
 
         if let Some(stream) = job.publishes_to {
-            // The entry alone makes later publishes to the stream wait.
+            // Even an empty entry makes later publishes to the stream wait.
             self.aside.held.insert(stream, VecDeque::new());
         }
         self.aside.requests.push_back(LongRequest { operation: operation.clone(), job });
@@ -148,9 +155,9 @@ impl Keeper {
         self.stream_for(&operation.subject).filter(|stream| self.aside.held.contains_key(stream))
     }
 
-    /// Takes over such a publish. Returns false if too many are held.
+    /// Holds a publish behind the long publish to its stream. Returns false if too many publishes are held.
     pub(in crate::keeper) fn hold(&mut self, stream: StreamId, operation: &Operation) -> bool {
-        if self.aside.held_bytes >= HELD_PUBLISHES_BYTES_MAX.min(self.memory_bytes_max / 4) {
+        if self.aside.held_bytes >= HELD_PUBLISHES_BYTES_MAX.min(self.memory_bytes_max / HELD_MEMORY_DIVISOR) {
             return false;
         }
         self.aside.held_bytes += operation.bytes();
@@ -158,7 +165,7 @@ impl Keeper {
         true
     }
 
-    /// Makes one step of a long request. When none can run, returns the time at which the first paused one does.
+    /// Runs one step of a long request. If none can run, returns the time at which the first paused request resumes.
     pub(in crate::keeper) fn continue_aside(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         self.cache.visit(self.aside.paused.len() / 8);
         self.aside.resume(self.now);
@@ -191,7 +198,7 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Gives up the progress of all long requests. Returns them, and then the held publishes.
+    /// Discards the progress of all long requests. Returns their operations, followed by the held publishes.
     pub(crate) fn take_aside(&mut self) -> impl Iterator<Item = Operation> + use<> {
         let Aside { requests, paused, held, .. } = std::mem::take(&mut self.aside);
         requests.into_iter().chain(paused).map(|request| request.operation).chain(held.into_values().flatten())

@@ -1,7 +1,7 @@
 //! Holds the progress of a long stream operation, such as a purge, between the short steps in which it runs.
 //!
-//! A job is only in memory, and has no stored form. It has the progress of the helpers that many operations call, such
-//! as searches. The progress that only one kind of operation has is a variant of [`OperationState`].
+//! A job exists only in memory. It holds the progress of the helpers that many operations call, such as searches.
+//! Progress that is specific to one kind of operation is a variant of [`OperationState`].
 
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::ApiError;
@@ -35,7 +35,7 @@ pub(in crate::keeper) struct Job {
     pub(in crate::keeper) resumes_at: Option<Time>,
     /// Stream of a publish.
     pub(in crate::keeper) publishes_to: Option<StreamId>,
-    /// True if the answer has stored messages.
+    /// True if the response contains stored messages.
     pub(in crate::keeper) has_read: bool,
 
     // Progress of the shared helpers. One operation may call several of them.
@@ -52,7 +52,7 @@ pub(in crate::keeper) struct Job {
     pub(in crate::keeper) expiry: Expiry,
 }
 
-/// Messages that a long request may change, see [`Keeper::scope`].
+/// Stream and last sequence to which a long request is limited, see [`Keeper::scope`].
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Scope {
     pub(in crate::keeper) stream: StreamId,
@@ -74,7 +74,7 @@ impl Job {
         Self { publishes_to: Some(stream), ..Self::default() }
     }
 
-    /// Returns the operation's own state, which begins with its default.
+    /// Returns the operation's own state, and initialises it with its default if it is not set.
     pub(in crate::keeper) fn state<S: Variant + Default>(&mut self) -> &mut S {
         S::find_or_insert(&mut self.state, S::default)
     }
@@ -84,7 +84,8 @@ impl Job {
         S::find(&self.state)
     }
 
-    /// Removes the operation's own state, so that a step can use it beside the keeper. See [`Self::put_state`].
+    /// Removes the operation's own state, so that a step can use it while it borrows the keeper. [`Self::put_state`]
+    /// puts it back.
     pub(in crate::keeper) fn take_state<S: Variant>(&mut self) -> Option<S> {
         S::take(&mut self.state)
     }
@@ -94,13 +95,14 @@ impl Job {
         state.put(&mut self.state);
     }
 
-    /// Forgets the progress of one request in a set of changes. The facts about the whole operation stay.
+    /// Clears the progress of one request in a set of changes. The cost, the claim and `may_step_aside` are kept,
+    /// because they apply to the whole set.
     pub(in crate::keeper) fn begin_next_request(&mut self) {
         let claim = std::mem::take(&mut self.claim);
         *self = Self { claim, cost: self.cost, may_step_aside: self.may_step_aside, ..Self::default() };
     }
 
-    /// Returns true if the operation relies on the result of a search, which other operations could outdate.
+    /// Returns true if the operation relies on the result of a search, which other operations could invalidate.
     pub(in crate::keeper) const fn has_searched(&self) -> bool {
         !self.searches.is_empty()
     }
@@ -126,8 +128,8 @@ impl Job {
         self.used = 0;
     }
 
-    /// Notes the stream or consumer of the next searches. Returns true if it is another one than before: its searches
-    /// then start anew.
+    /// Sets the stream or consumer of the next searches. If the owner has changed, discards the earlier searches and
+    /// returns true.
     pub(in crate::keeper) fn turn_to(&mut self, owner: Owner) -> bool {
         if self.searched == Some(owner) {
             return false;
@@ -159,7 +161,7 @@ impl Comparison {
         if self.compared < filters.len() { Progress::More } else { Progress::Done(false) }
     }
 
-    /// Begins again if the catalog's count of `changes` has moved since the last step.
+    /// Restarts the comparison if the catalog's change counter `changes` has advanced since the last step.
     pub(in crate::keeper) const fn restart_if_changed(&mut self, changes: u64) {
         if self.changes != changes {
             *self = Self { compared: 0, changes };
@@ -173,7 +175,7 @@ impl Keeper {
         let stream = self.catalog.stream_id(name)?;
         let last = self.state(stream)?.last;
         let scope = *self.job().scope.get_or_insert(Scope { stream, last });
-        // A new stream with the same name is not meant.
+        // The request must not affect a stream that was deleted and created again meanwhile.
         if scope.stream == stream { Ok(scope) } else { Err(ApiError::stream_not_found()) }
     }
 }

@@ -38,7 +38,7 @@ impl ConsumerId {
     }
 }
 
-/// Number of a source or mirror, with its stream. It comes from the same counter.
+/// Number of a source or mirror, with its stream. The number comes from the same counter as those of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::keeper) struct SourceId {
     pub(in crate::keeper) stream: StreamId,
@@ -46,13 +46,16 @@ pub(in crate::keeper) struct SourceId {
 }
 
 impl SourceId {
-    /// Returns the copy to which a row belongs. Returns `None` if no copy can have this key.
+    /// Returns the source or mirror to which a row belongs. Returns `None` if the key is not valid for one.
     pub(in crate::keeper) fn of(key: Key) -> Option<Self> {
-        let number = key.a.try_into().ok().filter(|number| *number > 0 && key.b == 0)?;
+        let number: u32 = key.a.try_into().ok()?;
+        if number == 0 || key.b != 0 {
+            return None;
+        }
         Some(Self { stream: StreamId::of(key), number })
     }
 
-    /// Returns the owner of the work that makes the sources of a stream follow the list of sites.
+    /// Returns the pseudo-source that owns the work of updating a stream's sources when the list of sites changes.
     pub(in crate::keeper) const fn planner(stream: StreamId) -> Self {
         Self { stream, number: 0 }
     }
@@ -74,7 +77,7 @@ pub(in crate::keeper) enum Owner {
     Sessions,
     /// The streams that exist at every site, see [`crate::keeper::copies::definitions`].
     Definitions,
-    /// The republished messages that wait for the tenant's rate, see [`crate::keeper::publishing::republish`].
+    /// The republished messages that the tenant's rate limit delays, see [`crate::keeper::publishing::republish`].
     Outbox,
     /// The requests that have stepped aside, see [`super::aside`].
     LongRequests,

@@ -1,5 +1,5 @@
-//! The first half of a set of changes: fills the draft, passes each change to the checks of its single request, and
-//! finds the streams that exchange subjects. Nothing here changes a stream or a consumer.
+//! Validates a set of changes: fills the draft, runs the checks of the equivalent single request for each change, and
+//! finds the streams that exchange subjects. This module never changes a stream or a consumer.
 
 use glocal_core::home::subjects_collide;
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -25,7 +25,9 @@ impl Keeper {
             Some(name) => self.draft_consumer(set, &change, name)?,
             None => self.draft_stream(set, &change)?,
         };
-        set.ranks.extend(rank.map(|rank| (index, rank)));
+        if let Some(rank) = rank {
+            set.ranks.insert(index, rank);
+        }
         Ok(())
     }
 
@@ -44,7 +46,7 @@ impl Keeper {
     }
 
     fn draft_consumer(&mut self, set: &mut ChangeSet, change: &Change, name: &str) -> Result<Option<Rank>, ApiError> {
-        // The refusal of its stream says all that there is to say.
+        // If the consumer's stream was refused, that error is enough, so the consumer is skipped.
         let mut refused = set.refusals.keys().filter_map(|index| set.changes.get(*index));
         if refused.any(|other| other.consumer().is_none() && other.stream == change.stream) {
             return Ok(None);
@@ -69,7 +71,7 @@ impl Keeper {
             Some(name) => self.check_drafted_consumer(&mut set.draft, &change, name),
             None => self.check_drafted_stream(&mut set.draft, &change),
         };
-        // The result of the checks must hold until the changes are made.
+        // The result of the checks must hold until the changes are applied.
         self.job().may_step_aside = false;
         let bytes = done!(checked?);
         if bytes > 0 {
@@ -79,7 +81,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Returns the memory that the change will take, in bytes.
+    /// Checks the change of a stream. Returns the additional memory that it needs, in bytes.
     fn check_drafted_stream(&mut self, draft: &mut Draft, change: &Change) -> Result<Progress<u64>, StepError> {
         let Stream { row: StreamRow { config, .. }, filters, .. } = draft.stream(&self.catalog, &change.stream)?;
         let (config, filters) = (config.clone(), filters.clone());
@@ -100,14 +102,18 @@ impl Keeper {
         }
         draft.added_streams += usize::from(old.is_none());
 
-        let was = old.map(|id| self.catalog.stream(id)).transpose()?.map(|stream| &stream.row.config);
-        let gets_offers = config.is_at_sites() && self.site().is_none() && was.is_none_or(|was| !was.is_at_sites());
+        let previous = match old {
+            Some(id) => Some(&self.catalog.stream(id)?.row.config),
+            None => None,
+        };
+        let was_at_sites = previous.is_some_and(|previous| previous.is_at_sites());
+        let gets_offers = config.is_at_sites() && self.site().is_none() && !was_at_sites;
         let offer_bytes = if gets_offers { self.sites.all.len() as u64 * OFFER_BYTES } else { 0 };
-        let own_bytes = config_bytes(&config).saturating_sub(was.map_or(0, config_bytes));
-        Ok(Progress::Done(own_bytes + offer_bytes + self.copies().added_source_bytes(&config, old)))
+        let growth_bytes = config_bytes(&config).saturating_sub(previous.map_or(0, config_bytes));
+        Ok(Progress::Done(growth_bytes + offer_bytes + self.copies().added_source_bytes(&config, old)))
     }
 
-    /// Names the subject at which the comparison has stopped, and the stream that it overlaps.
+    /// Returns an error that names the subject at which the comparison has stopped, and the stream that it overlaps.
     fn explain_overlap(&mut self, draft: &Draft, name: &str) -> Option<ApiError> {
         self.cache.visit(self.catalog.filters.len());
         let subject = draft.streams.get(name)?.subjects().get(self.job.as_ref()?.comparison.compared)?;
@@ -120,7 +126,7 @@ impl Keeper {
         })
     }
 
-    /// Returns the memory that the change will take, in bytes.
+    /// Checks the change of a consumer. Returns the additional memory that it needs, in bytes.
     fn check_drafted_consumer(
         &mut self,
         draft: &mut Draft,
@@ -144,11 +150,11 @@ impl Keeper {
         Ok(Progress::Done(config_bytes(&wanted.config).saturating_sub(old_bytes)))
     }
 
-    /// Compares the wanted subjects of a stream with the present ones of the other updated streams.
+    /// Marks a stream as moving if its new subjects overlap the current subjects of another updated stream.
     pub(super) fn find_taken(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let name = set.change(index)?.stream;
-        let own = self.catalog.stream_id(&name).ok();
-        let updated = set.draft.replaced.iter().filter(|id| Some(**id) != own);
+        let stream_id = self.catalog.stream_id(&name).ok();
+        let updated = set.draft.replaced.iter().filter(|id| Some(**id) != stream_id);
         let others: Vec<_> =
             updated.filter_map(|id| self.catalog.stream(*id).ok()).flat_map(Stream::subjects).collect();
         let wanted = set.draft.stream(&self.catalog, &name)?.subjects();
@@ -158,12 +164,12 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Compares the present subjects of a stream with the wanted ones of the others.
+    /// Marks a stream as moving if its current subjects overlap the new subjects of another stream.
     pub(super) fn find_given(&mut self, set: &mut ChangeSet, index: usize) -> Result<Progress, StepError> {
         let name = set.change(index)?.stream;
-        let Ok(own) = self.catalog.stream_id(&name) else { return Ok(Progress::Done(())) };
+        let Ok(stream_id) = self.catalog.stream_id(&name) else { return Ok(Progress::Done(())) };
         let others: Vec<_> = set.draft.subjects_beside(&name).collect();
-        let present = self.catalog.stream(own)?.subjects();
+        let present = self.catalog.stream(stream_id)?.subjects();
         if done!(self.job.get_or_insert_default().comparison.overlap(present, &others, &mut self.cache)) {
             set.moving.insert(index);
         }

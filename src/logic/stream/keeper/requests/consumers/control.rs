@@ -20,7 +20,7 @@ impl Keeper {
             Some(text) => clock::parse(&text).ok_or_else(ApiError::bad_request)?,
             None => 0,
         };
-        // A time in the past ends the pause.
+        // A time in the past resumes the consumer.
         let remaining = NonZero::new(until_ns.saturating_sub(self.clock.ns));
         let mut consumer = self.catalog.remove_consumer(id)?;
         consumer.row.config.pause_until = remaining.map(|_| text_of(until_ns));
@@ -42,7 +42,8 @@ impl Keeper {
                 let start_ns = config.start_ns().unwrap_or(0);
                 self.job().may_step_aside = true;
                 let first = done!(self.find_first(id.stream, 0, &[], start_ns)?);
-                (seq < first.unwrap_or(self.state(id.stream)?.last + 1)).then_some("below start time")
+                let first = first.unwrap_or(self.state(id.stream)?.last + 1);
+                if seq < first { Some("below start time") } else { None }
             }
             DeliverPolicy::New | DeliverPolicy::Last | DeliverPolicy::LastPerSubject => Some("not allowed"),
         };
@@ -50,7 +51,7 @@ impl Keeper {
         Err(ApiError::new(ErrorKind::BadReset, format!("invalid reset sequence: {reason}")).into())
     }
 
-    /// Moves a consumer to a sequence. For 0, this is its first message that is not acknowledged.
+    /// Moves a consumer to a sequence. The sequence 0 means its first unacknowledged message.
     pub(super) fn seek(&mut self, id: ConsumerId, seq: u64) -> Result<Progress<Value>, StepError> {
         self.job().may_step_aside = true;
         let state = self.state(id.stream)?;
@@ -67,7 +68,7 @@ impl Keeper {
         let filters = Arc::clone(&consumer.filters);
         let pending = done!(self.count_after(id.stream, next - 1, &filters)?);
 
-        // This must see the old position: the messages that the consumer skips may not be needed any more.
+        // Check before the position changes: the messages that the consumer skips may not be needed any more.
         self.check_interest(id)?;
         let late_floor = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
@@ -78,7 +79,7 @@ impl Keeper {
         Ok(Progress::Done(ConsumerInfo { reset_seq: Some(next), ..self.describe_consumer(id)? }.to_json()))
     }
 
-    /// Deletes a consumer, and ends its pulls.
+    /// Deletes a consumer, and cancels its pulls.
     pub(in crate::keeper) fn delete_consumer(&mut self, id: ConsumerId) -> Result<(), StepError> {
         self.check_interest(id)?;
         self.consumers().close_push(id);

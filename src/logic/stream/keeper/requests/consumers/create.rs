@@ -16,7 +16,8 @@ use crate::limits::FIRST_SEQUENCE_MAX;
 use crate::rows::ConsumerRow;
 
 impl Keeper {
-    /// Creates or updates a consumer. `rest` has its name and filter, as far as the subject of the request names them.
+    /// Creates or updates a consumer of the stream `name`. `rest` holds the consumer's name and filter, if the
+    /// request's subject includes them.
     pub(in crate::keeper) fn create_consumer(
         &mut self,
         name: &str,
@@ -28,7 +29,7 @@ impl Keeper {
         Ok(Progress::Done(name_ignored(self.consumer_info(id)?, ignored)))
     }
 
-    /// Carries out such a request. Returns the consumer, and the names of the settings that do not apply as given.
+    /// Executes a request to create or update a consumer. Returns the consumer, and the names of the ignored settings.
     pub(in crate::keeper::requests) fn put_wanted_consumer(
         &mut self,
         draft: &Draft,
@@ -55,13 +56,13 @@ impl Keeper {
         Ok(Progress::Done((id, ignored)))
     }
 
-    /// Checks that the tenant may have one more consumer, besides `added` ones that it does not have yet.
+    /// Checks that the quota allows one more consumer, in addition to `added` consumers that are still to be created.
     pub(in crate::keeper::requests) fn check_consumer_count(&self, added: usize) -> Result<(), ApiError> {
         let has_capacity = self.catalog.consumers.len() + added < self.quota.consumers as usize;
         if has_capacity { Ok(()) } else { Err(ApiError::too_many_consumers()) }
     }
 
-    /// Checks a new consumer against the others, and against the tenant's memory.
+    /// Checks a new consumer against the stream's other consumers, and against the tenant's memory limit.
     pub(in crate::keeper::requests) fn check_new_consumer(
         &mut self,
         draft: &Draft,
@@ -74,7 +75,7 @@ impl Keeper {
         Ok(Progress::Done(self.listeners.check_deliver_subject(config)?))
     }
 
-    /// Adds a consumer. It begins at the sequence `start`, or else where its deliver policy says.
+    /// Adds a consumer. It begins at the sequence `start` if given, and otherwise according to its deliver policy.
     pub(in crate::keeper) fn add_consumer(
         &mut self,
         stream: StreamId,
@@ -117,7 +118,7 @@ impl Keeper {
         }
         consumer.late_floor = self.catalog.tenant.delivery;
         consumer.replay_to(state.last);
-        // Otherwise each new consumer would get one message, however large the debt is.
+        // Start with the tenant's rate limit debt. Otherwise, each new consumer would get one message for free.
         consumer.repeats_at = self.budget.paid_at(Work::Repeat, None, Amount::message(1), self.now);
         self.put_consumer(consumer);
         self.consumers().open_push(id);

@@ -11,8 +11,13 @@ use crate::keeper::consuming::consumer::Consumer;
 use crate::keeper::requests::answers::Page;
 use crate::keeper::{ConsumerId, Keeper, Operation, Progress, StepError, done};
 
+/// Maximum number of names on one page of `CONSUMER.NAMES`.
+const NAMES_PAGE_MAX: usize = 1024;
+/// Maximum number of descriptions on one page of `CONSUMER.LIST`.
+const LIST_PAGE_MAX: usize = 256;
+
 impl Keeper {
-    /// Answers a request for information. Only a reader of the consumer gets its place.
+    /// Serves an info request. The position and the open messages are included only for a reader of the consumer.
     pub(super) fn inspect_consumer(
         &mut self,
         id: ConsumerId,
@@ -20,7 +25,7 @@ impl Keeper {
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
         done!(self.await_chosen(id)?);
-        // The search for the first unacknowledged message passes the dead ones.
+        // Charge for the search for the first unacknowledged message, which skips the dead messages.
         self.cache.visit(self.catalog.consumer(id)?.phases.dead.len() / 8);
         if place_from.is_some() {
             self.consumers().check_reader(id, operation)?;
@@ -47,7 +52,8 @@ impl Keeper {
         let items = consumers.iter().skip(offset).filter_map(|consumer| {
             if names_only { Some(json!(consumer.row.config.name)) } else { self.consumer_info(consumer.id).ok() }
         });
-        let page = Page { total: consumers.len(), offset, limit: if names_only { 1024 } else { 256 } };
+        let limit = if names_only { NAMES_PAGE_MAX } else { LIST_PAGE_MAX };
+        let page = Page { total: consumers.len(), offset, limit };
         Ok(Progress::Done(self.page("consumers", page, items)))
     }
 
@@ -92,7 +98,7 @@ fn ack_floor(consumer: &Consumer) -> SequencePair {
         _ if position.delivery == 0 => SequencePair::default(),
         Some((1, _)) => SequencePair::default(),
         Some((seq, open)) => SequencePair {
-            // A message that no worker has got has no delivery number.
+            // A message that was never delivered has no delivery number.
             consumer_seq: open.delivery.checked_sub(1).unwrap_or(position.delivery),
             stream_seq: seq - 1,
         },

@@ -1,6 +1,6 @@
 //! Parses the bodies of requests about consumers. Unknown keys and nulls are ignored, see [`read_json`].
 //!
-//! Clients see the names of the structs in the text of a JSON error.
+//! The names of the structs appear in the JSON errors that clients get.
 
 use glocal_core::jetstream::ApiError;
 use serde::Deserialize;
@@ -22,7 +22,7 @@ pub(super) struct Create {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "String")]
 pub(super) enum Intent {
-    /// Meaning of a missing or unknown action.
+    /// The default for a missing or unknown action.
     #[default]
     CreateOrUpdate,
     Create,
@@ -33,12 +33,12 @@ pub(super) enum Intent {
 #[derive(Debug)]
 pub(super) enum Request {
     Info {
-        /// Asks for the place of the consumer, with its open messages from this sequence on.
+        /// Requests the consumer's position, and its open messages from this sequence on.
         place_from: Option<u64>,
     },
     Delete,
     Pause {
-        /// End of the pause in RFC 3339. `None` ends a pause.
+        /// End of the pause in RFC 3339 format. `None` resumes the consumer.
         until: Option<String>,
     },
     Reset {

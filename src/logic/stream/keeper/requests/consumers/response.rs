@@ -1,6 +1,6 @@
 //! Bodies of the responses to requests about consumers.
 //!
-//! Each becomes a [`Value`] before it is sent, so its keys leave in alphabetical order.
+//! Each body is converted to a [`Value`] before it is sent, so its keys are serialised in alphabetical order.
 
 use std::num::NonZero;
 
@@ -35,7 +35,7 @@ pub(super) struct ConsumerInfo<'k> {
     pub(super) priority_groups: Option<Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) paused: bool,
-    /// Rest of the pause in nanoseconds.
+    /// Remaining duration of the pause, in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pause_remaining: Option<NonZero<u64>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -48,7 +48,7 @@ pub(super) struct ConsumerInfo<'k> {
     pub(super) reset_seq: Option<u64>,
 }
 
-/// Point in the deliveries of a consumer, as clients read it.
+/// Position of a consumer, as a delivery number and a stream sequence.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct SequencePair {
     pub(super) consumer_seq: u64,
@@ -60,7 +60,7 @@ pub(super) struct SequencePair {
 pub(super) struct Paused {
     pub(super) paused: bool,
     pub(super) pause_until: String,
-    /// Rest of the pause in nanoseconds.
+    /// Remaining duration of the pause, in nanoseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pause_remaining: Option<NonZero<u64>>,
 }

@@ -18,11 +18,14 @@ impl Keeper {
         filters: &[RawFilter],
     ) -> Result<Progress, StepError> {
         let stream = self.catalog.stream(stream)?.row.config.name.clone();
-        let own = own.map(|id| self.catalog.consumer(id)).transpose()?.map(|own| own.row.config.name.clone());
+        let own = match own {
+            Some(id) => Some(self.catalog.consumer(id)?.row.config.name.clone()),
+            None => None,
+        };
         self.check_drafted_siblings(&Draft::default(), &stream, own.as_deref(), own.is_none(), filters)
     }
 
-    /// Same as [`Self::check_siblings`] for the consumer `name`, beside the consumers of a draft.
+    /// Same as [`Self::check_siblings`] for the consumer `name`, but includes the consumers of a draft.
     pub(super) fn check_drafted_siblings(
         &mut self,
         draft: &Draft,
@@ -51,7 +54,7 @@ impl Keeper {
         let taken: Vec<_> = others.into_iter().flatten().collect();
         let has_unfiltered = taken.len() < count;
         let comparison = &mut self.job.get_or_insert_default().comparison;
-        // Another consumer may have got filters while this request was aside. Then the comparison begins again.
+        // Restart the comparison if another consumer's filters have changed while this request was set aside.
         comparison.restart_if_changed(self.catalog.consumer_changes);
         if has_unfiltered || done!(comparison.overlap(filters, &taken, &mut self.cache)) {
             return Err(ApiError::queue_filter_not_unique().into());

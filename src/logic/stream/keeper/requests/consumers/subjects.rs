@@ -11,7 +11,7 @@ use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, Permissions, StreamId};
 
 impl Keeper {
-    /// Checks the subjects that a consumer reads and writes, against its stream and against the rights of the sender.
+    /// Checks the subjects that a consumer reads and writes, against its stream and the sender's permissions.
     pub(in crate::keeper) fn check_reach(
         &mut self,
         stream: StreamId,
@@ -26,7 +26,8 @@ impl Keeper {
     }
 }
 
-/// Checks the subjects that a consumer reads and writes. Its `kept` filters need match no subject of the stream.
+/// Checks the subjects that a consumer reads and writes. The filters in `kept` are accepted even if they match no
+/// subject of the stream.
 pub(in crate::keeper::requests) fn check_reach(
     stream: &Stream,
     config: &ConsumerConfig,
@@ -44,7 +45,7 @@ pub(in crate::keeper::requests) fn check_reach(
     check_filters_in(stream, &*operation.permissions, read)
         .map_err(|error| explain_refusal(error, read, &*operation.permissions))?;
 
-    // The gate checks each dead letter again, but only here can the agent be told.
+    // The gate checks each dead letter again, but only this check can report an error to the agent.
     if let Some(subject) = config.dead_letter().and_then(literal)
         && !operation.permissions.may_write(subject)
     {
@@ -56,7 +57,7 @@ pub(in crate::keeper::requests) fn check_reach(
     Ok(())
 }
 
-/// Adds the cause to a refusal, if the sender may read all names below one of the filters, but not this one.
+/// Adds an explanation to a refusal if the sender may read `<filter>.>`, but not the filter itself.
 fn explain_refusal(error: ApiError, filters: &[RawFilter], permissions: &dyn Permissions) -> ApiError {
     let is_readable = |filter: &RawFilter| permissions.readable(filter) == Extent::All;
     let explanation = filters.iter().find(|filter| !is_readable(filter)).and_then(|filter| {

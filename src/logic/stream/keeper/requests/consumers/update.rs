@@ -1,4 +1,4 @@
-//! Gives an existing consumer another configuration.
+//! Checks and applies a new configuration of an existing consumer.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::ACK_PENDING_MAX;
@@ -25,7 +25,7 @@ impl Keeper {
         let mut position = old.position;
         let mut pending = old.backlog();
         if *old.filters != *filters {
-            // Without open messages, going back delivers nothing twice: a work queue has deleted the finished jobs.
+            // Without open messages, rewinding delivers nothing twice: a work queue has deleted the finished jobs.
             if let Some(first) = passed.first()
                 && self.catalog.consumer(id)?.is_idle()
             {
@@ -58,7 +58,7 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Checks that a consumer may get another configuration. Returns the jobs that it has passed, see
+    /// Checks that a consumer may get a new configuration. Returns the jobs that it has skipped, see
     /// [`Self::passed_jobs`].
     pub(in crate::keeper::requests) fn check_consumer_update(
         &mut self,
@@ -81,16 +81,17 @@ impl Keeper {
         self.passed_jobs(id, filters)
     }
 
-    /// Returns the jobs of a work queue that match new filters, and that the consumer has passed. No other consumer can
-    /// take them.
+    /// Returns the jobs of a work queue that match the new filters, but lie before the consumer's position. No other
+    /// consumer can take these jobs.
     ///
-    /// An idle consumer goes back to the first one, so only that one is returned. A busy one must open them all.
+    /// An idle consumer rewinds to the first of them, so only that job is returned. A busy consumer must open them all.
     fn passed_jobs(&mut self, id: ConsumerId, filters: &[RawFilter]) -> Result<Progress<Vec<Entry>>, StepError> {
         if self.catalog.stream(id.stream)?.row.config.retention != Retention::WorkQueue {
             self.job().may_step_aside = true;
             return Ok(Progress::Done(Vec::new()));
         }
-        // Other operations would outdate the search. A request is aside here only if it began to create the consumer.
+        // Other operations would invalidate the search, so the request must not yield. It may already yield only if it
+        // began as a creation, and another request has created the consumer meanwhile.
         if self.job().may_step_aside {
             return Err(ApiError::consumer_exists().into());
         }
@@ -131,7 +132,7 @@ fn fixed_setting(consumer: &Consumer, new: &ConsumerConfig) -> Option<&'static s
     } else if old.ack_policy != new.ack_policy {
         Some("ack policy can not be updated")
     } else if old.per_subject() != new.per_subject() && !consumer.is_idle() {
-        // The orders and phases of open messages follow from the old value.
+        // The ordering keys and phases of the open messages depend on the old value.
         Some("max_ack_pending_per_subject can only be updated while no message is open")
     } else {
         old.fixed_push_setting(new)

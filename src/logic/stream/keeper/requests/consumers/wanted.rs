@@ -1,4 +1,4 @@
-//! Reads the consumer that a request to create or update one asks for. Nothing here changes a consumer.
+//! Parses and checks a request to create or update a consumer. This module never changes a consumer.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::name::RawFilter;
@@ -14,21 +14,21 @@ use crate::keeper::state::catalog::Stream;
 use crate::keeper::{ConsumerId, Keeper, Operation};
 use crate::rows::ConsumerRow;
 
-/// Consumer that a request asks for.
+/// Consumer configuration that a request specifies.
 #[derive(Debug)]
 pub(in crate::keeper::requests) struct Wanted {
     pub(in crate::keeper::requests) config: ConsumerConfig,
     pub(in crate::keeper::requests) filters: Vec<RawFilter>,
-    /// Consumer that has this name already.
+    /// Existing consumer with the same name.
     pub(in crate::keeper::requests) old: Option<ConsumerId>,
-    /// False if that consumer has this configuration.
+    /// False if the existing consumer already has this configuration.
     pub(in crate::keeper::requests) is_changed: bool,
     /// Names of the settings that do not apply as given.
     pub(super) ignored: Vec<String>,
 }
 
 impl Keeper {
-    /// Reads a request to create or update a consumer, and checks it against its stream and the rights of its sender.
+    /// Reads a request to create or update a consumer, and checks it against the stream and the sender's permissions.
     pub(in crate::keeper::requests) fn read_wanted_consumer(
         &mut self,
         draft: &Draft,
@@ -52,14 +52,17 @@ impl Keeper {
         if let Ok(id) = self.catalog.stream_id(name) {
             self.copies_view().check_bucket_name(id, &filters)?;
         }
-        let kept = old.filter(|_| draft.keeps_filters).map_or(&[][..], |old| &old.filters);
+        let kept: &[RawFilter] = match old {
+            Some(old) if draft.keeps_filters => &old.filters,
+            _ => &[],
+        };
         self.cache.visit(filters.len() * (filters.len() + stream.filters.len()));
         check_reach(stream, &config, &filters, kept, operation)?;
 
         let mut replaced = config.replaced(&request.config);
         if let Some(Consumer { id, row: ConsumerRow { config: old, .. }, .. }) = old {
             self.catalog.check_not_of_copy(*id)?;
-            // A worker that creates its consumer at every start must not end a pause.
+            // A worker that creates its consumer at every start must not cancel a pause.
             if config.pause_ns() > self.clock.ns && config.pause_ns() != old.pause_ns() {
                 replaced.push("pause_until");
             }
@@ -69,7 +72,7 @@ impl Keeper {
         let old = old.map(|old| old.id);
         match old {
             Some(_) if is_changed && request.action == Intent::Create => return Err(ApiError::consumer_exists()),
-            // The sender may read the new filters. It must not take the consumer away from readers of others.
+            // The sender must also be allowed to read the old filters, or it could take over another reader's consumer.
             Some(id) if is_changed => self.consumers().check_reader(id, operation)?,
             None if request.action == Intent::Update => return Err(ApiError::consumer_missing()),
             Some(_) | None => {}
@@ -98,7 +101,8 @@ impl Keeper {
         old.yield_order(changes.get(ORDER), &mut config);
         let body = Value::Object(config).to_string();
         self.cache.cost += body.len() as u64;
-        // The limit on requests also holds for the result, or patches could grow a configuration without end.
+        // The size limit of requests also applies to the result. Otherwise, patches could grow a configuration without
+        // limit.
         Ok(Create { config: read_json(body.as_bytes())?, action: Intent::Update, ..request })
     }
 
@@ -109,8 +113,8 @@ impl Keeper {
         settings: &Map<String, Value>,
         rest: &[&str],
     ) -> Result<ConsumerConfig, ApiError> {
-        // No subject has a space, so the name does not reveal the hash of one.
-        // The numbers of consumers without rows repeat after a restart, but not at the same time.
+        // The seed starts with a space, which no subject contains, so the generated name never reveals a subject's
+        // hash. It includes the time, because the numbers of transient consumers are reused after a restart.
         let seed = format!(" {} {} {}", self.catalog.tenant.number, self.catalog.transient_number, self.clock.ns);
         let invented = format!("{:016x}", self.catalog.hash(seed).high);
         let config = ConsumerConfig::read(settings)?.named(rest.first().copied().unwrap_or(&invented));

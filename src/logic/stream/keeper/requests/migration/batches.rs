@@ -27,7 +27,7 @@ pub(in crate::keeper) struct Unpacking {
 }
 
 impl Keeper {
-    /// Keeps the payload of the next batch's first message.
+    /// Buffers the payload of the next batch's first message.
     pub(super) fn hold_payload(&mut self, stream: StreamId, operation: &Operation) -> Result<Value, ApiError> {
         self.held_payload = operation.payload.clone();
         self.progress_of(stream)
@@ -36,7 +36,7 @@ impl Keeper {
     pub(super) fn unpack(&mut self, stream: StreamId, operation: &Operation) -> Result<Progress<Value>, StepError> {
         let mut unpacking = match self.job().take_state::<Box<Unpacking>>() {
             Some(unpacking) if unpacking.stream == stream => unpacking,
-            // The stream was deleted and begun again while this request was aside.
+            // The stream was deleted and created again while this request was set aside.
             Some(_) => return Err(ApiError::stream_not_found().into()),
             None => Box::new(Unpacking {
                 stream,
@@ -54,7 +54,7 @@ impl Keeper {
         Ok(Progress::Done(self.progress_of(stream)?))
     }
 
-    /// Returns an answer in the form of that to a publish.
+    /// Returns a response in the format of a publish acknowledgement.
     fn progress_of(&self, stream: StreamId) -> Result<Value, ApiError> {
         let stream = self.catalog.stream(stream)?;
         Ok(json!({ "stream": stream.row.config.name, "seq": stream.state.last }))
@@ -99,8 +99,8 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Stores a message under its own sequence and time. The other server has applied its conditions and its roll-up,
-    /// and the limits of the stream.
+    /// Stores a message with its original sequence and time. The other server has already applied the message's
+    /// conditions and roll-up, and the limits of the stream.
     fn store_migrated(
         &mut self,
         stream: StreamId,
@@ -113,13 +113,13 @@ impl Keeper {
         let config = &self.catalog.stream(stream)?.row.config;
         let directives = Directives::parse(&message.headers);
         let is_schedule = config.allow_msg_schedules && directives.raw(Header::Schedule).is_some();
-        let ttl = Ttl::of_copy(&directives, config).filter(|_| !is_schedule);
-        // The time 0 stands for no message.
+        let ttl = if is_schedule { None } else { Ttl::of_copy(&directives, config) };
+        // The time 0 is reserved to mean "no message".
         let ns = message.ns.max(1);
         let due_ns = if is_schedule { self.resumed_schedule(stream, &directives, ns)? } else { 0 };
 
         let Message { subject, headers, payload, .. } = message.clone();
-        let target = directives.text(Header::ScheduleTarget).filter(|_| is_schedule);
+        let target = if is_schedule { directives.text(Header::ScheduleTarget) } else { None };
         let admission = self.admit_migrated(stream, Stored { subject, ns, headers, payload }, target, permissions)?;
         self.check_quota(admission.message())?;
         let id = self.recent_id(stream, &directives, ns)?;
@@ -136,8 +136,8 @@ impl Keeper {
     }
 
     fn check_quota(&self, message: &Stored) -> Result<(), ApiError> {
-        // Stores add headers to a message of the largest size, such as its sender, its origin or the facts of a dead
-        // letter.
+        // Payload and headers are limited separately, because stores add headers even to a message of the maximum size:
+        // its sender, its origin or the details of a dead letter.
         if message.payload.len() > self.quota.payload_bytes as usize || message.headers.len() > HEADERS_BYTES_MAX {
             Err(ApiError::message_too_large())
         } else if self.catalog.tenant.bytes + message.size() > self.quota.bytes {

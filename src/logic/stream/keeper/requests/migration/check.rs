@@ -22,8 +22,15 @@ struct Findings {
 }
 
 impl Findings {
+    /// Returns the value of a successful check, or records the refusal.
     fn note<T>(&mut self, result: Result<T, ApiError>) -> Option<T> {
-        result.map_err(|error| self.refused.push(error.description)).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.refused.push(error.description);
+                None
+            }
+        }
     }
 }
 
@@ -36,7 +43,7 @@ impl Keeper {
     ) -> Result<Progress<Value>, StepError> {
         let mut findings = Findings::default();
         let mut settings = request.config.clone();
-        // Reading ends at the first refusal, so these are taken out one by one.
+        // Parsing stops at the first unsupported setting, so these settings are reported and removed first.
         while let Some((key, error)) = StreamConfig::unsupported(&settings) {
             findings.refused.push(error.description);
             settings.remove(key);
@@ -86,7 +93,7 @@ impl Keeper {
         let read = ConsumerConfig::read(settings).and_then(|config| config.complete(&stream.row.config));
         let Some(config) = findings.note(read) else { return findings };
         let filters = findings.note(config.filters()).unwrap_or_default();
-        // A stream without filters could not be read, and has a finding of its own.
+        // A stream has no filters only if its configuration was invalid, which the stream's own check reports.
         if !stream.filters.is_empty() {
             findings.note(check_reach(stream, &config, &filters, &[], operation));
         }

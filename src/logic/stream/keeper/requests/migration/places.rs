@@ -1,7 +1,7 @@
-//! The exact *place* of a consumer, as an export reads it and an import restores it: its position, and its open
-//! messages.
+//! Exports and restores the exact *place* of a consumer: its position and its open messages.
 //!
-//! A lease does not move, because its worker cannot acknowledge at another store. Its message is due there.
+//! Leases are not migrated, because a worker cannot acknowledge at another store. A leased message is due for
+//! redelivery after the import.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::{ACK_PENDING_MAX, MIGRATION_UNFINISHED_MAX};
@@ -17,7 +17,7 @@ use crate::rows::{Open, Phase};
 /// Upper bound for the JSON of one open message, in bytes.
 const UNFINISHED_BYTES: usize = 128;
 
-/// See [`crate::rows::PositionRow`].
+/// Position of a consumer in JSON. [`crate::rows::PositionRow`] describes the fields.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) looked: u64,
@@ -30,18 +30,18 @@ pub(super) struct Position {
 pub(super) struct Unfinished {
     seq: u64,
     deliveries: u32,
-    /// True if the consumer has given it up.
+    /// True if the consumer has given up delivering the message.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     dead: bool,
-    /// End of the delay that its worker has asked for.
+    /// End of the redelivery delay that the worker has requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<String>,
 }
 
-/// Progress of a request that opens messages at a placed consumer.
+/// Progress of a request that restores the open messages of a migrated consumer.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Reopening {
-    /// Number of its messages that are done.
+    /// Number of the request's messages that have been processed.
     done: usize,
 }
 
@@ -56,8 +56,8 @@ impl Keeper {
             until: if let Phase::Delayed(end) = open.phase { Some(text_of(self.clock.ns_at(end))) } else { None },
         };
         let mut open = consumer.open().range(from_seq..);
-        let room = (self.page_bytes() / UNFINISHED_BYTES).clamp(1, MIGRATION_UNFINISHED_MAX);
-        let unfinished: Vec<_> = open.by_ref().take(room).map(describe).collect();
+        let page_length = (self.page_bytes() / UNFINISHED_BYTES).clamp(1, MIGRATION_UNFINISHED_MAX);
+        let unfinished: Vec<_> = open.by_ref().take(page_length).map(describe).collect();
         let next_seq = open.next().map(|(seq, _)| *seq);
         let row = consumer.position;
         let position = Position { looked: row.looked, delivered: row.delivered, delivery: row.delivery };
@@ -66,9 +66,9 @@ impl Keeper {
         Ok(json!({ "position": position, "next_new": next_new, "unfinished": unfinished, "next_seq": next_seq }))
     }
 
-    /// Gives a new consumer the rest of its position. It must begin behind `position.looked`.
+    /// Restores the delivery counters of a new consumer, which must have been created to start after `position.looked`.
     pub(super) fn continue_from(&mut self, id: ConsumerId, position: Position) -> Result<(), ApiError> {
-        // With acknowledgements, the numbers of deliveries belong to this store.
+        // A consumer with acknowledgements uses this store's delivery numbers, not the exported ones.
         let own_delivery = self.catalog.tenant.delivery;
         let consumer = self.catalog.consumer_mut(id)?;
         let is_counted = !consumer.acknowledges() || position.delivery == 0;
@@ -79,12 +79,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// Opens messages at a placed consumer. It leaves out those that the stream lacks, so a repetition changes nothing.
+    /// Restores open messages of a migrated consumer. Skips messages that the stream lacks or that are already open, so
+    /// the request is idempotent.
     pub(super) fn add_unfinished(&mut self, stream: StreamId, request: &Request) -> Result<Progress<Value>, StepError> {
         let consumer = self.catalog.consumers_of(stream).find(|consumer| consumer.row.config.name == request.name);
         let consumer = consumer.filter(|consumer| consumer.acknowledges()).ok_or_else(ApiError::bad_request)?;
         let (id, looked) = (consumer.id, consumer.position.looked);
-        // A consumer has at most so many active, held and dead messages.
+        // Upper limit for the active, held and dead messages of one consumer.
         let open_max = 2 * usize::try_from(ACK_PENDING_MAX).unwrap_or_default() + DEAD_MESSAGES_MAX;
         let is_within_limits =
             request.unfinished.len() <= MIGRATION_UNFINISHED_MAX && consumer.open().len() <= open_max;

@@ -1,5 +1,5 @@
 //! Limits the exchange of MQTT messages and filters with a [confined site](glocal_core::access::bundle::Confinement) to
-//! the rights of its region. The home checks both directions.
+//! the permissions of its region. The home checks both directions.
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
@@ -17,6 +17,7 @@ use crate::keeper::requests::answers::rewrite;
 use crate::keeper::writers::WRITER_HEADER;
 
 impl Sessions {
+    /// Returns the region of a peer, if the peer is a confined site.
     fn confined<'k>(&self, keeper: &'k Keeper, number: Number) -> Option<Region<'k>> {
         keeper.sites.confinement.as_ref()?;
         keeper.sites.confined(self.peers.get(&number)?.site.as_ref()?.as_str())
@@ -33,7 +34,7 @@ impl Sessions {
         self.confined(keeper, number).is_none_or(|region| region.may_write_some(filter))
     }
 
-    /// Returns true if an entry may go to a peer.
+    /// Returns true if an entry may be sent to a peer.
     pub(super) fn may_queue(&self, keeper: &Keeper, number: Number, item: &Item) -> bool {
         if self.confined(keeper, number).is_none() {
             return true;
@@ -43,7 +44,7 @@ impl Sessions {
                 Message::decode(encoded).is_some_and(|message| self.may_get(keeper, number, message.name))
             }
             Item::Want(change) => self.may_learn(keeper, number, &change.filter),
-            // These name only the site's own filters, or nothing.
+            // These items reveal at most the site's own filters.
             Item::Unfollowed(_) | Item::ValuesBegin(_) | Item::ValuesEnd(_) | Item::Restored(_) => true,
             Item::Check(_) | Item::AskList | Item::ListBegin | Item::ListEnd | Item::Nothing => true,
         }
@@ -54,7 +55,7 @@ impl Sessions {
         let Some(region) = self.confined(keeper, number) else { return true };
         let writes = |name: &[u8]| RawName::parse(name).is_ok_and(|name| region.may_write(name));
         let is_own_author = match Credential::decode(message.author, UnixTime(0)) {
-            // The rights of an author, also on the reply subject, are checked as for any peer.
+            // The author's permissions, including those on the reply subject, are checked later, as for any peer.
             Some(author) => author.leaf.region.as_ref() == Some(region.name()),
             None => {
                 message.reply.is_empty() || message.reply.starts_with(REPLY_TOKEN.as_bytes()) || writes(message.reply)
@@ -63,8 +64,8 @@ impl Sessions {
         is_own_author && writes(message.name.as_bytes()) && sender::names_only(region, message.headers)
     }
 
-    /// Returns a retained value without an author as one that its site pays for. Its header could name a client
-    /// elsewhere. The values that a restored home has asked for keep their writers.
+    /// Rewrites a retained value without an author, so that the confined site is charged for it. Otherwise, its writer
+    /// header could name a client in another region. Values that a restored home has requested keep their writers.
     pub(super) fn with_true_payer(&self, keeper: &Keeper, number: Number, encoded: Bytes) -> Bytes {
         let is_unproved = |message: &Message<'_>| message.author.is_empty() && message.writer.is_some();
         let is_checked = self.confined(keeper, number).is_some() && !self.owes_values(number);
@@ -76,16 +77,18 @@ impl Sessions {
         Message { headers: &headers, ..message }.encode().into()
     }
 
-    /// Returns the demand of a peer as this store takes it, or `None` if no client of its region may have the filter.
+    /// Returns a peer's demand with a trusted payer, or `None` if no client of its region may subscribe to the filter.
     pub(super) fn checked_want(&self, keeper: &Keeper, number: Number, change: WantChange) -> Option<WantChange> {
         let Some(region) = self.confined(keeper, number) else { return Some(change) };
-        // A hash does not show the region of its name, so each region has accounts of its own.
+        // An account's hash does not reveal its region, so each confined region gets separate accounts.
         let payer = change.payer.map(|AccountId(name)| AccountId::of(&format!("@{} {name}", region.name())));
-        (change.want == DemandLevel::Nothing || region.may_subscribe(&change.filter))
-            .then_some(WantChange { payer, ..change })
+        if change.want == DemandLevel::Nothing || region.may_subscribe(&change.filter) {
+            return Some(WantChange { payer, ..change });
+        }
+        None
     }
 
-    /// Compares the lists of filters with all sites again, if the rights of confined ones have changed.
+    /// Compares the lists of filters with all sites again, if the permissions of confined sites have changed.
     pub(super) fn review_permissions(&mut self, keeper: &mut Keeper) {
         if keeper.site().is_some() || self.confinement == keeper.sites.confinement {
             return;

@@ -1,5 +1,5 @@
-//! Tracks the last retained MQTT message of each topic in the queue for another store. At a *site* (a tenant's further
-//! store), these are also the writes that the main store has yet to take.
+//! Tracks the last retained MQTT message of each topic in the queue for another store. At a *site* (an additional store
+//! of a tenant), these messages are also the pending writes that the home has yet to apply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,17 @@ use crate::keeper::Keeper;
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::writers::pending_memory_bytes;
 
+/// Last retained message of one topic in a peer's queue.
 #[derive(Clone, Debug)]
 pub(in crate::keeper::sessions) struct LastValue {
     pub(in crate::keeper::sessions) name: Arc<str>,
-    /// Size of its entry.
+    /// Size of the queue entry.
     pub(in crate::keeper::sessions) bytes: u64,
-    /// Account that pays for it. A row of release 0.7.0 has none.
+    /// Account that is charged for the value. A row of release 0.7.0 has none.
     pub(in crate::keeper::sessions) writer: Option<AccountId>,
-    /// True if no subscriber waits for it, so that the next value of its topic may replace it.
+    /// True if no subscriber needs the value, so that the next value of its topic may replace it in the queue.
     pub(in crate::keeper::sessions) is_unwanted: bool,
-    /// True if subscribers at this site have got an older value after it.
+    /// True if subscribers at this site have since received an older value, so that this value must be delivered again.
     pub(in crate::keeper::sessions) needs_repeat: bool,
 }
 
@@ -32,15 +33,15 @@ pub(in crate::keeper::sessions) struct LastValues {
     by_name: BTreeMap<Arc<str>, u64>,
 }
 
-/// The home's knowledge of the retained messages at a site.
+/// State of a site's retained messages, as seen by the home.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ValuesAtSite {
-    /// Its queue has every change.
+    /// The site's queue contains every change.
     #[default]
     Complete,
     /// A change is missing, so the site must get all values of its filters again.
     Lost,
-    /// The scans for that are running.
+    /// The scans that send these values again are running.
     Resending,
 }
 
@@ -94,18 +95,20 @@ impl Sessions {
         values.by_seq.insert(seq, value);
     }
 
-    /// Notes a new entry as the last value of its topic. The previous one leaves the queue if it is unsent, and no
-    /// subscriber waits for it.
+    /// Records a new entry as the last value of its topic. The previous value is removed from the queue if it is unsent
+    /// and no subscriber needs it.
     pub(super) fn note_last_value(&mut self, keeper: &mut Keeper, number: Number, seq: u64, value: LastValue) {
         let old_seq = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(&value.name));
         if let Some(old_seq) = old_seq
             && let Some(old) = self.forget_last_value(keeper, number, old_seq)
-            && let Some(author) = old.writer.filter(|_| old.is_unwanted)
+            && old.is_unwanted
+            && let Some(author) = old.writer
             && self.queues.get(number).is_some_and(|queue| old_seq >= queue.sent)
         {
             self.queues.remove(keeper, number, Slot { seq: old_seq, bytes: old.bytes, author });
         }
-        // A site has checked its room before the write. At the home, an entry without memory is like any other message.
+        // A site has checked its memory before the write. At the home, an entry that cannot be tracked for lack of
+        // memory is treated like any other message.
         let writer = value.writer.unwrap_or(AccountId::NOBODY);
         if keeper.site().is_some() || keeper.has_spare_memory(writer, pending_memory_bytes(&value.name)) {
             keeper.store_last_value(number, seq, Some(&value));
@@ -125,8 +128,10 @@ impl Sessions {
     ) {
         let Some(message) = Message::decode(encoded).filter(|message| message.writer.is_some()) else { return };
         self.forget_last_value(keeper, number, seq);
-        let peer = self.peers.get_mut(&number).filter(|_| keeper.site().is_none());
-        if let Some(peer) = peer.filter(|peer| peer.last_values.seq_of(message.name).is_none()) {
+        if keeper.site().is_none()
+            && let Some(peer) = self.peers.get_mut(&number)
+            && peer.last_values.seq_of(message.name).is_none()
+        {
             peer.note_lost_values();
         }
     }
@@ -140,7 +145,7 @@ impl Sessions {
         Some(value)
     }
 
-    /// Notes that subscribers have got an older value after a pending one.
+    /// Records that subscribers have received an older value after a pending one, which must be delivered again.
     pub(super) fn plan_repeat(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
         if let Some(value) = self.peers.get_mut(&number).and_then(|peer| peer.last_values.by_seq.get_mut(&seq)) {
             value.needs_repeat = true;

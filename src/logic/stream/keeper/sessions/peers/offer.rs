@@ -17,14 +17,14 @@ use super::super::{Number, Sessions};
 use super::last_values::LastValue;
 use crate::keeper::{Answer, Keeper};
 
-/// Longest time for which a long queue between stores delays the answer to a publisher, in milliseconds.
+/// Longest time for which a long queue between stores delays the acknowledgement to a publisher, in milliseconds.
 const MQTT_PEER_HOLD_MS_MAX: u64 = 20_000;
 
 /// Delayed acknowledgements to publishers. Each waits until the peer has confirmed twice the size of its message, or
 /// until a deadline.
 #[derive(Debug, Default)]
 pub(super) struct DelayedAcks {
-    /// Each answer with the value of `confirmed_bytes` that releases it, and its deadline.
+    /// Each acknowledgement, with the value of `confirmed_bytes` that releases it and with its deadline.
     answers: VecDeque<(u64, Time, Answer)>,
     pub(super) confirmed_bytes: u64,
 }
@@ -34,7 +34,7 @@ impl DelayedAcks {
         self.answers.front().map(|(_, time, _)| *time)
     }
 
-    /// Sends the answers that are due.
+    /// Sends the acknowledgements that are due.
     pub(super) fn release(&mut self, keeper: &mut Keeper) {
         let due =
             self.answers.iter().take_while(|(bytes, time, _)| *bytes <= self.confirmed_bytes || *time <= keeper.now);
@@ -67,7 +67,7 @@ impl Sessions {
         if (!is_wanted && !is_retained) || !self.may_get(keeper, number, message.name) {
             return;
         }
-        // The site may have a newer value, and asks for all values when it has returned its own.
+        // The site may have a newer value. It requests all values after it has returned its own to the restored home.
         if audience == Audience::Value && self.owes_values(number) {
             return;
         }
@@ -78,7 +78,7 @@ impl Sessions {
             _ => Loss::Never,
         };
         if self.is_crowded_by(keeper, number, message) {
-            // In a cut, such messages would push the acknowledged ones out.
+            // During an outage, messages that may be lost would otherwise evict the acknowledged ones.
             if loss != Loss::Never && !is_retained {
                 return self.count_loss(keeper, number, Class::Live, DropReason::Congested);
             }
@@ -87,7 +87,9 @@ impl Sessions {
             }
         }
         let item = Item::Message(audience, loss, fan_out.message.clone());
-        if let Some(slot) = self.append_entry(keeper, number, item, fan_out.ns).filter(|_| is_retained) {
+        if let Some(slot) = self.append_entry(keeper, number, item, fan_out.ns)
+            && is_retained
+        {
             let value = LastValue { is_unwanted: !is_wanted, ..last_value(keeper, message, slot.bytes) };
             self.note_last_value(keeper, number, slot.seq, value);
         }
@@ -99,16 +101,17 @@ impl Sessions {
         if let Some((slot, message)) =
             self.append_entry(keeper, number, item, value.ns).zip(Message::decode(&value.message))
         {
-            // A site that returns a pending write must still repeat it for its subscribers.
+            // A site that returns a pending write must still deliver it to its subscribers again.
             let needs_repeat = self.peers.get(&number).is_some_and(|peer| peer.last_values.needs_repeat(&value.name));
-            // If it made way for a later value, the site would delete the topic in between.
+            // The value is not marked as unwanted: if a later value replaced it, the site would delete the topic
+            // meanwhile.
             let value = LastValue { needs_repeat, ..last_value(keeper, &message, slot.bytes) };
             self.note_last_value(keeper, number, slot.seq, value);
         }
     }
 
-    /// Returns true if a peer's queue is long, and the author of a message has a large part of it. Until its authors
-    /// are counted, that holds for all of them.
+    /// Returns true if a peer's queue is long, and a message's author holds a large share of it. Until the queue's
+    /// authors are counted, every author counts as large.
     fn is_crowded_by(&mut self, keeper: &Keeper, number: Number, message: &Message<'_>) -> bool {
         let bytes_max = self.queues_bytes_max(keeper).min(self.terms.backlog_bytes) / 2;
         let Some(queue) = self.queues.get(number).filter(|queue| queue.size.bytes > bytes_max / 2) else {
@@ -123,7 +126,7 @@ impl Sessions {
         is_long && authors.is_large(author_of(message, keeper.tenant_name()), limit)
     }
 
-    /// Sends the answer to a publish of this size, or holds it back while a connected peer is far behind.
+    /// Acknowledges a publish of `bytes` bytes, or delays the acknowledgement while a connected peer is far behind.
     pub(in crate::keeper::sessions) fn answer_publisher(&mut self, keeper: &mut Keeper, answer: Answer, bytes: u64) {
         let number = self.maintenance.slowing_peer.take();
         let peer = number.and_then(|number| self.peers.get_mut(&number)).filter(|peer| peer.is_connected());
@@ -137,7 +140,7 @@ impl Sessions {
     }
 }
 
-/// Returns the note about a retained message whose entry has this size.
+/// Returns the record for a retained message whose queue entry has `bytes` bytes.
 fn last_value(keeper: &Keeper, message: &Message<'_>, bytes: u64) -> LastValue {
     let writer = Some(author_of(message, keeper.tenant_name()));
     LastValue { name: message.name.into(), bytes, writer, is_unwanted: false, needs_repeat: false }

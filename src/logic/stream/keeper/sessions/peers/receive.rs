@@ -19,43 +19,44 @@ use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::Packed;
 
-/// Run in which this store reads the queue of a peer.
+/// State of the series of batches (the *run*) in which this store reads the queue of a peer.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
+    /// Number of the run. It is at least the wall-clock time of the run's start, in microseconds.
     run: u64,
     /// True if the requests of this run allow packed batches.
     takes_packed: bool,
     /// Position after the last batch that has arrived.
     expected: u64,
-    /// Parts of the next batch, and their number.
+    /// Concatenated parts of the next batch. `parts` is their number.
     joined: Vec<u8>,
     parts: u64,
-    /// Complete batches, each with its compressed entries until a step of its own unpacks them, in the tenant's turn,
-    /// and with the time at which the peer has made it.
+    /// Complete batches, each with its packed entries and with the time at which the peer created it. A separate step
+    /// unpacks the entries, so that the work counts towards the tenant's turn.
     batches: VecDeque<(PeerBatch, Option<Packed>, Time)>,
     transit: Transit,
-    /// Unpacked size of these batches, and size of the parts, in bytes.
+    /// Unpacked size of `batches`, plus the size of the parts, in bytes.
     pub(super) bytes: u64,
-    /// True if something was lost. The batches before it are still taken.
+    /// True if a part was lost. The complete batches before the gap are still applied.
     has_gap: bool,
     /// True if the last batch was empty.
     has_all: bool,
-    /// True if the peer must be told that this store has taken a retained message.
+    /// True if the peer must be notified that this store has applied a retained message.
     pub(super) owes_receipt: bool,
-    /// Time at which the request is repeated, or `None` without a run.
+    /// Time at which the request is retransmitted, or `None` without a run.
     pub(super) asks_at: Option<Time>,
     pause_ms: u64,
-    /// True if an empty batch has answered the last request over a metered edge.
+    /// True if the last request over a metered edge got an empty batch, so that this store polls only rarely.
     is_resting: bool,
 }
 
 impl Receiving {
-    /// Ends the run. The next one has a higher number.
+    /// Stops the run. Its number is kept, so that the next run gets a higher number.
     pub(super) fn stop(&mut self) {
         *self = Self { run: self.run, ..Self::default() };
     }
 
-    /// Returns true if this store has taken all that the peer had at its last batch.
+    /// Returns true if this store has applied everything that the peer had queued at its last batch.
     pub(super) fn is_drained(&self) -> bool {
         self.has_all && self.batches.is_empty() && self.parts == 0
     }
@@ -65,7 +66,7 @@ impl Receiving {
         (keeper.clock.ns / 1000).saturating_sub(self.run) / 1000
     }
 
-    /// Adds a part. Returns `None` if one before it was lost, or if the peer has exceeded its window.
+    /// Adds a part. Returns `None` if an earlier part was lost, or if the peer has exceeded its window.
     fn add(&mut self, part: &Part, bytes_max: u64, now: Time) -> Option<()> {
         self.bytes += part.bytes.len() as u64;
         if part.index != self.parts || self.bytes > bytes_max {
@@ -79,8 +80,14 @@ impl Receiving {
         self.parts = 0;
         let whole = Bytes::from(std::mem::take(&mut self.joined));
         let batch = PeerBatch::decode(&whole).filter(|batch| batch.after == self.expected)?;
-        let packed =
-            if part.is_packed { Some(Packed::parse(&batch.entries).filter(|_| self.takes_packed)?) } else { None };
+        let mut packed = None;
+        if part.is_packed {
+            let parsed = Packed::parse(&batch.entries)?;
+            if !self.takes_packed {
+                return None;
+            }
+            packed = Some(parsed);
+        }
         let entries_bytes = packed.as_ref().map_or(batch.entries.len() as u64, Packed::bytes);
         let bytes = self.bytes - whole.len() as u64 + entries_bytes;
         if bytes > bytes_max {
@@ -89,9 +96,13 @@ impl Receiving {
         self.bytes = bytes;
         self.expected = batch.until;
         self.has_all = batch.entries.is_empty();
-        let delay_ms = part.sent_ms.map_or(0, |sent_ms| self.transit.delay_ms(sent_ms, now));
+        let delay_ms = match part.sent_ms {
+            Some(sent_ms) => self.transit.delay_ms(sent_ms, now),
+            None => 0,
+        };
         if !batch.entries.is_empty() {
-            self.batches.push_back((batch, packed, Time(now.0.saturating_sub(delay_ms.saturating_mul(1000)))));
+            let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(1000)));
+            self.batches.push_back((batch, packed, created_at));
         }
         Some(())
     }
@@ -103,7 +114,7 @@ impl Receiving {
         if let Some(entries) = packed.unpack() {
             batch.entries = entries;
         } else {
-            // The position stays, so the next run brings the entries again.
+            // The position does not advance, so the next run fetches the entries again.
             self.batches.clear();
             self.has_gap = true;
         }
@@ -112,7 +123,7 @@ impl Receiving {
 }
 
 impl Sessions {
-    /// Asks a peer for its entries from the stored position on.
+    /// Starts a new run, which requests a peer's entries from the stored position on.
     pub(super) fn begin_run(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
         let run = (peer.receiving.run + 1).max(keeper.clock.ns / 1000);
@@ -124,7 +135,7 @@ impl Sessions {
         self.ask(keeper, number);
     }
 
-    /// Sends the request of the run. It leaves after the commit of its position.
+    /// Sends the request of the current run, once its position is committed, and schedules a retransmission.
     pub(super) fn ask(&mut self, keeper: &mut Keeper, number: Number) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         let position = self.queues.get(number).map_or(0, |queue| queue.received);
@@ -151,8 +162,8 @@ impl Sessions {
         self.timers.wake(number, asks_at);
     }
 
-    /// Takes an answer of a peer. Anything but a part of the present run is a refusal or outdated, and the request is
-    /// repeated later.
+    /// Handles a peer's response. Anything other than a part of the current run is a refusal or is outdated. It is
+    /// ignored, and the request is retransmitted later.
     pub(in crate::keeper::sessions) fn take_part(
         &mut self,
         keeper: &mut Keeper,
@@ -177,10 +188,10 @@ impl Sessions {
         if receiving.has_gap || !receiving.batches.is_empty() {
             self.inbound.insert(number);
         } else if part.is_last && receiving.is_resting {
-            // Nobody has asked for this empty batch, so the peer lacks a confirmation.
+            // This empty batch was not requested: it is a probe, so the peer has missed a confirmation.
             self.ask(keeper, number);
         } else if part.is_last && keeper.sources.is_metered(from) {
-            // An empty batch shows that no earlier one was lost. If a confirmation was lost, the peer sends another.
+            // An empty batch proves that no earlier batch was lost. If a confirmation was lost, the peer sends a probe.
             receiving.is_resting = true;
             let asks_at = keeper.now.plus_millis(METERED_REST_MS);
             receiving.asks_at = Some(asks_at);
@@ -189,15 +200,17 @@ impl Sessions {
         }
     }
 
-    /// Makes one step of the next entry that a peer has sent.
+    /// Runs one step of applying the next entry that a peer has sent.
     pub(in crate::keeper::sessions) fn take_entry(
         &mut self,
         keeper: &mut Keeper,
         number: Number,
     ) -> Result<(), MissingRows> {
-        // Until the site's first request, a home cannot know if it lacks the filters for these entries.
+        // Until the site's first request, the home cannot detect whether a restore has lost the filters for these
+        // entries.
         let may_take = keeper.site().is_some() || !self.awaits_request(number);
-        let Some(receiving) = self.peers.get_mut(&number).filter(|_| may_take).map(|peer| &mut peer.receiving) else {
+        let peer = if may_take { self.peers.get_mut(&number) } else { None };
+        let Some(receiving) = peer.map(|peer| &mut peer.receiving) else {
             self.inbound.remove(&number);
             return Ok(());
         };

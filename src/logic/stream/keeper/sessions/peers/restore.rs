@@ -1,14 +1,14 @@
-//! Notices that a tenant's main store (the *home*) or a further one (a *site*) was restored from a backup, and
-//! reconciles their retained MQTT messages. [`super::unchecked`] looks after the filters that a home has lost.
+//! Detects that a tenant's main store (the *home*) or an additional store (a *site*) was restored from a backup, and
+//! reconciles their retained MQTT messages. [`super::unchecked`] handles the filters that a home has lost.
 //!
-//! A store knows that it was restored when a peer confirms entries that it has no record of sending, or shows that it
-//! has confirmed entries that it has no record of taking. So a home takes no entry of a site before that site's first
-//! request.
+//! A store detects its own restore from a peer's first request. Either the peer confirms entries that the store has no
+//! record of sending, or it reports that the store once confirmed entries that the store has no record of applying. A
+//! home therefore applies no entry of a site before that site's first request.
 //!
-//! Each site then *owes* a restored home the values that it has got since the home last heard it. The home takes each
-//! unless it has one that was published later. Until the last one has come, the home sends that site no values of its
-//! table, which could replace newer ones. It repeats its request if the site starts again or falls silent. Whichever
-//! end was restored, the site then asks for all values of its filters.
+//! Each site then *owes* the restored home all values that it has stored since the home last heard from it. The home
+//! accepts each value unless its own value was published later. Until the last value has arrived, the home sends that
+//! site no values from its table, because they could replace newer ones. The home repeats its request if the site
+//! restarts or stops sending. Whichever side was restored, the site finally requests all values of its filters.
 
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
@@ -20,8 +20,8 @@ use super::wire::Request;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_PEER_IDLE_MS_MAX;
 
-/// Time by which a site goes further back than the home asks, in milliseconds. The ages of entries lack their time on
-/// the link.
+/// Margin that a site adds to the period that the home requests, in milliseconds. The ages of entries do not include
+/// their time on the link.
 const RETURN_MARGIN_MS: u64 = 2_000;
 
 /// State of a peer session that concerns restores. Only the first two fields are stored.
@@ -33,22 +33,22 @@ pub(in crate::keeper::sessions) struct Recovery {
     pub(in crate::keeper::sessions) owes_values: bool,
     /// Position in the peer's queue when this store started.
     pub(super) received_at_start: u64,
-    /// True once this store has noticed its restore, and has drawn the consequences for this peer.
+    /// True once this store has detected its own restore, and has started the recovery with this peer.
     is_noticed: bool,
     /// True if the site's filters were found to be complete since the start.
     pub(super) is_checked: bool,
-    /// Number of withdrawals of filters that the site was not told.
+    /// Number of filter withdrawals that were not sent to the site.
     pub(super) withheld: u32,
     /// Sequences after the first and the latest [`Item::Restored`] since the start.
     asked: Option<(u64, u64)>,
-    /// Time at which that request is repeated.
+    /// Time at which [`Item::Restored`] is sent again.
     pub(super) asks_at: Time,
-    /// At a site: time of the oldest value that it returns.
+    /// Time of the oldest value that this site returns. The home does not use it.
     returns_since_ns: u64,
 }
 
 impl Sessions {
-    /// Compares the request of a peer with the rows that this store has started with.
+    /// Detects a restore of this store, by comparing a peer's request with the rows that were loaded at the start.
     pub(super) fn check_restored(&mut self, keeper: &mut Keeper, number: Number, request: &Request<'_>) {
         let mut has_sent_more = false;
         if self.awaits_request(number) {
@@ -76,8 +76,8 @@ impl Sessions {
         self.queues.get(number).is_some_and(|queue| queue.next_at_start != 0)
     }
 
-    /// Draws the consequences of a restore for all sites, also for those that are away or that the backup does not
-    /// know.
+    /// Starts the recovery from a restore with all sites, including those that are unreachable or missing from the
+    /// backup.
     fn recover_home(&mut self, keeper: &mut Keeper) {
         for site in keeper.sites.all.clone() {
             keeper.cache.visit(self.peers.len());
@@ -93,7 +93,7 @@ impl Sessions {
             keeper.store_peer(number, Some(peer));
             self.timers.wake(number, keeper.now);
             if self.awaits_request(number) {
-                // After a further start, the site's first request must not show this restore again.
+                // After another restart, the site's first request must not trigger the same recovery again.
                 let queue = self.queues.change(&mut keeper.cache, number);
                 queue.next_at_start = queue.next;
             }
@@ -110,7 +110,7 @@ impl Sessions {
         self.owes_values(number) || self.awaits_request(number)
     }
 
-    /// Asks a connected site for the values that it owes, if that is due.
+    /// Requests the values that a connected site owes, if a request is due.
     pub(super) fn ask_for_return(&mut self, keeper: &mut Keeper, number: Number) {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.recovery.owes_values);
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return };
@@ -130,21 +130,24 @@ impl Sessions {
         }
     }
 
-    /// Notes that a site is returning its values, so that it is not asked to begin again.
+    /// Records that a site is returning its values, and postpones the retransmission of the request.
     pub(super) fn note_returned(&mut self, keeper: &Keeper, number: Number) {
         if let Some(peer) = self.peers.get_mut(&number) {
             peer.recovery.asks_at = keeper.now.plus_millis(MQTT_PEER_IDLE_MS_MAX);
         }
     }
 
-    /// Takes the end of a site's values. `seen` shows if they answer a request of this home, or an earlier one.
+    /// Handles the end of a site's returned values. `seen` shows whether they respond to a request since the last
+    /// start. Responses to earlier requests are ignored.
     pub(super) fn end_return(&mut self, keeper: &mut Keeper, number: Number, seen: u64) {
-        let is_answer =
-            |recovery: &Recovery| recovery.owes_values && recovery.asked.is_some_and(|(end, _)| end <= seen);
-        let Some(peer) = self.peers.get_mut(&number).filter(|peer| is_answer(&peer.recovery)) else { return };
+        let Some(peer) = self.peers.get_mut(&number) else { return };
+        let is_response = peer.recovery.owes_values && peer.recovery.asked.is_some_and(|(end, _)| end <= seen);
+        if !is_response {
+            return;
+        }
         peer.recovery.owes_values = false;
         keeper.store_peer(number, Some(peer));
-        // A scan that has begun would lack the values that were returned since.
+        // Restart the running scans, which would miss the values that were returned after they began.
         keeper.cache.visit(4 * peer.wanted.len());
         for filter in peer.wanted.clone() {
             let id = keeper.catalog.hash(filter.as_str()).low;
@@ -163,20 +166,27 @@ impl Sessions {
         self.begin_scan(keeper, number, 0, &Vec::from_iter(RawFilter::parse(b">").ok()));
     }
 
-    /// Returns true if a scan sends a value of the table to a peer. A site leaves out those that the home has, or is
-    /// about to get.
+    /// Returns true if a scan must send a value of the table to a peer. A site skips the values that the home already
+    /// has, or that are still queued for it.
     pub(in crate::keeper::sessions) fn is_lacking_at(&self, keeper: &Keeper, number: Number, value: &Value) -> bool {
-        let Some(peer) = self.peers.get(&number).filter(|_| keeper.site().is_some()) else { return true };
+        if keeper.site().is_none() {
+            return true;
+        }
+        let Some(peer) = self.peers.get(&number) else { return true };
         let first = self.queues.get(number).map_or(0, |queue| queue.first);
-        // A pending write has left the queue if the home has confirmed it before the restore.
-        peer.last_values.seq_of(&value.name).map_or(value.ns >= peer.recovery.returns_since_ns, |seq| seq < first)
+        match peer.last_values.seq_of(&value.name) {
+            // A pending write has left the queue if the home confirmed it before the restore.
+            Some(seq) => seq < first,
+            None => value.ns >= peer.recovery.returns_since_ns,
+        }
     }
 
-    /// Notes that the site must get the values of all its filters again, also if it stops before it has asked.
+    /// Records that the site must fetch the values of all its filters again, even if it restarts before requesting
+    /// them.
     fn distrust_values(&mut self, keeper: &mut Keeper) {
         keeper.cache.visit(self.filters.all.len());
-        let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
-        for filter in own.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
+        let local = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
+        for filter in local.map(|(filter, _)| filter.clone()).collect::<Vec<_>>() {
             self.change_filter(keeper, &filter, |holders| holders.own.is_synced = false);
         }
     }

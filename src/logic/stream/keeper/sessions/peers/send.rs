@@ -25,7 +25,7 @@ use crate::protocol::Packer;
 const MQTT_PEER_WINDOW_BYTES_MIN: u64 = 16 * 1024;
 /// Growth of the round-trip time at which the window of a peer session shrinks, in milliseconds.
 const MQTT_PEER_DELAY_MS_MAX: u64 = 500;
-/// Age from which it drops the other messages of QoS 0, in milliseconds.
+/// Age at which a congested peer session drops messages with [`Loss::Plain`], in milliseconds.
 const MQTT_PEER_PLAIN_MS_MAX: u64 = 10_000;
 
 /// Batch that the peer has not confirmed.
@@ -35,12 +35,13 @@ struct Unconfirmed {
     sent_at: Time,
 }
 
-/// Comparison of what enters a queue with what leaves it, in the last period of [`MQTT_PEER_LOSSY_MS_MAX`].
+/// Bytes appended to a queue and confirmed from it, in the current period of [`MQTT_PEER_LOSSY_MS_MAX`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Trend {
     since: Time,
     appended_bytes: u64,
     confirmed_bytes: u64,
+    /// True if more bytes were appended than confirmed in the previous period.
     is_growing: bool,
 }
 
@@ -57,23 +58,24 @@ pub(super) struct Sending {
     /// Position of the peer after the last batch.
     position: u64,
     unconfirmed: VecDeque<Unconfirmed>,
+    /// Maximum number of unconfirmed bytes.
     pub(super) window: u64,
     /// Shortest time from a batch to its confirmation, in milliseconds.
     fastest_ms: u64,
     /// Time before which the window does not shrink again.
     shrinks_at: Time,
-    /// Time before which only a full batch leaves.
+    /// Time before which only a full batch is sent.
     lingers_until: Time,
     /// Longest time for which a site on a metered edge gathers messages after a batch, in milliseconds; otherwise 0.
     gather_ms: u64,
-    /// End of that time.
+    /// End of the current gathering period.
     gathers_until: Time,
-    /// Time of the last batch, also of an empty one.
+    /// Time of the last batch, even if it was empty.
     sent_at: Time,
-    /// True if the peer waits for a batch, also for an empty one.
+    /// True if the peer waits for a batch, even an empty one.
     owes_batch: bool,
     trend: Trend,
-    /// `None` unless the peer takes packed batches.
+    /// Compressor, or `None` if the peer does not accept packed batches.
     packer: Option<Packer>,
     takes_stamps: bool,
 }
@@ -88,9 +90,9 @@ impl Trend {
 
 impl Sending {
     pub(super) fn note_appended(&mut self, bytes: u64, is_message: bool, now: Time) {
-        // The live copy of a message leaves now, and a batch that is nearly due can share its packet.
+        // The live copy of a message is sent now, and a batch that is nearly due can share its packet.
         let is_nearly_due = now.plus_millis(2 * METERED_LINGER_SLACK_MS) >= self.gathers_until;
-        // A new subscription waits for the answer to its filter.
+        // Control entries are never delayed, because a new subscription waits for the response to its filter.
         if is_nearly_due || !is_message {
             self.gathers_until = now;
         }
@@ -108,10 +110,11 @@ impl Sending {
     /// between probes doubles.
     pub(super) fn probes_at(&self) -> Option<Time> {
         let pause_ms = self.waited_ms(self.sent_at).clamp(2 * COPY_IDLE_MS, MQTT_PEER_IDLE_MS_MAX);
-        (!self.unconfirmed.is_empty()).then(|| self.sent_at.plus_millis(pause_ms))
+        if self.unconfirmed.is_empty() { None } else { Some(self.sent_at.plus_millis(pause_ms)) }
     }
 
-    /// Adapts the window to a confirmation of this size. It shrinks when batches wait in the queues of the link.
+    /// Adapts the window after a confirmation of `bytes`. The window grows if it was well used, and halves when the
+    /// round-trip time shows that batches are queueing on the link.
     fn confirm(&mut self, bytes: u64, was_full: bool, now: Time) {
         self.trend.confirmed_bytes += bytes;
         let count = self.unconfirmed.partition_point(|batch| batch.until <= self.confirmed);
@@ -129,23 +132,25 @@ impl Sending {
     fn transmit(&mut self, keeper: &mut Keeper, mut batch: PeerBatch) {
         keeper.cache.cost += batch.entries.len() as u64 / 8;
         let mut is_packed = false;
-        if let Some(packer) = self.packer.as_mut().filter(|_| keeper.quota.compresses) {
+        if keeper.quota.compresses
+            && let Some(packer) = &mut self.packer
+        {
             if let Some(packed) = packer.pack(&batch.entries) {
                 batch.entries = packed.into();
                 is_packed = true;
             }
             keeper.cache.cost += packer.take_cost();
         }
-        // The window is small on a thin link, where a large message must not travel in one piece.
+        // The window is small on a slow link, where a large message must not be sent in one piece.
         let part_bytes = usize::try_from(self.window / 2).unwrap_or(usize::MAX).max(COPY_PART_BYTES);
-        let sent_ms = self.takes_stamps.then(|| keeper.now.as_millis());
+        let sent_ms = if self.takes_stamps { Some(keeper.now.as_millis()) } else { None };
         for part in batch.split(self.run, is_packed, sent_ms, part_bytes.min(keeper.quota.payload_bytes as usize)) {
             keeper.output.answers.push(Answer { is_delivery: true, ..Answer::plain(self.to.clone(), part) });
         }
     }
 
-    /// Returns true if the link is too slow for a message of this age. A burst loses nothing, because its queue soon
-    /// shrinks.
+    /// Returns true if a message of this age is dropped because the link is too slow. Only a growing queue drops
+    /// messages, so a short burst loses nothing.
     fn drops(&self, loss: Loss, age_ms: u64, now: Time) -> bool {
         let age_ms_max = match loss {
             Loss::Never => return false,
@@ -157,7 +162,7 @@ impl Sending {
 }
 
 impl Sessions {
-    /// Makes one step of the request of a peer. The caller has checked that a store of the tenant has sent it.
+    /// Runs one step of a peer's request. The caller has checked that a store of the tenant has sent it.
     pub(in crate::keeper::sessions) fn serve_peer(
         &mut self,
         keeper: &mut Keeper,
@@ -174,7 +179,7 @@ impl Sessions {
         self.note_answer(keeper, number);
         self.check_restored(keeper, number, &request);
 
-        // A position that this queue has never had is from an earlier life of this store.
+        // A position beyond the end of the queue dates from before this store was reset or restored.
         let is_known = self.queues.get(number).is_some_and(|queue| request.position <= queue.next);
         let confirmed = if is_known { request.position } else { 0 };
         let confirmed_before = self.queues.get(number).map_or(0, |queue| queue.confirmed);
@@ -187,7 +192,7 @@ impl Sessions {
         peer.sessions = request.sessions;
         self.ready.insert(number);
         if let Some(sending) = peer.sending.as_mut().filter(|sending| sending.run == request.run && sending.to == *to) {
-            // The empty batch shows the peer if the last one was lost.
+            // A request without progress gets a batch, even an empty one, from which the peer detects a lost batch.
             sending.owes_batch |= !has_progress;
             return Ok(Progress::Done(()));
         }
@@ -212,13 +217,13 @@ impl Sessions {
             sent_at: now,
             owes_batch: true,
             trend: Trend { since: now, ..Trend::default() },
-            packer: request.takes_packed.then(Packer::default),
+            packer: if request.takes_packed { Some(Packer::default()) } else { None },
             takes_stamps: request.takes_stamps,
         });
         peer.needs_check = true;
         let is_receiving = peer.receiving.asks_at.is_some();
         if request.needs_request {
-            // A site that has started again has forgotten to return its values.
+            // A site that has restarted no longer remembers that it must return its values.
             peer.recovery.asks_at = now;
         }
         self.queues.rewind(&mut keeper.ledger, number);
@@ -249,14 +254,15 @@ impl Sessions {
         bytes > 0
     }
 
-    /// Notes that the peer has an entry. The write of a site stays pending until an entry of the home says so.
+    /// Records that the peer has received an entry. At a site, the write stays pending until an entry from the home
+    /// confirms it.
     fn note_arrived(&mut self, keeper: &mut Keeper, number: Number, seq: u64) {
         if keeper.site().is_none() {
             self.forget_last_value(keeper, number, seq);
         }
     }
 
-    /// Sends the next batch, if the window has room.
+    /// Sends the next batch, if the window has capacity.
     pub(in crate::keeper::sessions) fn send_batch(
         &mut self,
         keeper: &mut Keeper,
@@ -268,7 +274,7 @@ impl Sessions {
         sending.trend.advance(now);
         sending.owes_batch |= sending.probes_at().is_some_and(|time| now >= time);
         let batch_bytes = (sending.window / 2).min(COPY_BATCH_BYTES as u64);
-        let room_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
+        let free_bytes = sending.window.saturating_sub(queue.in_flight_bytes).min(batch_bytes);
         let waiting_bytes = queue.size.bytes.saturating_sub(queue.in_flight_bytes);
         let lingers_until = sending.lingers_until.max(sending.gathers_until);
         if !sending.owes_batch && now < lingers_until && waiting_bytes < batch_bytes {
@@ -279,7 +285,7 @@ impl Sessions {
         let mut entries = Vec::new();
         let mut until = None;
         for step in 0..COPY_BATCH_ITEMS_MAX {
-            if entries.len() as u64 >= room_bytes {
+            if entries.len() as u64 >= free_bytes {
                 break;
             }
             match self.queues.peek(keeper, number) {
@@ -301,9 +307,11 @@ impl Sessions {
         sending.position = batch.until;
         sending.lingers_until = now.plus_millis(COPY_LINGER_MS);
         // The rest of a backlog follows at once.
-        let gathers = until.is_some() && waiting_bytes <= room_bytes;
+        let gathers = until.is_some() && waiting_bytes <= free_bytes;
         sending.gathers_until = now.plus_millis(if gathers { sending.gather_ms } else { 0 });
-        sending.unconfirmed.extend(until.map(|until| Unconfirmed { until, sent_at: now }));
+        if let Some(until) = until {
+            sending.unconfirmed.push_back(Unconfirmed { until, sent_at: now });
+        }
         sending.sent_at = now;
         if let Some(time) = sending.probes_at() {
             self.timers.wake(number, time);
@@ -333,8 +341,8 @@ impl Sessions {
 
         let read = ForPeer::split(value).and_then(|(ns, body)| Some((ns, ForPeer::decode(&body)?, body)));
         // The rules may have changed while the entry has waited.
-        if let Some((_, ForPeer { item, .. }, _)) =
-            read.as_ref().filter(|(_, entry, _)| !self.may_queue(keeper, number, &entry.item))
+        if let Some((_, ForPeer { item, .. }, _)) = &read
+            && !self.may_queue(keeper, number, item)
         {
             keeper.count_dropped(DropReason::Revoked, u64::from(matches!(item, Item::Message(..))));
             self.queues.remove(keeper, number, *slot);
@@ -347,7 +355,10 @@ impl Sessions {
                 let is_late = matches!(item, Item::Message(_, loss, _) if sending.drops(loss, age_ms, keeper.now));
                 if !is_late || peer.last_values.has(*seq) {
                     self.queues.send(keeper, number, *slot);
-                    let body = self.cautious_item(number, &item).map_or(body, |item| ForPeer { seen, item }.body());
+                    let body = match self.cautious_item(number, &item) {
+                        Some(item) => ForPeer { seen, item }.body(),
+                        None => body,
+                    };
                     Entry { seq: *seq, age_ms, body }.encode_into(out);
                     return Some(seq + 1);
                 }

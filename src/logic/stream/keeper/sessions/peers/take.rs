@@ -20,18 +20,18 @@ use crate::config::literal;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
 use crate::limits::{MQTT_PEER_LOSSY_MS_MAX, MQTT_STEP_ITEMS_MAX};
 
-/// The home's values for one filter, as far as a site has got them.
+/// Progress of a site in receiving the home's values for one filter.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     filter: RawFilter,
     /// Search among the values that the site had at the beginning.
     old: Search,
-    /// Hashes of the names that the home is known to have.
+    /// Hashes of the topics for which the home is known to have a value.
     confirmed: BTreeSet<u64>,
 }
 
 impl Sessions {
-    /// Makes one step of an entry. The step that completes it also moves the position.
+    /// Runs one step of applying an entry. The step that completes the entry also advances the position.
     pub(super) fn apply(
         &mut self,
         keeper: &mut Keeper,
@@ -73,17 +73,18 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
+    /// Advances this store's position in the peer's queue past an entry.
     fn pass_entry(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
         let owes_values = self.owes_values(number);
         let queue = self.queues.change(&mut keeper.cache, number);
         queue.received = entry.seq.saturating_add(1);
-        // A repeated request for the values must name the same time, also after a further restore.
+        // A retransmitted request for the values must name the same time, even after another restore.
         if !owes_values {
             queue.heard_ns = queue.heard_ns.max(keeper.clock.ns.saturating_sub(entry.age_ms.saturating_mul(1_000_000)));
         }
     }
 
-    /// Ends the pending writes that the home has taken.
+    /// Completes the pending writes that the home has applied, which are those before the position `seen`.
     fn settle_writes(&mut self, keeper: &mut Keeper, number: Number, seen: u64) -> Result<Progress, MissingRows> {
         for _ in 0..MQTT_STEP_ITEMS_MAX {
             let first = self.peers.get(&number).and_then(|peer| peer.last_values.first());
@@ -105,6 +106,8 @@ impl Sessions {
         Ok(Progress::More)
     }
 
+    /// Applies a message from a peer: updates the retained table, and starts the fan-out. If the home rejects a site's
+    /// retained write, it sends its own value back.
     fn take_message(
         &mut self,
         keeper: &mut Keeper,
@@ -134,8 +137,12 @@ impl Sessions {
         let is_of_region = self.may_take(keeper, number, &message);
         let is_permitted = is_of_region && keeper.may_pass_on(&message, ns);
         let pending = self.peers.get(&number).and_then(|peer| peer.last_values.seq_of(message.name));
-        if let Some(seq) = pending.filter(|_| is_site && is_retained && is_permitted) {
-            // The home takes this site's own value later.
+        if is_site
+            && is_retained
+            && is_permitted
+            && let Some(seq) = pending
+        {
+            // The home applies this site's pending value later, so the table keeps that value.
             if !here.is_value() {
                 self.plan_repeat(keeper, number, seq);
                 self.begin_fan_out(keeper, fan_out);
@@ -154,7 +161,7 @@ impl Sessions {
         }
         let outcome = if is_permitted { Some(done!(self.retain(keeper, &fan_out)?)) } else { None };
 
-        // A write that is not taken has changed nothing, so the step may still read.
+        // A rejected write has changed nothing, so the step may still read rows.
         let mut correction = None;
         let is_taken = matches!(outcome, Some(Outcome::Changed | Outcome::Same));
         if is_retained
@@ -164,7 +171,7 @@ impl Sessions {
         {
             correction = Some(done!(read));
         }
-        // The entries that this one causes must say that it was seen.
+        // Advance first, so that the entries that this entry causes report it as seen.
         self.pass_entry(keeper, number, entry);
         if let Some(value) = &correction {
             self.append_value(keeper, number, value);
@@ -180,7 +187,7 @@ impl Sessions {
             }
             Some(outcome) => self.pass_on(keeper, fan_out, &outcome),
             None if is_of_region => keeper.count_dropped_in(class_of(message.qos), DropReason::Revoked, 1),
-            // A site returns all values that it has, also those that it has only read.
+            // A site returns all its values, including those that it may only read, so this is not counted as a drop.
             None if is_returned => {}
             None => keeper.count_dropped_in(class_of(message.qos), DropReason::Confined, 1),
         }
@@ -194,29 +201,29 @@ impl Sessions {
         }
     }
 
-    /// Notes that the home has a value for a name, so that a running snapshot does not delete it.
+    /// Records that the home has a value for a topic, so that a running snapshot does not delete it.
     fn confirm_name(&mut self, keeper: &Keeper, number: Number, name: &str) {
         let snapshot = self.peers.get_mut(&number).and_then(|peer| peer.snapshot.as_mut());
-        if let Some(snapshot) =
-            snapshot.filter(|snapshot| literal(name).is_some_and(|name| snapshot.filter.matches(name)))
+        if let Some(snapshot) = snapshot
+            && let Some(topic) = literal(name)
+            && snapshot.filter.matches(topic)
         {
             snapshot.confirmed.insert(keeper.catalog.hash(name).low);
         }
     }
 
-    /// Deletes the values that the home lacks, one in each step. Then new subscriptions get the others.
+    /// Deletes the values that the home lacks, one in each step. Then lets new subscriptions read the remaining values.
     fn end_snapshot(
         &mut self,
         keeper: &mut Keeper,
         number: Number,
         filter: &RawFilter,
     ) -> Result<Progress, MissingRows> {
-        let own =
-            self.filters.all.get(filter).map(|holders| holders.own).filter(|own| own.want != DemandLevel::Nothing);
+        let has_demand = self.filters.all.get(filter).is_some_and(|holders| holders.own.want != DemandLevel::Nothing);
         let Some(peer) = self.peers.get_mut(&number) else { return Ok(Progress::Done(())) };
         let Some(snapshot) = peer.snapshot.as_mut().filter(|snapshot| snapshot.filter == *filter) else {
-            // A start has lost the beginning.
-            if let Some(holders) = self.filters.all.get(filter).filter(|_| own.is_some()) {
+            // A restart has lost the beginning of the snapshot, so request the values again.
+            if has_demand && let Some(holders) = self.filters.all.get(filter) {
                 self.append_item(keeper, number, Item::Want(holders.summary().change_for(number, filter, true)));
             }
             return Ok(Progress::Done(()));
@@ -237,7 +244,7 @@ impl Sessions {
         }
 
         peer.snapshot = None;
-        if own.is_some() {
+        if has_demand {
             self.change_filter(keeper, filter, |holders| holders.own.is_synced = true);
         }
         let holders = self.filters.all.get(filter).into_iter().flat_map(Holders::subscriptions);
@@ -251,5 +258,6 @@ fn newer_value(keeper: &mut Keeper, name: &str, ns: u64) -> Result<Progress<Opti
     let Some(read) = tolerate(Value::read(keeper, name))? else { return Ok(Progress::Done(None)) };
     let value = done!(read);
     let exists = Message::decode(&value.message).is_some_and(|message| !message.payload.is_empty());
-    Ok(Progress::Done((exists && value.ns > ns).then_some(value)))
+    let is_newer = exists && value.ns > ns;
+    Ok(Progress::Done(if is_newer { Some(value) } else { None }))
 }

@@ -1,14 +1,14 @@
-//! Keeps MQTT messages flowing between the *sites* (further stores) of a tenant whose main store (the *home*) was
-//! restored from a backup, and so lacks the filters that the sites have added since.
+//! Keeps MQTT messages flowing between a tenant's *sites* after its main store (the *home*) was restored from a backup.
+//! The restored home lacks the filters that the sites have added since the backup.
 //!
-//! The home cannot wait for these filters, because they travel behind the messages of their site. A site is *unchecked*
-//! from the moment at which the home [notices](super::restore) its restore until its filters are complete, or until its
-//! sessions would have expired. Meanwhile:
+//! The home cannot wait for these filters, because they are queued behind the messages of their site. A site is
+//! *unchecked* from the moment at which the home [detects](super::restore) its restore until the site's filters are
+//! complete, or until its sessions would have expired. Meanwhile:
 //!
-//! - It gets the messages with QoS 1 and 2 of all other sites, and discards those that nobody wants.
-//! - The other sites learn of no lower demand, because the unchecked one may have the same filter.
+//! - The unchecked site gets the QoS 1 and 2 messages of all other sites, and discards those without a subscriber.
+//! - The other sites are not sent any lower demand, because the unchecked site may have the same filter.
 //!
-//! After an ordinary start no site is unchecked, so nothing of this costs a link or a queue anything.
+//! After an ordinary restart no site is unchecked, so this module causes no traffic and no queueing.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::mqtt::message::Message;
@@ -21,8 +21,8 @@ use super::super::{Number, Sessions};
 use super::wire::Entry;
 use crate::keeper::Keeper;
 
-/// Maximum number of ended filters that a site keeps because of sites that a restored home has not heard, for each
-/// start of the home. Clients that make up a filter for each request would otherwise fill its memory.
+/// Maximum number of filter withdrawals that a restored home withholds from one site, per start of the home. Without a
+/// limit, clients that use a new filter for each request would fill the site's memory.
 const MQTT_WITHHELD_FILTERS_MAX: u32 = 1024;
 
 impl Sessions {
@@ -40,8 +40,8 @@ impl Sessions {
         if !self.peers.contains_key(&fan_out.source) {
             return;
         }
-        // The site has sent it for some filter. If the home knows none, the message is surely owed to an unchecked
-        // site. All other copies are guesses, and must leave the room to the messages that are owed.
+        // The source has sent the message for some filter. If the home has no matching filter, an unchecked site must
+        // have it. Otherwise, the extra copies are speculative, and must leave capacity for the required messages.
         let is_owed = receivers.is_empty();
         let all_bytes_max = self.queues_bytes_max(keeper);
         let has_capacity = |number: Number| {
@@ -54,9 +54,12 @@ impl Sessions {
         keeper.count_dropped_in(Class::Live, DropReason::Congested, full.len() as u64);
     }
 
-    /// Returns the item that a site gets in place of one that could lower a demand of an unchecked site.
+    /// Returns a replacement for an item that could withdraw a demand which an unchecked site still has. Returns `None`
+    /// if the item can be sent unchanged.
     pub(super) fn cautious_item(&mut self, number: Number, item: &Item) -> Option<Item> {
-        self.unchecked.iter().find(|other| **other != number)?;
+        if !self.unchecked.iter().any(|other| *other != number) {
+            return None;
+        }
         let recovery = &mut self.peers.get_mut(&number)?.recovery;
         match item {
             Item::ListEnd => Some(Item::Nothing),
@@ -74,8 +77,8 @@ impl Sessions {
         }
     }
 
-    /// Tells the sites that know a filter already that one more site has a persistent session for it. The entry says
-    /// nothing, but the position of a site after it reveals a restore that has lost this demand.
+    /// Appends an empty entry for the sites that already have a filter, when one more site gets a persistent session
+    /// for it. If a restore later loses this demand, a site's position after the empty entry reveals the restore.
     pub(super) fn witness_want(&mut self, keeper: &mut Keeper, number: Number, filter: &RawFilter, want: DemandLevel) {
         let is_news = |holders: &&Holders| want == DemandLevel::Persistent && holders.demand_of(number).want != want;
         let Some(summary) = self.filters.all.get(filter).filter(is_news).map(Holders::summary) else { return };
@@ -85,11 +88,12 @@ impl Sessions {
         }
     }
 
-    /// Notes an entry after which the home has all filters that the site had when it made the entry.
+    /// Handles an entry which proves that the home has all filters that the site had when it created the entry. A
+    /// recent enough entry makes the site checked.
     pub(super) fn note_checked(&mut self, keeper: &mut Keeper, number: Number, entry: &Entry) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
-        // Lost filters can follow an entry from before the run. Each run brings a new check. The site's clock may be a
-        // little faster.
+        // An entry from before the run does not count, because lost filters can follow it. Each run brings a new check.
+        // The margin of 1/64 allows for a site whose clock runs slightly fast.
         let run_ms = peer.receiving.age_ms(keeper);
         if entry.age_ms <= run_ms + run_ms / 64 + 1 {
             peer.recovery.is_checked = true;
@@ -97,9 +101,12 @@ impl Sessions {
         }
     }
 
-    /// Gives up on a site that has been unchecked for as long as a session lives, or plans that.
+    /// Stops waiting for a site that has been unchecked for the lifetime of a session, or sets a timer for that time.
     pub(super) fn expire_unchecked(&mut self, keeper: &mut Keeper, number: Number) {
-        let Some(peer) = self.peers.get(&number).filter(|_| self.unchecked.contains(&number)) else { return };
+        if !self.unchecked.contains(&number) {
+            return;
+        }
+        let Some(peer) = self.peers.get(&number) else { return };
         let life_ns = u64::from(self.terms.session_seconds) * 1_000_000_000;
         let ends_ns = peer.recovery.unchecked_ns.saturating_add(life_ns);
         if ends_ns <= keeper.clock.ns {
@@ -118,7 +125,7 @@ impl Sessions {
             keeper.store_peer(number, Some(peer));
         }
         if self.unchecked.is_empty() {
-            // The sites may still have demands that have ended.
+            // The sites may still hold demands whose withdrawals were withheld.
             self.peers.values_mut().for_each(|peer| peer.needs_check = true);
             self.ready.extend(self.peers.keys());
         }

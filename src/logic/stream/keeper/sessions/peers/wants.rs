@@ -1,7 +1,7 @@
 //! Synchronises the MQTT subscription filters that two stores of a tenant hold for each other.
 //!
-//! A store charges a filter of its peer to the name that has subscribed there. So the filters of one device cannot keep
-//! those of its neighbours out of any store.
+//! A store charges a peer's filter to the client identity that has subscribed at the peer. The filters of one device
+//! therefore cannot crowd out those of other devices at any store.
 
 use std::ops::Bound;
 
@@ -18,11 +18,12 @@ use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::MQTT_STEP_ITEMS_MAX;
 
-/// List of this store's demands on its way into a queue.
+/// Progress of appending the list of this store's demands to a peer's queue.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    /// False if it names only the filters whose retained messages this site lacks.
+    /// False if the list names only the filters whose retained messages this site lacks.
     is_complete: bool,
+    /// Last filter that was listed.
     last: Option<RawFilter>,
     pace: ScanPacing,
 }
@@ -77,14 +78,15 @@ impl Sessions {
         let Some(payers) = self.peers.get_mut(&number).map(|peer| &mut peer.refused_payers) else { return };
         payers.insert(payer);
         if payers.len() > MQTT_STEP_ITEMS_MAX {
-            // The smallest names have room first, and the list that they cause names all filters.
+            // Forget the largest account: the smallest ones get memory first, and the list that they trigger names all
+            // filters.
             keeper.cache.visit(payers.len());
             let largest = payers.iter().copied().max_by_key(|payer| keeper.ledger.held(*payer, Resource::Memory));
             payers.retain(|payer| Some(*payer) != largest);
         }
     }
 
-    /// At a site, ends a filter that the home follows no longer, unless it has got a subscriber again.
+    /// At a site, removes a filter that the home no longer follows, unless the filter has a subscriber again.
     pub(super) fn unfollow(&mut self, keeper: &mut Keeper, filter: &RawFilter) {
         if self.filters.all.get(filter).is_some_and(|holders| holders.own.want == DemandLevel::Values) {
             self.change_filter(keeper, filter, |holders| holders.own = OwnDemand::default());
@@ -105,7 +107,7 @@ impl Sessions {
         keeper.store_want(filter, new);
         self.change_filter(keeper, filter, |holders| holders.set_demand(new));
         if new.want == DemandLevel::Nothing {
-            // If the site asks again, it needs all values from the beginning.
+            // If the site requests the filter again, it needs all values from the beginning.
             let id = keeper.catalog.hash(filter.as_str()).low;
             self.end_scan(keeper, new.peer, id);
         }
@@ -156,14 +158,16 @@ impl Sessions {
         self.ready.insert(number);
     }
 
-    /// At a site, asks again for the values that have not come. The home forgets such requests at a start.
+    /// At a site, requests the values that have not arrived again. The home loses such requests when it restarts.
     pub(in crate::keeper::sessions) fn ask_for_values(&mut self, keeper: &Keeper, number: Number) {
-        if let Some(peer) = self.peers.get_mut(&number).filter(|_| keeper.site().is_some()) {
+        if keeper.site().is_some()
+            && let Some(peer) = self.peers.get_mut(&number)
+        {
             peer.listing.get_or_insert_default();
         }
     }
 
-    /// Makes the sites compare their values with those of the home, after a change that no queue has.
+    /// Makes the sites compare their values with those of the home, after a change that has bypassed the queues.
     pub(in crate::keeper::sessions) fn compare_values(&mut self, keeper: &mut Keeper) {
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
             if keeper.site().is_none() {
@@ -171,10 +175,10 @@ impl Sessions {
                 continue;
             }
             keeper.cache.visit(self.filters.all.len());
-            let own = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
-            for change in
-                own.map(|(filter, holders)| holders.summary().change_for(number, filter, true)).collect::<Vec<_>>()
-            {
+            let local = self.filters.all.iter().filter(|(_, holders)| holders.own.want != DemandLevel::Nothing);
+            let changes: Vec<_> =
+                local.map(|(filter, holders)| holders.summary().change_for(number, filter, true)).collect();
+            for change in changes {
                 self.append_item(keeper, number, Item::Want(change));
             }
         }
@@ -192,7 +196,8 @@ impl Sessions {
         }
     }
 
-    /// Repairs what the limits have cost a peer, once there is room: its retained messages, and its refused filters.
+    /// Repairs the effects of limits once there is capacity again: requests a peer's refused filters, and resends its
+    /// dropped retained messages.
     pub(in crate::keeper::sessions) fn make_up_for_limits(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let Some(payers) = self.peers.get(&number).map(|peer| &peer.refused_payers) else { return Progress::Done(()) };
         keeper.cache.visit(payers.len());
@@ -215,7 +220,8 @@ impl Sessions {
         Progress::More
     }
 
-    /// Appends the next entries of a peer's list, or a check that is due. It also returns `Done` if the list must wait.
+    /// Appends the next entries of the list of filters for a peer, or a check that is due. Returns `Done` if nothing is
+    /// left, or if the list must wait.
     pub(in crate::keeper::sessions) fn list_filters(&mut self, keeper: &mut Keeper, number: Number) -> Progress {
         let peer = self.peers.get_mut(&number).filter(|peer| peer.sending.is_some());
         let (Some(peer), Some(queue)) = (peer, self.queues.get(number)) else { return Progress::Done(()) };

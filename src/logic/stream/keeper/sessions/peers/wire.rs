@@ -5,16 +5,16 @@ use bytes::Bytes;
 
 use crate::codec::{Read, Write as _};
 
-/// First byte of requests and parts. A later version of the protocol takes another one.
+/// First byte of requests and parts. A later version of the protocol must use a different tag.
 const TAG: u8 = b'M';
 /// Flags of a part.
 const IS_LAST: u64 = 1;
 const IS_PACKED: u64 = 2;
 const IS_STAMPED: u64 = 4;
-/// Room for the head of a part, in bytes.
+/// Space reserved for the header of a part, in bytes.
 const PART_HEAD_BYTES: usize = 32;
 
-/// Returns true if a request to the subject of copies is that of a peer session.
+/// Returns true if a request to the replication subject belongs to a peer session.
 pub(in crate::keeper) fn is_peer_request(payload: &[u8]) -> bool {
     payload.first() == Some(&TAG)
 }
@@ -22,21 +22,21 @@ pub(in crate::keeper) fn is_peer_request(payload: &[u8]) -> bool {
 /// Request for the entries of a queue. It also confirms all entries before its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Request<'r> {
-    /// Name of the store that asks.
+    /// Name of the requesting store.
     pub(super) store: &'r str,
-    /// A new number begins a run at the position. The same number continues it.
+    /// Number of the run. A new number starts a run at `position`, and the same number continues the run.
     pub(super) run: u64,
     pub(super) position: u64,
-    /// True if the store that asks has no run for the opposite queue.
+    /// True if the requesting store has no run for the opposite queue.
     pub(super) needs_request: bool,
     /// True if the entries of a batch may be packed.
     pub(super) takes_packed: bool,
     /// True if parts may have [`Part::sent_ms`].
     pub(super) takes_stamps: bool,
-    /// Position that the other store has once confirmed in the opposite queue, if it has gone back behind that.
-    /// Otherwise 0, which is not sent.
+    /// Highest position that the receiver has ever confirmed in the opposite queue, if it has since fallen back behind
+    /// that position. Otherwise 0, which is not encoded.
     pub(super) lost_until: u64,
-    /// Number of the sessions at a site that asks. 0 is not sent.
+    /// Number of client sessions at a requesting site. 0 is not encoded.
     pub(super) sessions: u64,
 }
 
@@ -48,17 +48,18 @@ pub(super) struct Part {
     pub(super) is_last: bool,
     /// True if the entries of its batch are packed.
     pub(super) is_packed: bool,
-    /// Monotonic time of the sender when it made the batch, see [`super::super::transit`].
+    /// Monotonic time of the sender when it created the batch, see [`super::super::transit`].
     pub(super) sent_ms: Option<u64>,
     pub(super) bytes: Bytes,
 }
 
-/// Entries of a queue, without a gap between `after` and `until` that the receiver must know of.
+/// Batch with all entries of a queue between the positions `after` and `until`, except those that the sender has
+/// dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerBatch {
     pub(super) after: u64,
     pub(super) until: u64,
-    /// See [`Entry`], or their [packed](crate::protocol::Packed) form.
+    /// Encoded [`Entry`] values, or their [packed](crate::protocol::Packed) form.
     pub(super) entries: Bytes,
 }
 
@@ -66,7 +67,7 @@ pub(super) struct PeerBatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) seq: u64,
-    /// Time that it has waited. Unlike a time, an age needs no common clock.
+    /// Time that the entry has spent in the queue. Unlike a timestamp, an age needs no synchronised clocks.
     pub(super) age_ms: u64,
     /// An encoded [`super::super::entry::ForPeer`].
     pub(super) body: Bytes,
@@ -154,7 +155,7 @@ impl Entry {
         out.number(self.seq).number(self.age_ms).bytes(&self.body);
     }
 
-    /// Returns the first entry of a batch, and the other ones.
+    /// Returns the first entry of a batch, and the remaining bytes.
     pub(super) fn first_of(entries: &Bytes) -> Option<(Self, Bytes)> {
         let mut read = Read(entries);
         let entry = Self { seq: read.number()?, age_ms: read.number()?, body: entries.slice_ref(read.bytes()?) };

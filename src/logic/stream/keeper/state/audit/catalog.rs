@@ -1,4 +1,5 @@
-//! Checks that the keeper has in memory what a start would load: the same streams, consumers, sources and message ids.
+//! Checks that the keeper's memory matches what a restart would load: the same streams, consumers, sources and message
+//! ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -42,7 +42,7 @@ impl Keeper {
     }
 }
 
-/// Compares the position and the open messages with their rows. Returns the backlog that a start would load.
+/// Compares the position and the open messages with their rows. Returns the backlog that a restart would load.
 fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) -> Option<Pending> {
     let id = consumer.id;
     let blocks = rows.range(id.key(Kind::Open, 0)..=id.key(Kind::Open, u64::MAX));
@@ -63,8 +63,8 @@ fn audit_rows(consumer: &Consumer, rows: &BTreeMap<Key, Bytes>, findings: &mut F
     Some(block.into_iter().find(|(number, _)| *number == id.number).unwrap_or_default().1)
 }
 
-/// Returns an open message without the time of its phase. A row has none for a lease, and that of another clock for a
-/// delay.
+/// Returns an open message with the deadline of its phase cleared. Deadlines cannot be compared: a row stores none for
+/// a lease, and uses a different clock for a delay.
 const fn timeless(open: Open) -> Open {
     let phase = match open.phase {
         Phase::Leased(_) => Phase::Leased(Time::IMMEDIATELY),
@@ -74,7 +74,7 @@ const fn timeless(open: Open) -> Open {
     Open { phase, ..open }
 }
 
-/// Recounts the backlog in memory, the `stored` one, and the messages that the run of a copy has yet to send.
+/// Recounts the backlog in memory, the `stored` backlog, and the messages that a replication run has yet to send.
 fn audit_pending(consumer: &Consumer, stored: Option<Pending>, entries: &[Entry], findings: &mut Findings) {
     let id = consumer.id;
     let matching_after = |seq| {

@@ -1,5 +1,5 @@
-//! Compares the rows of each stream with each other. Its messages are the truth, and all other rows are recounted from
-//! them.
+//! Checks the rows of each stream against each other. The stream's messages are the source of truth, and all other rows
+//! are recomputed from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::summary::{SPAN, Summary};
 #[derive(Debug, Default)]
 pub(super) struct Messages(BTreeMap<StreamId, Vec<Entry>>);
 
-/// One stream, as its rows have it.
+/// One stream, as decoded from its rows.
 struct Stream<'r> {
     id: StreamId,
     state: StateRow,
@@ -60,7 +60,7 @@ pub(super) fn audit(rows: &BTreeMap<Key, Bytes>, findings: &mut Findings) -> Mes
     messages
 }
 
-/// Checks that each row has the rows of its stream or consumer, and that the tenant will not use their numbers again.
+/// Checks that each row belongs to an existing stream or consumer, and that the tenant will not reuse their numbers.
 fn audit_owners(rows: &BTreeMap<Key, Bytes>, tenant: TenantRow, findings: &mut Findings) {
     let of_catalog = Kind::ALL.into_iter().filter(|kind| kind.is_catalog()).flat_map(|kind| rows_of_kind(rows, kind));
     let of_catalog: Vec<_> = of_catalog.map(|(key, _)| Row { key, value: Bytes::new() }).collect();
@@ -132,10 +132,10 @@ impl Stream<'_> {
         findings.require(format_args!("{id:?} wakes for its next schedule"), wakes_in_time);
     }
 
-    /// `hashes` has the tenant's key for the hashes of subjects.
+    /// Recounts the subject rows. `hashes` provides the tenant's key for hashing subjects.
     fn audit_subjects(&self, hashes: &Catalog, findings: &mut Findings) {
         let Self { id, state, .. } = self;
-        // The rows of subjects of a deleted stream go without a change of its state.
+        // The subject rows of a deleted stream are removed without an update of its state.
         if state.messages == 0 && state.subjects > 0 && self.row(findings).is_none_or(|row| row.is_deleted) {
             return;
         }
@@ -157,10 +157,13 @@ impl Stream<'_> {
         }
     }
 
-    /// Checks that no summary has outlived its span, and that those in use count the messages of theirs.
+    /// Checks that no summary has outlived its span, and that the exact summaries count their spans correctly.
     fn audit_summaries(&self, findings: &mut Findings) {
         let mut summaries = self.rows_of(Kind::Summary).peekable();
-        let Some(row) = summaries.peek().and_then(|_| self.row(findings)) else { return };
+        if summaries.peek().is_none() {
+            return;
+        }
+        let Some(row) = self.row(findings) else { return };
         for (key, value) in summaries {
             let before = |span| self.entries.partition_point(|entry| entry.seq / SPAN < span);
             let entries = self.entries.get(before(key.a)..before(key.a + 1)).unwrap_or_default();

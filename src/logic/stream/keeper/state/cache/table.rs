@@ -1,7 +1,7 @@
 //! Holds the rows of the write-back cache by their keys, and tracks the changes that commits have yet to store.
 //!
-//! A hash table finds a row. Only the rows that are searched in order also have a place in a tree. Messages need none,
-//! because their index is searched instead, and a tree would cost each of them more than its encryption.
+//! Rows are looked up in a hash table. Only the rows that are searched in order are also in a tree. Messages are not,
+//! because their index is searched instead, and a tree would cost more per message than its encryption.
 
 use std::collections::BTreeSet;
 
@@ -40,7 +40,7 @@ impl Table {
         self.slots.is_empty()
     }
 
-    /// Returns true if a row is here, or was deleted here.
+    /// Returns true if a row is cached, or if its deletion is cached.
     pub(super) fn knows(&self, key: Key) -> bool {
         self.slots.contains_key(&key)
     }
@@ -49,8 +49,8 @@ impl Table {
         self.slots.get(&key)?.value.as_ref()
     }
 
-    /// Returns the first key with a row from `start` to before `end`. In a range of messages it tries each sequence, so
-    /// that range must be short.
+    /// Returns the first key in `start..end` that has a row. A range of messages is probed sequence by sequence, so it
+    /// must be short.
     pub(super) fn first(&self, start: Key, end: Key) -> Option<Key> {
         if start.kind == Kind::Message {
             let keys = (start.first_possible().a..=end.a).map(|a| Key { a, b: 0, ..start });
@@ -62,12 +62,12 @@ impl Table {
         self.order.range(start..end).next().copied()
     }
 
-    /// Adds a row that the store has, and that is not known yet.
+    /// Adds a row that was read from the store, and that is not cached yet.
     pub(super) fn insert_stored(&mut self, key: Key, value: Value) {
         self.change(key, 0, |slot| *slot = Some(value));
     }
 
-    /// Changes a row for a commit. Returns true if that is the row's first change in this commit.
+    /// Changes a row for a commit. Returns true for the row's first change in this commit.
     pub(super) fn change(&mut self, key: Key, commit: u64, change: impl FnOnce(&mut Option<Value>)) -> bool {
         let slot = self.slots.entry(key).or_default();
         let has_existed = slot.value.is_some();
@@ -82,8 +82,8 @@ impl Table {
         std::mem::replace(&mut slot.commit, commit) != commit
     }
 
-    /// Forgets all rows but those that commits after `stored` change. The table keeps its size, because a busy tenant
-    /// fills it again.
+    /// Evicts all rows except those that were changed after the commit `stored`. The table keeps its capacity, because
+    /// a busy tenant fills it again.
     pub(super) fn evict(&mut self, stored: u64) {
         // Removing the rows one by one would leave tombstones, which make the table grow.
         let unstored: Vec<_> = self.slots.drain().filter(|(_, slot)| slot.commit > stored).collect();

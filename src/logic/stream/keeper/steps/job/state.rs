@@ -1,6 +1,6 @@
 //! Lists the operations that keep a state of their own between their steps.
 //!
-//! Each state is defined beside the code of its operation, which asks the job for it by its type.
+//! Each state is defined beside the code of its operation, which retrieves it from the job by its type.
 
 use crate::keeper::bounds::retention::Purge;
 use crate::keeper::bounds::usage::MetricsPage;
@@ -46,7 +46,7 @@ macro_rules! operation_states {
             }
 
             fn find_or_insert(state: &mut OperationState, begin: fn() -> Self) -> &mut Self {
-                // The second round finds the variant that the first one has set.
+                // If the state is missing, the first iteration inserts it, and the second returns it.
                 loop {
                     if let OperationState::$variant(ref mut own) = *state {
                         return own;
