@@ -65,7 +65,7 @@ pub struct Shared {
     policy: CurrentPolicy,
     brokers: ArcSwap<Brokers>,
     links: ArcSwap<Vec<Arc<Link>>>,
-    /// Line that the edges share.
+    /// Lines that this node's edges share.
     pub lines: Lines,
     log_allow: AtomicBool,
     /// Delivered sequence numbers of remote senders.
@@ -76,7 +76,7 @@ pub struct Shared {
     pub reliable: Reliable,
     /// Sessions of clients, for reports.
     pub session_registry: SessionRegistry,
-    /// Requests to other tenants that wait for their answers.
+    /// Requests to other tenants that await their responses.
     pub(crate) calls: Calls,
     /// MQTT sessions.
     pub(crate) devices: Devices,
@@ -85,14 +85,14 @@ pub struct Shared {
     pub(crate) transit: Transit,
     /// Topics that devices of a site publish for streams of the home.
     pub far_topics: FarTopics,
-    /// Requests that this broker answers itself.
+    /// Requests that this broker serves itself.
     pub inquiries: Inquiries,
-    /// Tenants with copies that are not known to have arrived or to be lost.
+    /// Tenants with forwarded messages whose arrival or loss is not confirmed yet.
     pub(crate) open_loss_reports: Mutex<BTreeSet<TenantKey>>,
 }
 
 impl Shared {
-    /// Creates the state; see the fields.
+    /// Creates the shared state of a node from the head of its first bundle.
     #[must_use]
     #[expect(clippy::too_many_arguments, reason = "one call per node, each argument a fact of its own type")]
     pub fn new(
@@ -143,8 +143,8 @@ impl Shared {
         self.bundle.store(Arc::new(bundle));
     }
 
-    /// Tells the MQTT sessions of some tenants that their session store has opened. Idle and parked ones would not
-    /// notice it.
+    /// Notifies the MQTT sessions of the matching tenants that their session store has opened. Idle and parked sessions
+    /// would not notice otherwise.
     pub fn wake_devices(&self, is_of_tenants: impl Fn(&TenantId) -> bool) {
         self.devices.wake(is_of_tenants);
     }
@@ -154,7 +154,7 @@ impl Shared {
         self.devices.tell(attachment, event);
     }
 
-    /// Tells a session of any protocol that the session store has committed its publish.
+    /// Notifies a session of any protocol that the session store has committed its publish.
     pub fn tell_publisher(&self, to: &Address, queued: Enqueued) {
         self.devices.tell_queued(home_queues::token(to.token, self.incarnation()), &to.inbox, queued);
     }

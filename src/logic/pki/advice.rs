@@ -35,7 +35,7 @@ pub struct CaAdvice {
     tenant: TenantId,
     /// Values of `OU=` that the CA may write.
     regions: Vec<Label>,
-    /// The certificate's `CN=`, if it is known to be usable.
+    /// The certificate's `CN=`, if it is a valid client name.
     client: Option<Label>,
     mistake: Mistake,
 }
@@ -44,10 +44,13 @@ pub struct CaAdvice {
 enum Mistake {
     /// The plan lists a CA further up the chain, but not the one that signed the leaf.
     UnlistedIssuer,
+    /// The subject does not have exactly one `O=` with the tenant's id.
     Organization,
+    /// The subject's `OU=` is not a region for which this CA may issue certificates.
     Region(Label),
     /// The certificate is admitted, but rules and inboxes cannot refer to its client.
     Nameless,
+    /// The names in the certificate are refused for another reason.
     Unreadable(Deny),
 }
 
@@ -115,7 +118,10 @@ impl CaAdvice {
             [only] => format!(", OU={only}"),
             several => format!(", OU=<{}>", several.join(" or ")),
         };
-        let client = self.client.as_ref().map_or("<client name>", Label::as_str);
+        let client = match &self.client {
+            Some(client) => client.as_str(),
+            None => "<client name>",
+        };
         format!("O={}{unit}, CN={client}", self.tenant)
     }
 }

@@ -22,13 +22,14 @@ pub fn url(controller: &HostPort, region: &Label) -> String {
 /// Returns the contents of the extension.
 #[must_use]
 pub fn extension(controller: &HostPort, region: &Label) -> Vec<u8> {
+    /// Tag of the `uniformResourceIdentifier` choice of a `GeneralName`.
     const URI: u8 = 0x86;
     let location = der(URI, url(controller, region).as_bytes());
     let description = der(SEQUENCE, &[der(OBJECT_IDENTIFIER, &METHOD), location].concat());
     der(SEQUENCE, &description)
 }
 
-/// Returns the controller of a certificate. Returns `None` if nobody renews it.
+/// Returns the controller that a certificate names, or `None` if it names no controller.
 #[must_use]
 pub fn of(certificate: &[u8]) -> Option<HostPort> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -51,6 +52,8 @@ pub const OBJECT_IDENTIFIER: u8 = 0x06;
 #[must_use]
 pub fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
     let mut encoded = vec![tag];
+    // A length below 128 is a single byte. A longer one is 0x80 plus the number of length bytes, followed by those
+    // bytes.
     match u8::try_from(contents.len()) {
         Ok(length) if length < 0x80 => encoded.push(length),
         _ => {

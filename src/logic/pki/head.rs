@@ -116,7 +116,9 @@ fn key_scope(key: &EndEntityCert<'_>) -> Option<(Label, u64)> {
     let (fabric, digits) = uri.strip_prefix(BUNDLE_KEY_URI)?.split_once('/')?;
     let epoch: u64 = digits.parse().ok()?;
     // Each epoch has one spelling: "01" and "+1" are refused.
-    (epoch.to_string() == digits).then_some(())?;
+    if epoch.to_string() != digits {
+        return None;
+    }
     Some((Label::parse(fabric).ok()?, epoch))
 }
 

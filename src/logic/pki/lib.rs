@@ -7,7 +7,8 @@
 //! Sizes are checked before parsing. Only the certificates on the verified path count, and all others are ignored. This
 //! crate does no I/O, and takes the time as an argument.
 //!
-//! Verification alone admits nobody. The bundle decides on admission in the next step (`glocal_core::access::bundle`).
+//! A verified chain is not yet admitted. The bundle decides on admission in the next step
+//! (`glocal_core::access::bundle`).
 
 use std::time::Duration;
 
@@ -59,25 +60,31 @@ struct Root {
 }
 
 impl Roots {
-    /// Makes roots from certificates of authorities. Their dates are checked at each verification.
+    /// Creates roots from CA certificates. Their validity periods are checked at each verification.
     ///
     /// # Errors
-    /// [`Deny::CertMalformed`], [`Deny::CertUsage`] if a certificate is not that of an authority, or
+    /// [`Deny::CertMalformed`], [`Deny::CertUsage`] if a certificate is not a CA certificate, or
     /// [`Deny::NoCertificate`].
     pub fn new(certificates: &[CertificateDer<'_>]) -> Result<Self, Deny> {
-        let root = |certificate: &CertificateDer<'_>| {
+        let mut roots = Vec::new();
+        for certificate in certificates {
             let facts = certificate_facts(certificate)?;
             let anchor = anchor_from_trusted_cert(certificate).map_err(|_| Deny::CertMalformed)?.to_owned();
+            if !facts.authority {
+                return Err(Deny::CertUsage);
+            }
             let key = key_id(&spki_for_anchor(&anchor));
-            let root = Root { key, dates: (facts.not_before, facts.not_after), anchor };
-            if facts.authority { Ok(root) } else { Err(Deny::CertUsage) }
-        };
-        Self::of(certificates.iter().map(root).collect::<Result<_, _>>()?).ok_or(Deny::NoCertificate)
+            roots.push(Root { key, dates: (facts.not_before, facts.not_after), anchor });
+        }
+        Self::of(roots).ok_or(Deny::NoCertificate)
     }
 
     fn of(roots: Vec<Root>) -> Option<Self> {
+        if roots.is_empty() {
+            return None;
+        }
         let anchors: Vec<_> = roots.iter().map(|root| root.anchor.clone()).collect();
-        (!roots.is_empty()).then_some(Self { roots, anchors })
+        Some(Self { roots, anchors })
     }
 
     /// Returns the keys of the roots.
@@ -99,7 +106,7 @@ impl Roots {
     /// Returns the dates of the root with this key. If it has several certificates, the range covers all of them.
     fn dates_of(&self, key: KeyId) -> Option<(UnixTime, UnixTime)> {
         let dates = self.roots.iter().filter(|root| root.key == key).map(|root| root.dates);
-        dates.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+        dates.reduce(|(start, end), (other_start, other_end)| (start.min(other_start), end.max(other_end)))
     }
 }
 
@@ -117,7 +124,7 @@ pub struct VerifiedChain {
     not_before: UnixTime,
 }
 
-/// End of a verified path.
+/// Trust anchor of a verified path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Anchor {
     /// The root with this key.

@@ -1,8 +1,8 @@
 //! Verifies the certificates of clients, including those that a tenant has issued with its own CA.
 //!
-//! No root of the fabric certifies such a CA, so [`verify`] refuses all its certificates, as brokers' and as anybody
-//! else's. Only [`verify_client`] knows it. That function reads the leaf's `O=`, and uses the CAs in the section of
-//! this one tenant.
+//! No root of the fabric certifies a tenant's CA, so [`verify`] refuses all certificates from that CA, and they can
+//! never authenticate a broker. Only [`verify_client`] accepts them. It reads the tenant from the leaf's `O=`, and
+//! trusts only the CAs in that tenant's section.
 
 use glocal_core::access::bundle::{Bundle, OWN_CAS, Section};
 use glocal_core::access::identity::{KeyId, leaf_name};
@@ -13,8 +13,8 @@ use webpki::{ALL_VERIFICATION_ALGS, RawPublicKeyEntity, spki_for_anchor};
 
 use crate::{Anchor, Roots, Usage, VerifiedChain, sha256, verify};
 
-/// Verifies the chain of a client, leaf first. It must lead to one of `roots`, or to an own CA of the leaf's tenant. If
-/// the chain lacks a valid certificate of its region's CA, that in the tenant's section counts.
+/// Verifies the chain of a client, leaf first. The chain must lead to one of `roots`, or to an own CA of the leaf's
+/// tenant. If the chain lacks a valid certificate of its region's CA, the certificate in the tenant's section is used.
 ///
 /// # Errors
 /// Reason why no path leads to either, or why the names in the leaf are not valid.
@@ -24,20 +24,23 @@ pub fn verify_client(
     chain: &[CertificateDer<'_>],
     now: UnixTime,
 ) -> Result<VerifiedChain, Deny> {
-    let by_roots = verify(roots, chain, Usage::Client, now).or_else(|as_presented| {
-        let may_lack_ca = matches!(as_presented, Deny::CertUntrusted | Deny::CertExpired);
-        let completed = may_lack_ca.then(|| with_region_ca(bundle, chain)).flatten().ok_or(as_presented)?;
-        verify(roots, &completed, Usage::Client, now)
-    });
-    by_roots.or_else(|by_roots| match verify_by_own_ca(bundle, chain, now) {
-        // The other reason may be more exact, such as an expired region CA.
-        Err(Deny::CertUntrusted) => Err(by_roots),
+    let mut by_roots = verify(roots, chain, Usage::Client, now);
+    let may_lack_ca = matches!(by_roots, Err(Deny::CertUntrusted | Deny::CertExpired));
+    if may_lack_ca && let Some(completed) = with_region_ca(bundle, chain) {
+        by_roots = verify(roots, &completed, Usage::Client, now);
+    }
+    if by_roots.is_ok() {
+        return by_roots;
+    }
+    match verify_by_own_ca(bundle, chain, now) {
+        // The first error may be more precise, such as an expired region CA.
+        Err(Deny::CertUntrusted) => by_roots,
         by_own_ca => by_own_ca,
-    })
+    }
 }
 
-/// Returns the leaf with the CA of the region that it claims, or both CAs during a rekey. Returns `None` if the chain
-/// has them.
+/// Returns a chain of the leaf and the CA of the region that it claims, or both CAs during a rekey. Returns `None` if
+/// the presented chain already contains these CAs.
 fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Option<Vec<CertificateDer<'c>>> {
     let leaf = chain.first()?;
     let claimed = leaf_name(leaf).ok()?;
@@ -46,7 +49,7 @@ fn with_region_ca<'c>(bundle: &'c Bundle, chain: &'c [CertificateDer<'_>]) -> Op
     let cas = section.region_cas().filter(|(region, _)| *region == wanted.as_str()).map(|(_, ca)| ca);
     let new = cas.filter(|ca| chain.iter().all(|presented| presented.as_ref() != *ca));
     let completed: Vec<_> = std::iter::once(leaf.as_ref()).chain(new).map(CertificateDer::from).collect();
-    (completed.len() > 1).then_some(completed)
+    if completed.len() > 1 { Some(completed) } else { None }
 }
 
 fn verify_by_own_ca(bundle: &Bundle, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<VerifiedChain, Deny> {
@@ -74,7 +77,7 @@ impl Roots {
         Self::new(&certificates).ok()
     }
 
-    /// Returns the key among these that has signed the bytes.
+    /// Returns the key of the root that has signed the bytes, if any.
     #[must_use]
     pub fn signer_of(&self, bytes: &[u8], signature: &[u8]) -> Option<KeyId> {
         let signer = self.roots.iter().find(|root| {
@@ -93,8 +96,8 @@ impl VerifiedChain {
         matches!(self.anchor, Anchor::OwnCas(_))
     }
 
-    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. Returns false after any change of the own CAs
-    /// that it used.
+    /// Like [`VerifiedChain::holds`], for a result of [`verify_client`]. For a chain from an own CA, returns false
+    /// after any change to the tenant's own CAs.
     #[must_use]
     pub fn holds_for_client(&self, roots: &Roots, bundle: &Bundle, now: UnixTime) -> bool {
         if !self.is_by_own_ca() {

@@ -1,9 +1,9 @@
-//! Verifies the rollover of a root CA, so that whoever trusts the old root can trust the new one.
+//! Verifies the rollover of a root CA, so that a party that trusts the old root can trust the new root.
 //!
-//! When a fabric replaces its root, the old root signs the key of the new one. This certificate is a *link* (RFC 4210
-//! section 4.4 calls it `NewWithOld`). Whoever trusts the old root can verify it, so links may come from anybody. The
-//! path length constraint of a link allows a further CA below it. That of a region's CA does not, so the thief of such
-//! a CA cannot present it as a link.
+//! When a fabric replaces its root, the old root signs the key of the new root. This certificate is a *link* (RFC 4210
+//! section 4.4 calls it `NewWithOld`). A link is verified against the old root, so it may come from an untrusted
+//! source. The path length constraint of a link allows a further CA below it. The constraint of a region's CA does not,
+//! so a stolen region CA cannot be presented as a link.
 
 use glocal_core::limits::PEM_CERTIFICATES_MAX;
 use rustls_pki_types::CertificateDer;
@@ -12,9 +12,9 @@ use x509_parser::prelude::FromDer as _;
 
 use crate::{Roots, key_of};
 
-/// Returns those of the `offered` certificates that continue `roots`: first the links, and then the roots to which they
-/// lead. Links must be offered oldest first. Dates do not count, because a root may have expired while its holder was
-/// off.
+/// Returns the `offered` certificates that succeed `roots`: first the links, and then the roots to which they lead.
+/// Links must be offered oldest first. Validity periods are ignored, because a root may have expired while the machine
+/// that trusts it was offline.
 #[must_use]
 pub fn succession(roots: &Roots, offered: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
     let candidates = offered.iter().filter(|certificate| is_of_root(certificate)).take(PEM_CERTIFICATES_MAX);
@@ -33,7 +33,7 @@ pub fn succession(roots: &Roots, offered: &[CertificateDer<'_>]) -> Vec<Certific
     found
 }
 
-/// Returns true if a certificate is a root: that of a CA, signed by its own key.
+/// Returns true if a certificate is a root, which is a CA certificate signed by its own key.
 #[must_use]
 pub fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
     Roots::new(std::slice::from_ref(certificate)).is_ok_and(|own| own.has_issued(certificate))
@@ -48,7 +48,7 @@ pub fn is_of_root(certificate: &CertificateDer<'_>) -> bool {
 }
 
 impl Roots {
-    /// Returns these roots with those that have replaced them, as far as the `offered` certificates prove this.
+    /// Returns these roots, plus the successors for which the `offered` certificates prove a rollover.
     #[must_use]
     pub fn with_successors(&self, offered: &[CertificateDer<'_>]) -> Self {
         let mut successors = succession(self, offered);
@@ -56,18 +56,21 @@ impl Roots {
         self.with(&successors)
     }
 
-    /// Returns these roots with those of `other` that have further keys.
+    /// Returns these roots, plus the roots of `other` whose keys are new.
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
-        let further = other.roots.iter().filter(|root| self.keys().all(|key| key != root.key));
-        Self::of(self.roots.iter().chain(further).cloned().collect()).unwrap_or_else(|| self.clone())
+        let additional = other.roots.iter().filter(|root| self.keys().all(|key| key != root.key));
+        Self::of(self.roots.iter().chain(additional).cloned().collect()).unwrap_or_else(|| self.clone())
     }
 
     fn with(&self, certificates: &[CertificateDer<'_>]) -> Self {
-        Self::new(certificates).map_or_else(|_| self.clone(), |other| self.and(&other))
+        match Self::new(certificates) {
+            Ok(other) => self.and(&other),
+            Err(_) => self.clone(),
+        }
     }
 
-    /// Returns true if one of these keys has signed a certificate. Names and dates do not count.
+    /// Returns true if the key of one of these roots has signed a certificate. Names and validity periods are ignored.
     #[must_use]
     pub fn has_issued(&self, certificate: &CertificateDer<'_>) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };

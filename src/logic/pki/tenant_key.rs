@@ -15,11 +15,11 @@ use glocal_core::seal::{Digest, FrameCipher, Salt, Tag, TenantSecret};
 
 use crate::wrap::{Secret, UnwrappingKey, WrapError, WrappingKey, new_secret};
 
-/// Makes a random tenant key, and encrypts it for each member that has a leaf key. The key itself is erased. `members`
-/// must be in ascending order.
+/// Generates a random tenant key, and wraps it for each member that has a leaf key. The plaintext key is erased.
+/// `members` must be in ascending order.
 ///
 /// # Errors
-/// The system has no random numbers.
+/// The system's random number generator has failed.
 pub fn generate(
     fabric: &Label,
     tenant: &TenantId,
@@ -29,16 +29,19 @@ pub fn generate(
     let secret = new_secret()?;
     let mut sealing = Sealing { key_id, members: Vec::new() };
     for (node, leaf) in members {
-        let copy_for = |leaf: WrappingKey| {
-            let wrapped = leaf.wrap(info(fabric, tenant, key_id, node).as_bytes(), &secret)?;
-            Ok(KeyCopy { public: *leaf.point(), wrapped })
+        let copy = match leaf {
+            Some(leaf) => {
+                let wrapped = leaf.wrap(info(fabric, tenant, key_id, node).as_bytes(), &secret)?;
+                Some(KeyCopy { public: *leaf.point(), wrapped })
+            }
+            None => None,
         };
-        sealing.members.push(Member { node: node.clone(), copy: leaf.map(copy_for).transpose()? });
+        sealing.members.push(Member { node: node.clone(), copy });
     }
     Ok(sealing)
 }
 
-/// Decrypts the copy of the member `node`. Returns `None` if there is none for this leaf key.
+/// Unwraps the tenant key for the member `node`. Returns `None` if the key was not wrapped for this leaf key.
 #[must_use]
 pub fn unwrap(
     fabric: &Label,
@@ -47,12 +50,15 @@ pub fn unwrap(
     node: &NodeId,
     leaf: &UnwrappingKey,
 ) -> Option<Box<dyn TenantSecret>> {
-    let copy = sealing.member(node)?.copy.as_ref().filter(|copy| copy.public == *leaf.public().point())?;
+    let copy = sealing.member(node)?.copy.as_ref()?;
+    if copy.public != *leaf.public().point() {
+        return None;
+    }
     let secret = leaf.open(info(fabric, tenant, sealing.key_id, node).as_bytes(), &copy.wrapped)?;
     Some(Box::new(Unwrapped(secret)))
 }
 
-/// Returns HPKE's `info`. No name contains a space.
+/// Returns HPKE's `info` parameter. The format is unambiguous, because no name contains a space.
 fn info(fabric: &Label, tenant: &TenantId, key_id: TenantKeyId, member: &NodeId) -> String {
     format!("glocal tenant key 1 {fabric} {tenant} {:016x} {member}", u64::from_be_bytes(key_id.0))
 }
@@ -99,7 +105,7 @@ impl FrameCipher for LaneKey {
     }
 }
 
-/// Returns the counter in little-endian order, and zeros.
+/// Returns a nonce that consists of the counter in little-endian order, padded with zeros.
 fn nonce(counter: u64) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes.split_at_mut(size_of::<u64>()).0.copy_from_slice(&counter.to_le_bytes());

@@ -1,5 +1,5 @@
 //! Brokers' private keys for tests and benchmarks of *sealed* tenants, whose payloads are encrypted between brokers.
-//! The cryptography is the real one.
+//! The keys are used with the production cryptography.
 //!
 //! Other crates include this file by its path, because it is not part of the library.
 #![allow(clippy::unwrap_used, reason = "only tests and benchmarks use this file")]

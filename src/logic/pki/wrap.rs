@@ -2,7 +2,8 @@
 //!
 //! This is HPKE (RFC 9180) in the base mode, with DHKEM(P-256, HKDF-SHA256), HKDF-SHA256 and AES-256-GCM, and without
 //! associated data. The base mode does not authenticate the sender: anybody can wrap a key, so the caller must sign or
-//! trust the result. `info` binds a wrapped key to its purpose. It begins with a label that no other use has.
+//! trust the result. `info` binds a wrapped key to its purpose, and must begin with a label that is unique to that
+//! purpose.
 
 use std::fmt;
 
@@ -41,7 +42,7 @@ pub struct WrapError;
 /// Returns a new random secret.
 ///
 /// # Errors
-/// The system has no random numbers.
+/// The system's random number generator has failed.
 pub fn new_secret() -> Result<Secret, WrapError> {
     let mut secret = Secret::default();
     aws_lc_rs::rand::fill(secret.as_mut_slice()).map_err(|_| WrapError)?;
@@ -89,7 +90,7 @@ impl WrappingKey {
     /// Encrypts a secret for the owner of this key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator has failed.
     pub fn wrap(&self, info: &[u8], secret: &[u8; SECRET_BYTES]) -> Result<[u8; WRAPPED_BYTES], WrapError> {
         let (enc, encrypted) = SUITE.seal(info, &[], secret, &HpkePublicKey(self.0.to_vec())).map_err(|_| WrapError)?;
         [enc.0, encrypted].concat().try_into().map_err(|_| WrapError)

@@ -6,7 +6,7 @@ use std::fmt;
 use crate::units::UnitError;
 use crate::{Findings, Location, Problem, Raw, RawValue, join};
 
-/// A value with its position. Mistakes are reported at this position.
+/// A value with its position in a settings file. Errors in the value are reported at this position.
 #[derive(Clone, Debug)]
 pub struct At<'a, T = ()> {
     /// The value.
@@ -14,7 +14,7 @@ pub struct At<'a, T = ()> {
     pub(crate) line: usize,
     /// Path of the key, such as `edges[0].peer`.
     pub(crate) path: String,
-    /// Variable or override that has the value; `None` for the file.
+    /// Environment variable or override that supplied the value, or `None` for the file.
     pub(crate) source: Option<&'a Location>,
     pub(crate) findings: &'a Findings<'a>,
 }
@@ -63,12 +63,12 @@ impl<'a, T> At<'a, T> {
         Problem::new(self.place(), self.path.clone(), text)
     }
 
-    /// Reports a mistake.
+    /// Reports an error at this position.
     pub fn report(&self, text: impl Into<String>) {
         self.findings.report(self.problem(text));
     }
 
-    /// Reports a mistake about a key of the table at this position.
+    /// Reports an error about a key of the table at this position.
     pub fn report_key(&self, key: &str, text: impl Into<String>) {
         At { path: join(&self.path, key), ..self.with(()) }.report(text);
     }
@@ -85,17 +85,23 @@ impl<'a, T> At<'a, T> {
 
     /// Parses the value. Reports a failure with the text of its error.
     pub fn parse<U, E: fmt::Display>(self, parse: impl FnOnce(&T) -> Result<U, E>) -> Option<At<'a, U>> {
-        parse(&self.value).map(|value| self.with(value)).map_err(|error| self.report(error.to_string())).ok()
+        match parse(&self.value) {
+            Ok(value) => Some(self.with(value)),
+            Err(error) => {
+                self.report(error.to_string());
+                None
+            }
+        }
     }
 }
 
 impl<'a> At<'a, &'a RawValue> {
-    /// Converts the value. Reports a refused one, with `wanted` as the description of a good one.
+    /// Converts the value. On failure, reports an error in which `wanted` describes the valid values.
     pub fn convert<U>(self, wanted: &str, convert: impl FnOnce(&'a RawValue) -> Result<U, Wrong>) -> Option<At<'a, U>> {
         self.convert_as(None, wanted, convert)
     }
 
-    /// Like [`Self::convert`], but no message shows the value. They call it `noun`, such as "the URL".
+    /// Like [`Self::convert`], but error messages never show the value. They refer to it as `noun`, such as "the URL".
     pub fn convert_secret<U>(
         self,
         noun: &str,
@@ -105,8 +111,8 @@ impl<'a> At<'a, &'a RawValue> {
         self.convert_as(Some(noun), wanted, convert)
     }
 
-    /// Warns of a quantity whose point can group thousands. It is no error, because a broker must still start with its
-    /// stored files.
+    /// Warns about a quantity whose decimal point could be a thousands separator. This is not an error, because a
+    /// broker must still start with its stored files.
     pub fn warn_of_grouping(&self) {
         let Some(text) = self.value.text() else { return };
         if let Err(UnitError::Ambiguous(reason)) = crate::units::check_grouping(text) {
@@ -114,23 +120,22 @@ impl<'a> At<'a, &'a RawValue> {
         }
     }
 
-    /// Returns the value as a string. Reports another type.
+    /// Returns the value as a string. Reports an error for any other type.
     pub fn string(self) -> Option<At<'a, String>> {
         self.convert("a string", |value| value.text().map(str::to_owned).ok_or(Wrong::Type))
     }
 
-    /// Returns the entries of a list, each with its own position. Reports another type.
+    /// Returns the entries of a list, each with its own position. Reports an error for any other type.
     pub fn list(self, wanted: &str) -> Option<Vec<Self>> {
         let list = self.convert(wanted, |value| match value {
             RawValue::List(items) => Ok(items),
             _ => Err(Wrong::Type),
         })?;
-        let item = |(index, Raw { line, value }): (usize, &'a Raw)| At {
-            line: *line,
-            path: format!("{}[{index}]", list.path),
-            ..list.with(value)
-        };
-        Some(list.value.iter().enumerate().map(item).collect())
+        let mut items = Vec::with_capacity(list.value.len());
+        for (index, Raw { line, value }) in list.value.iter().enumerate() {
+            items.push(At { line: *line, path: format!("{}[{index}]", list.path), ..list.with(value) });
+        }
+        Some(items)
     }
 
     fn convert_as<U>(

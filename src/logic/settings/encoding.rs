@@ -6,10 +6,11 @@ use glocal_core::text;
 
 use crate::{ConfigErrors, Location, Problem, Raw, RawValue, has_pairs, join, parse};
 
-/// Decodes a file of settings: UTF-8, UTF-16 or Latin-1, with any line ends.
+/// Decodes a settings file from UTF-8, UTF-16 or Latin-1, with any line endings.
 ///
-/// Latin-1 is the encoding of Java's files. In TOML it is only a guess, which is harmless in a comment. In a value it
-/// is refused, because a wrong guess in the filter of a deny rule would open the names that the rule should close.
+/// Latin-1 is the encoding of Java properties files. In TOML it is only a guess, which is harmless in a comment. In a
+/// value it is refused, because a wrong guess in the filter of a deny rule would allow the subjects that the rule
+/// should deny.
 ///
 /// # Errors
 /// An error with the line and the encoding.
@@ -19,16 +20,22 @@ pub fn decode(bytes: &[u8], file: &Path) -> Result<String, ConfigErrors> {
     if !decoded.has_latin1 || has_pairs(file) {
         return Ok(decoded.text);
     }
-    // This decoding marks each byte that is not UTF-8. Syntax errors are left to the caller, which parses the text,
-    // too.
+    // Lossy decoding marks each invalid byte with U+FFFD, which shows the affected values. Syntax errors are left to
+    // the caller, which also parses the text.
     let marked = text::decode(String::from_utf8_lossy(bytes).as_bytes());
-    let entries = marked.ok().and_then(|marked| parse(&marked.text, file).ok()).map(|parsed| parsed.entries);
-    let root = Raw { line: 1, value: RawValue::Table(entries.unwrap_or_default()) };
+    let mut entries = Vec::new();
+    if let Ok(marked) = marked
+        && let Ok(parsed) = parse(&marked.text, file)
+    {
+        entries = parsed.entries;
+    }
+    let root = Raw { line: 1, value: RawValue::Table(entries) };
     let mut problems = Vec::new();
     report_marked(&root, "", file, &mut problems);
     if problems.is_empty() { Ok(decoded.text) } else { Err(ConfigErrors::sorted(problems)) }
 }
 
+/// Reports each string in `raw` that contains the replacement character U+FFFD.
 fn report_marked(raw: &Raw, path: &str, file: &Path, problems: &mut Vec<Problem>) {
     match &raw.value {
         RawValue::Text(text) if text.contains(char::REPLACEMENT_CHARACTER) => {

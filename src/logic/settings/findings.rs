@@ -22,7 +22,7 @@ pub struct Findings<'f> {
 }
 
 impl<'f> Findings<'f> {
-    /// Begins with the errors of the file's parser.
+    /// Creates the findings for a file, starting with the errors of its parser.
     pub fn new(file: &'f Path, errors: Vec<Problem>) -> Self {
         Self {
             file,
@@ -40,7 +40,7 @@ impl<'f> Findings<'f> {
         self.file
     }
 
-    /// Returns the directory of the file, in which relative paths start.
+    /// Returns the directory of the file, against which relative paths are resolved.
     pub fn directory(&self) -> &'f Path {
         self.file.parent().unwrap_or(Path::new(""))
     }
@@ -50,14 +50,14 @@ impl<'f> Findings<'f> {
         self.errors.borrow_mut().push(problem);
     }
 
-    /// Notes an invalid name. Returns true the first time, so that the name is reported once however often the file
+    /// Records an invalid name. Returns true the first time, so that the name is reported once however often the file
     /// uses it.
     pub fn note_invalid_name(&self, name: &str) -> bool {
         self.invalid_names.borrow_mut().insert(name.to_owned())
     }
 
-    /// Notes that a table is missing because of its invalid name. Errors in references may only follow from that, and
-    /// are dropped.
+    /// Records that a table was skipped because its name is invalid. Errors in references may be mere consequences of
+    /// that, so they are suppressed.
     pub fn note_lost_declaration(&self) {
         self.lacks_declaration.set(true);
     }

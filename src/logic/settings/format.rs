@@ -11,10 +11,11 @@ const KEY: &str = "format";
 /// Highest version of configurations, plans and contexts that this release reads.
 const KNOWN: u64 = FIRST;
 
-/// Removes the key from the entries of a file, and reports a value that is no version.
+/// Removes the `format` key from the entries of a file, and reports a value that is not a version.
 ///
 /// # Errors
-/// Only the refusal of a newer version, because all other errors may come from keys that this release does not know.
+/// Fails if the version is newer than this release supports. The result has only that error, because all other errors
+/// may be caused by keys that this release does not know.
 pub(crate) fn take(entries: &mut Vec<Entry>, file: &Path, problems: &mut Vec<Problem>) -> Result<(), ConfigErrors> {
     let Some(index) = entries.iter().position(|entry| entry.key == KEY) else { return Ok(()) };
     let raw = entries.remove(index).raw;

@@ -1,4 +1,4 @@
-//! Durations and sizes as people type them in flags and read them in tables.
+//! Parses durations and sizes in command-line flags, and formats them for human-readable output.
 
 use std::time::Duration;
 
@@ -56,6 +56,7 @@ pub fn show_size(bytes: u64) -> String {
     scaled(bytes, &SIZES).unwrap_or_else(|| "0 B".to_owned())
 }
 
+/// Formats an amount with at most one decimal, in the largest unit that it reaches. Returns `None` if it reaches none.
 fn scaled(amount: u64, units: &[(&str, u64)]) -> Option<String> {
     let (unit, factor) = units.iter().rfind(|(_, factor)| amount >= *factor)?;
     Some(format!("{}{unit}", (amount as f64 * 10.0 / *factor as f64).round() / 10.0))

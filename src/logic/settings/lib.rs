@@ -111,7 +111,7 @@ impl RawValue {
         number.ok_or(UnitError::Malformed)
     }
 
-    /// Describes the value for an error message. For a secret string or integer, only its type.
+    /// Describes the value for an error message. For a secret string or integer, only the type is given.
     #[must_use]
     pub fn describe(&self, secret: bool) -> String {
         match self {
@@ -140,10 +140,10 @@ pub struct Entry {
     pub raw: Raw,
 }
 
-/// Tree of a file, and the errors in it that leave the rest readable.
+/// Tree of a file, and the recoverable errors in it.
 #[derive(Debug)]
 pub struct Parsed {
-    /// Keys of the file itself, in the order of the file.
+    /// Top-level keys, in the order of the file.
     pub entries: Vec<Entry>,
     /// Errors about duplicate keys, and about single lines.
     pub problems: Vec<Problem>,
@@ -162,8 +162,8 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
     let mut problems = Vec::new();
     format::take(&mut entries, file, &mut problems)?;
     let mut only_duplicates = true;
-    // The parser's errors have no kinds. One that is known to be about a duplicate key shows what such errors say, in
-    // any version.
+    // The TOML parser's errors have no kinds. A duplicate key is therefore provoked here, to learn its error message in
+    // any version of the parser.
     let known_duplicate = DeTable::parse("a = 0\na = 0").err();
     for error in errors {
         let span = error.span().unwrap_or(0..0);
@@ -177,7 +177,10 @@ pub fn parse(text: &str, file: &Path) -> Result<Parsed, ConfigErrors> {
         } else {
             only_duplicates = false;
             let line = lines.text_at(text, span.start);
-            let cause = pasted(line).map_or_else(|| error.message().replace('\n', "; "), str::to_owned);
+            let cause = match pasted(line) {
+                Some(cause) => cause.to_owned(),
+                None => error.message().replace('\n', "; "),
+            };
             problems.push(Problem::new(place, "", format!("not TOML: {cause}")));
         }
     }
@@ -205,7 +208,7 @@ fn pasted(line: &str) -> Option<&'static str> {
 /// Byte offset, name and path of each key in the tree.
 type Positions = Vec<(usize, String, String)>;
 
-/// Describes a duplicate key. It repeats the nearest earlier key with the same name.
+/// Describes a duplicate key, by reference to the nearest earlier key with the same name.
 fn duplicate(
     text: &str,
     lines: &Lines,
@@ -218,7 +221,8 @@ fn duplicate(
     let after_key = text.get(span.end..).unwrap_or("");
     let is_list_of_tables = after_key.chars().filter(|c| !c.is_whitespace()).take(3).eq("=[{".chars());
     match first {
-        // Such as `tenant = [{ … }]` at the end of a plan, where it repeats the key `tenant` of the last `[[agent]]`.
+        // An example is `tenant = [{ … }]` at the end of a plan, which duplicates the key `tenant` of the last
+        // `[[agent]]`.
         Some((_, _, path)) if is_list_of_tables && path.contains('.') => {
             let name = shown(name);
             let message =
@@ -251,17 +255,15 @@ fn mixed_forms(text: &str, lines: &Lines, positions: &Positions, offset: usize, 
 }
 
 fn convert_table(table: &DeTable<'_>, lines: &Lines, parent: &str, positions: &mut Positions) -> Vec<Entry> {
-    let mut entries: Vec<(usize, Entry)> = table
-        .iter()
-        .map(|(key, value)| {
-            let start = key.span().start;
-            let path = join(parent, key.get_ref());
-            positions.push((start, key.get_ref().to_string(), path.clone()));
-            let line = lines.line(start);
-            let raw = convert_value(value.get_ref(), lines, lines.line(value.span().start), &path, positions);
-            (start, Entry { key: key.get_ref().to_string(), line, raw })
-        })
-        .collect();
+    let mut entries: Vec<(usize, Entry)> = Vec::new();
+    for (key, value) in table.iter() {
+        let start = key.span().start;
+        let path = join(parent, key.get_ref());
+        positions.push((start, key.get_ref().to_string(), path.clone()));
+        let line = lines.line(start);
+        let raw = convert_value(value.get_ref(), lines, lines.line(value.span().start), &path, positions);
+        entries.push((start, Entry { key: key.get_ref().to_string(), line, raw }));
+    }
     entries.sort_by_key(|(start, _)| *start);
     entries.into_iter().map(|(_, entry)| entry).collect()
 }
@@ -273,16 +275,14 @@ fn convert_value(value: &DeValue<'_>, lines: &Lines, line: usize, path: &str, po
         DeValue::String(value) => RawValue::Text(value.to_string()),
         DeValue::Float(_) => RawValue::Float,
         DeValue::Datetime(value) => RawValue::Datetime(value.to_string()),
-        DeValue::Array(items) => RawValue::List(
-            items
-                .iter()
-                .enumerate()
-                .map(|(index, item)| {
-                    let line = lines.line(item.span().start);
-                    convert_value(item.get_ref(), lines, line, &format!("{path}[{index}]"), positions)
-                })
-                .collect(),
-        ),
+        DeValue::Array(items) => {
+            let mut list = Vec::new();
+            for (index, item) in items.iter().enumerate() {
+                let line = lines.line(item.span().start);
+                list.push(convert_value(item.get_ref(), lines, line, &format!("{path}[{index}]"), positions));
+            }
+            RawValue::List(list)
+        }
         DeValue::Table(table) => RawValue::Table(convert_table(table, lines, path, positions)),
     };
     Raw { line, value }
@@ -294,7 +294,7 @@ pub fn join(parent: &str, key: &str) -> String {
     if parent.is_empty() { shown(key) } else { format!("{parent}.{}", shown(key)) }
 }
 
-/// Escapes external text for messages, and cuts it if it is long.
+/// Escapes external text for messages, and truncates it if it is long.
 #[must_use]
 pub fn shown(text: &str) -> String {
     const SHOWN_CHARS_MAX: usize = 64;
@@ -317,8 +317,13 @@ impl Lines {
     /// Returns the line of `text` that contains an offset.
     fn text_at<'t>(&self, text: &'t str, offset: usize) -> &'t str {
         let index = self.line(offset) - 1;
-        let start = index.checked_sub(1).and_then(|before| self.0.get(before)).map_or(0, |newline| newline + 1);
-        text.get(start..self.0.get(index).copied().unwrap_or(text.len())).unwrap_or_default()
+        let previous_newline = index.checked_sub(1).and_then(|before| self.0.get(before));
+        let start = match previous_newline {
+            Some(newline) => newline + 1,
+            None => 0,
+        };
+        let end = self.0.get(index).copied().unwrap_or(text.len());
+        text.get(start..end).unwrap_or_default()
     }
 
     /// Returns the line number of an offset, from 1.

@@ -2,11 +2,11 @@
 //! reads them.
 //!
 //! Both forms have the separators `=` and `:`, and continue a line that ends in `\`. Only `.properties` has escapes,
-//! and white space as a separator. Only `.ini` has comments behind values, as in Apache Commons Configuration, which
-//! Cresco uses.
+//! and white space as a separator. Only `.ini` has trailing comments, as in Apache Commons Configuration, which Cresco
+//! uses.
 //!
-//! Unlike Java, this parser removes quotes around a value and white space behind it. It also refuses two ambiguous
-//! forms: a key that is given twice, and a comment behind a value in `.properties`, which Java would add to the value.
+//! Unlike Java, this parser removes quotes around a value and trailing white space. It also refuses two ambiguous
+//! forms: a duplicate key, and a trailing comment in `.properties`, which Java would add to the value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,8 +32,8 @@ impl Dialect {
     }
 }
 
-/// Returns true if a file has `key=value` lines. Only its name decides, so that a mistake in a TOML file never changes
-/// the meaning of the rest.
+/// Returns true if a file has `key=value` lines. Only the extension decides, so that a syntax error in a TOML file
+/// never changes how the rest is parsed.
 #[must_use]
 pub fn has_pairs(file: &Path) -> bool {
     Dialect::of(file).is_some()
@@ -41,8 +41,8 @@ pub fn has_pairs(file: &Path) -> bool {
 
 /// Parses the text of a file of `key=value` lines. Values have no types.
 ///
-/// Each section except `[general]` becomes one key with an empty table. Its lines are not read. A key for which
-/// `is_ignored` is true gets an empty value, so that no form of its real one is an error.
+/// Each section except `[general]` becomes one key with an empty table, and its lines are skipped. A key for which
+/// `is_ignored` is true gets an empty value, so that its real value can never cause an error.
 ///
 /// # Errors
 /// A newer `format`. All other errors are returned in [`Parsed::problems`].
@@ -129,7 +129,8 @@ fn logical_lines(text: &str, dialect: Dialect) -> Vec<Line> {
         };
         let continued = match dialect {
             Dialect::Ini => trimmed.trim_end().strip_suffix('\\'),
-            Dialect::Properties => trimmed.strip_suffix('\\').filter(|_| ends_in_escape(trimmed)),
+            Dialect::Properties if ends_in_escape(trimmed) => trimmed.strip_suffix('\\'),
+            Dialect::Properties => None,
         };
         line.text.push_str(continued.unwrap_or(trimmed));
         if continued.is_some() {
@@ -157,11 +158,11 @@ fn ends_in_escape(text: &str) -> bool {
     text.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1
 }
 
-/// Returns the name in a line `[name]`, which may have a comment behind it.
+/// Returns the name in a line `[name]`, which may have a trailing comment.
 fn section(line: &str) -> Option<&str> {
     let (name, rest) = line.strip_prefix('[')?.split_once(']')?;
     let rest = rest.trim();
-    (rest.is_empty() || rest.starts_with(['#', ';'])).then(|| name.trim())
+    if rest.is_empty() || rest.starts_with(['#', ';']) { Some(name.trim()) } else { None }
 }
 
 /// Key and value as they are written, with escapes and quotes.
@@ -185,6 +186,7 @@ impl<'a> Pair<'a> {
         let rest = rest.trim_start();
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
         let trimmed = value.trim_end();
+        // An escaped trailing space is part of the value.
         let kept = if ends_in_escape(trimmed) { value.get(..=trimmed.len()).unwrap_or(value) } else { trimmed };
         Some(Self { key, value: kept })
     }
@@ -195,7 +197,7 @@ fn unescaped(text: &str, dialect: Dialect) -> Option<String> {
     if dialect == Dialect::Ini {
         return Some(text.to_owned());
     }
-    // Java writes a character beyond U+FFFF as the two escapes of its units in UTF-16.
+    // Java writes a character beyond U+FFFF as a surrogate pair of two escapes, so the text is collected as UTF-16.
     let mut units: Vec<u16> = Vec::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -217,8 +219,12 @@ fn unescaped(text: &str, dialect: Dialect) -> Option<String> {
     String::from_utf16(&units).ok()
 }
 
+/// Parses the four hex digits of a `\u` escape into a UTF-16 code unit.
 fn hex_unit(chars: &mut impl Iterator<Item = char>) -> Option<u16> {
-    let unit = (0..4).try_fold(0, |unit, _| Some(unit * 16 + chars.next()?.to_digit(16)?))?;
+    let mut unit: u32 = 0;
+    for _ in 0..4 {
+        unit = unit * 16 + chars.next()?.to_digit(16)?;
+    }
     u16::try_from(unit).ok()
 }
 
@@ -232,7 +238,7 @@ fn unquoted(value: &str) -> &str {
 }
 
 /// Returns a value without its comment, which begins with `#` or `;` after white space and outside of quotes. In a list
-/// of sinks, which have arrows, `;` is a separator.
+/// of sinks, which is recognised by its `->`, `;` is a separator instead.
 fn without_comment(value: &str) -> &str {
     for (at, mark) in value.match_indices(['#', ';']) {
         let before = value.get(..at).unwrap_or_default();

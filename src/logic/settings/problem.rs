@@ -1,11 +1,11 @@
-//! Errors about a file of settings, each with its place and key.
+//! Errors in a settings file, each with its location and key.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use glocal_core::format::{NewerFormat, UPGRADE_HINT};
 
-/// Source of a value. Errors are sorted by it: lines of the file, the environment, the overrides.
+/// Source of a value. Errors are sorted in this order: lines of the file, environment variables, overrides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Location {
     /// A line of the file. Line 0 means the whole file.
@@ -22,13 +22,13 @@ pub enum Location {
 }
 
 impl Location {
-    /// Place for the whole file.
+    /// Returns the location of the whole file.
     #[must_use]
     pub fn file(file: &Path) -> Self {
         Self::line(file, 0)
     }
 
-    /// Place for a line of the file.
+    /// Returns the location of a line of the file.
     #[must_use]
     pub fn line(file: &Path, line: usize) -> Self {
         Self::File { file: file.to_owned(), line }
@@ -63,7 +63,7 @@ pub struct Problem {
     pub path: String,
     /// Text of the message, without secrets.
     pub message: String,
-    /// True for the refusal of a newer format, whose message continues the name of the file.
+    /// True if the file has a newer format. The message then continues a sentence that begins with the file name.
     is_newer_format: bool,
     is_unsupported: bool,
 }
@@ -75,7 +75,7 @@ impl Problem {
         Self { place, path: path.into(), message: message.into(), is_newer_format: false, is_unsupported: false }
     }
 
-    /// Marks the refusal of a value that is valid, but that this release does not implement.
+    /// Marks the problem as a value that is valid, but that this release does not implement.
     #[must_use]
     pub fn unsupported(self) -> Self {
         Self { is_unsupported: true, ..self }

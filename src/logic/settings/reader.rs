@@ -1,5 +1,5 @@
-//! Reads typed values from the tables of a parsed settings file. It reports all mistakes at once, including unknown
-//! keys, each with its place and key.
+//! Reads typed values from the tables of a parsed settings file. It reports all errors at once, including unknown keys,
+//! each with its location and key.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,11 +15,11 @@ use crate::{At, Entry, Findings, Location, Raw, RawValue, Wrong, join, shown, su
 /// Largest number of keys that the message about an unknown key lists.
 const LISTED_KEYS_MAX: usize = 40;
 
-/// Reader of one table. Keys that the caller never requests are mistakes.
+/// Reader of one table. Keys that the caller never requests are reported as unknown.
 ///
-/// Other readers may return to a table after [`Reader::finish`]. With debug assertions, they panic at a key that the
-/// first one has not requested: no valid file can have it, so its name is misspelt, and a check would be skipped in
-/// silence.
+/// Another reader may read the same table after [`Reader::finish`]. With debug assertions, it panics if it requests a
+/// key that the first reader did not. No valid file can contain such a key, so its name must be misspelt in the code,
+/// and a check would be skipped silently.
 #[derive(Debug)]
 pub struct Reader<'a> {
     /// Position of the table, also for missing keys.
@@ -29,7 +29,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Returns the reader of the file itself.
+    /// Returns the reader of the file's top-level table.
     pub fn root(entries: &'a [Entry], findings: &'a Findings<'a>) -> Self {
         let at = At { value: (), line: 1, path: String::new(), source: None, findings };
         Self { at, entries, known: RefCell::default() }
@@ -42,7 +42,7 @@ impl<'a> Reader<'a> {
         reader
     }
 
-    /// Returns the reader of a value. Reports a value that is no table.
+    /// Returns a reader for a value that is a table. Reports an error for any other type.
     pub fn of(value: At<'a, &'a RawValue>, wanted: &str) -> Option<Self> {
         let table = value.convert(wanted, |value| match value {
             RawValue::Table(entries) => Ok(entries.as_slice()),
@@ -63,9 +63,12 @@ impl<'a> Reader<'a> {
         Some(At { line: *line, path: join(&self.at.path, key), ..self.at.with(value) })
     }
 
-    /// Returns the position of a key. That of a missing key is in the first line of the table.
+    /// Returns the position of a key. For a missing key, this is the first line of the table.
     pub fn at_key(&self, key: &'static str) -> At<'a> {
-        self.value(key).map_or_else(|| At { path: join(&self.at.path, key), ..self.at.clone() }, |value| value.with(()))
+        match self.value(key) {
+            Some(value) => value.with(()),
+            None => At { path: join(&self.at.path, key), ..self.at.clone() },
+        }
     }
 
     /// Returns a string, or `None` if the key is missing.
@@ -85,8 +88,10 @@ impl<'a> Reader<'a> {
         N: Copy + fmt::Display + Into<u64> + TryFrom<u64>,
     {
         let (min, max) = range.into_inner();
-        let number = |value: &RawValue| value.integer(&(min.into()..=max.into())).ok_or(Wrong::Type);
-        self.value(key)?.convert(&format!("an integer from {min} to {max}"), number)?.value.try_into().ok()
+        let wanted = format!("an integer from {min} to {max}");
+        let range: RangeInclusive<u64> = min.into()..=max.into();
+        let number = self.value(key)?.convert(&wanted, |value| value.integer(&range).ok_or(Wrong::Type))?;
+        number.value.try_into().ok()
     }
 
     /// Returns a boolean.
@@ -99,30 +104,33 @@ impl<'a> Reader<'a> {
         let wanted = format!("a size from {} to {} bytes, such as \"1 MiB\"", range.start(), range.end());
         let is_rate = key.ends_with("_per_s") || self.at.path.ends_with("_per_s");
         let parse = if is_rate { parse_size_per_second } else { parse_size };
-        self.value(key)
-            .inspect(At::warn_of_grouping)?
-            .convert(&wanted, |value| Ok(value.quantity(&range, parse)?))
-            .map(|at| at.value)
+        let value = self.value(key)?;
+        value.warn_of_grouping();
+        let size = value.convert(&wanted, |value| Ok(value.quantity(&range, parse)?))?;
+        Some(size.value)
     }
 
     /// Returns a rate in bits per second, from a number or a text such as `"1.5 Mbit/s"`.
     pub fn bit_rate(&self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
         let wanted = format!("a rate from {} to {} bits per second, such as \"2 Mbit/s\"", range.start(), range.end());
-        self.value(key)
-            .inspect(At::warn_of_grouping)?
-            .convert(&wanted, |value| Ok(value.quantity(&range, parse_bit_rate)?))
-            .map(|at| at.value)
+        let value = self.value(key)?;
+        value.warn_of_grouping();
+        let rate = value.convert(&wanted, |value| Ok(value.quantity(&range, parse_bit_rate)?))?;
+        Some(rate.value)
     }
 
-    /// Returns a duration as a number of `unit`, from such a number or a text such as `"2 weeks"`.
+    /// Returns a duration as a count of `unit`, from a plain count or a text such as `"2 weeks"`.
     pub fn duration<N>(&self, key: &'static str, unit: Duration, range: RangeInclusive<N>) -> Option<N>
     where
         N: Copy + Into<u64> + TryFrom<u64>,
     {
         let range = (*range.start()).into()..=(*range.end()).into();
         let wanted = format!("an integer from {} to {}, or as much time with a unit", range.start(), range.end());
-        let count = |value: &RawValue| Ok(value.quantity(&range, |text| parse_duration_in(text, unit))?);
-        self.value(key).inspect(At::warn_of_grouping)?.convert(&wanted, count)?.value.try_into().ok()
+        let value = self.value(key)?;
+        value.warn_of_grouping();
+        let count =
+            value.convert(&wanted, |value| Ok(value.quantity(&range, |text| parse_duration_in(text, unit))?))?;
+        count.value.try_into().ok()
     }
 
     /// Returns a time, from a date or a time with a zone, each with or without quotes.
@@ -160,12 +168,16 @@ impl<'a> Reader<'a> {
     /// Returns the entries whose keys the caller has not requested.
     pub fn unknown(&self) -> Vec<At<'a, &'a Entry>> {
         let known = self.known.borrow();
-        let at =
-            |entry: &'a Entry| At { line: entry.line, path: join(&self.at.path, &entry.key), ..self.at.with(entry) };
-        self.entries.iter().filter(|entry| !known.contains(entry.key.as_str())).map(at).collect()
+        let mut unknown = Vec::new();
+        for entry in self.entries {
+            if !known.contains(entry.key.as_str()) {
+                unknown.push(At { line: entry.line, path: join(&self.at.path, &entry.key), ..self.at.with(entry) });
+            }
+        }
+        unknown
     }
 
-    /// Returns the message about an unknown key, with a similar key or with the list of all.
+    /// Returns the error message for an unknown key. It suggests a similar key, or lists all valid keys.
     pub fn describe_unknown(&self, key: &str) -> String {
         let known = Vec::from_iter(self.known.borrow().iter().copied());
         match suggest(key, known.iter().copied()) {

@@ -8,6 +8,7 @@ const SUGGEST_CHARS_MAX: usize = 64;
 pub fn suggest<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
     let text: String = text.chars().take(SUGGEST_CHARS_MAX).flat_map(char::to_lowercase).collect();
     let (edits, nearest) = words.map(|word| (strsim::osa_distance(&text, word), word)).min()?;
+    // One edit is always tolerated, and one more for every five characters.
     let edits_max = 1 + nearest.len() / 5;
-    (edits <= edits_max).then_some(nearest)
+    if edits <= edits_max { Some(nearest) } else { None }
 }

@@ -1,6 +1,6 @@
-//! Sizes, bit rates, durations and times as people write them. All keys and flags use these parsers.
+//! Parses human-readable sizes, bit rates, durations and times. All settings and flags use these parsers.
 //!
-//! A form with two common meanings, such as `10G` or a time without a zone, is refused with both of them.
+//! An ambiguous form, such as `10G` or a time without a zone, is refused with an error that explains both meanings.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub const DAY: Duration = Duration::from_secs(86_400);
 /// Reason why a text is not a size, a rate, a duration or a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnitError {
-    /// The text has another form, or its value is too large. The caller knows which values it accepts.
+    /// The text has an invalid form, or its value is too large. The caller must describe the values that it accepts.
     Malformed,
     /// The text has no single exact value. The reason continues a sentence that begins with the text.
     Ambiguous(String),
@@ -37,8 +37,8 @@ impl UnitError {
     }
 }
 
-/// Refuses a number with a unit whose point can also group thousands, as in `1.000 days`. The parsers below take it for
-/// a fraction.
+/// Refuses a number with a unit whose decimal point could be a thousands separator, as in `1.000 days`. The parsers
+/// below would read it as a fraction.
 ///
 /// # Errors
 /// [`UnitError::Ambiguous`].
@@ -46,8 +46,11 @@ pub fn check_grouping(text: &str) -> Result<(), UnitError> {
     let is_grouped = |(whole, fraction): &(&str, &str)| {
         (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3 && !fraction.contains('.')
     };
-    // Programs print a number alone with three decimals, and people do not group it.
-    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.').filter(|_| text.contains(char::is_alphabetic));
+    // A number without a unit is accepted: programs often print three decimals, and people rarely group such a number.
+    if !text.contains(char::is_alphabetic) {
+        return Ok(());
+    }
+    let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
     let Some((whole, fraction)) = numbers.filter_map(|number| number.split_once('.')).find(is_grouped) else {
         return Ok(());
     };
@@ -58,7 +61,7 @@ pub fn check_grouping(text: &str) -> Result<(), UnitError> {
     )))
 }
 
-/// Prefixes for the powers of 1000 or 1024, from the first power on.
+/// Prefixes for the powers of 1000 or 1024, starting with the first power.
 const PREFIXES: &str = "kmgtp";
 
 /// Parses a number of bytes, such as `4096`, `10 GB` (powers of 1000) or `1.5 GiB` (powers of 1024). A fraction of a
@@ -131,12 +134,14 @@ fn number_and_unit(text: &str) -> Result<(&str, &str), UnitError> {
 /// Multiplies a decimal number exactly. A fraction needs a factor above 1.
 fn scaled(number: &str, factor: u64) -> Result<u64, UnitError> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let product = || {
-        let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
-        let divisor = 10u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-        u64::try_from(digits.checked_mul(factor.into())? / divisor).ok()
-    };
-    product().filter(|_| factor > 1 || fraction.is_empty()).ok_or(UnitError::Malformed)
+    if factor <= 1 && !fraction.is_empty() {
+        return Err(UnitError::Malformed);
+    }
+    let digits: u128 = format!("{whole}{fraction}").parse().map_err(|_| UnitError::Malformed)?;
+    let decimals = u32::try_from(fraction.len()).map_err(|_| UnitError::Malformed)?;
+    let divisor = 10u128.checked_pow(decimals).ok_or(UnitError::Malformed)?;
+    let product = digits.checked_mul(u128::from(factor)).ok_or(UnitError::Malformed)?;
+    u64::try_from(product / divisor).map_err(|_| UnitError::Malformed)
 }
 
 /// Units of time with their names.
@@ -151,7 +156,7 @@ const TIME_UNITS: &[(Duration, &[&str])] = &[
     (Duration::from_secs(7 * 86_400), &["w", "week", "weeks"]),
 ];
 
-/// Parses a duration, such as `500ms`, `1.5h`, `2 days` or `1h 30m`. A number alone counts in `bare_unit`.
+/// Parses a duration, such as `500ms`, `1.5h`, `2 days` or `1h 30m`. A number without a unit is a count of `bare_unit`.
 ///
 /// # Errors
 /// [`UnitError`].
@@ -160,7 +165,7 @@ pub fn parse_duration(text: &str, bare_unit: Duration) -> Result<Duration, UnitE
     if text.parse::<f64>().is_ok() {
         return multiple(text, bare_unit);
     }
-    // A single number may have a sign or an exponent, as a number alone may.
+    // A single number with a unit may have a sign or an exponent, like a number without a unit.
     let single = text.trim_end_matches(char::is_alphabetic);
     if single.trim_end().parse::<f64>().is_ok() {
         return multiple(single.trim_end(), time_unit(text.get(single.len()..).unwrap_or_default())?);
@@ -239,8 +244,12 @@ fn with_rfc3339_zone(text: &str) -> String {
     if let Some(time) = text.strip_suffix("UTC").or_else(|| text.strip_suffix("GMT")) {
         return format!("{}Z", time.trim_end());
     }
-    let sign = text.rfind(['+', '-']).filter(|sign| text.find(':').is_some_and(|colon| colon < *sign));
-    let Some((time, zone)) = sign.map(|sign| text.split_at(sign)) else { return text.to_owned() };
+    let (Some(colon), Some(sign)) = (text.find(':'), text.rfind(['+', '-'])) else { return text.to_owned() };
+    if sign < colon {
+        // This hyphen belongs to the date.
+        return text.to_owned();
+    }
+    let (time, zone) = text.split_at(sign);
     let time = time.trim_end();
     match zone.split_at_checked("+02".len()) {
         Some((hours, "")) => format!("{time}{hours}:00"),
@@ -249,7 +258,7 @@ fn with_rfc3339_zone(text: &str) -> String {
     }
 }
 
-/// Returns the error for a text that is no date of RFC 3339. Forms such as `01/02/2026` get a reason.
+/// Returns the error for a text that is not an RFC 3339 date. Ambiguous forms such as `01/02/2026` get an explanation.
 fn other_date(text: &str) -> UnitError {
     let parts: Vec<&str> = text.split([' ', 'T']).next().unwrap_or_default().split(['/', '.', '-']).collect();
     match parts.as_slice() {
@@ -260,7 +269,7 @@ fn other_date(text: &str) -> UnitError {
     }
 }
 
-/// Returns a size in the largest unit that is exact.
+/// Formats a size in the largest unit that represents it exactly.
 #[must_use]
 pub fn exact_size(bytes: u64) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];

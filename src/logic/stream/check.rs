@@ -23,10 +23,11 @@ use crate::rows::{
 use crate::store::KeyRange;
 use crate::summary::{SPAN, Summary};
 
-/// Value that no row accepts. An export has it in the place of a damaged value, so that the damage stays visible.
+/// Value that no row decoder accepts. An export writes it in place of a damaged value, so that the damage stays
+/// visible.
 pub const UNREADABLE: &[u8] = &[0xff];
 
-/// Damaged or missing row, in the words of its tenant.
+/// Damaged or missing row, described by the stream name and sequence that its tenant knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// Kind of the row, see [`Kind::name`].
@@ -39,7 +40,7 @@ pub struct Finding {
     pub missing: u64,
 }
 
-/// Reader of all rows of one tenant, in the order of their keys.
+/// Checks all rows of one tenant, which must be passed in key order.
 #[derive(Debug, Default)]
 pub struct Checker {
     names: BTreeMap<u32, String>,
@@ -51,17 +52,18 @@ impl Checker {
     pub fn check(&mut self, key: Key, value: Option<&Bytes>) -> Option<Finding> {
         self.row_counter.note(key, value);
         let is_sound = value.is_some_and(|value| self.decodes(key, value));
-        (!is_sound).then(|| self.finding(key))
+        if is_sound { None } else { Some(self.finding(key)) }
     }
 
-    /// Returns the finding for the keys of a damaged page. It names a stream only if the page has rows of no other one.
+    /// Returns the finding for the key range of a damaged page. It names a stream only if all rows belong to that
+    /// stream.
     pub fn lose(&self, KeyRange { start, end, .. }: KeyRange) -> Finding {
-        let is_of_one = (start.kind, start.stream) == (end.kind, end.stream);
-        let stream = self.names.get(&start.stream).filter(|_| is_of_one).cloned();
+        let is_single_stream = (start.kind, start.stream) == (end.kind, end.stream);
+        let stream = if is_single_stream { self.names.get(&start.stream).cloned() } else { None };
         Finding { kind: "page", stream, sequence: None, missing: 0 }
     }
 
-    /// Returns the signs of missing rows, after the last row.
+    /// Returns the discrepancies that suggest missing rows. Must be called after the last row.
     pub fn discrepancies(&mut self) -> Vec<Discrepancy> {
         std::mem::take(&mut self.row_counter).discrepancies()
     }
@@ -84,7 +86,8 @@ impl Checker {
             Kind::Summary => Some(key.a.saturating_mul(SPAN)),
             _ => None,
         };
-        let stream = self.names.get(&key.stream).filter(|_| key.kind < Kind::Session).cloned();
+        // The kinds from `Session` on do not belong to a stream.
+        let stream = if key.kind < Kind::Session { self.names.get(&key.stream).cloned() } else { None };
         Finding { kind: key.kind.name(), stream, sequence, missing: 0 }
     }
 
@@ -93,7 +96,7 @@ impl Checker {
             Kind::Tenant => TenantRow::decode(value).is_some(),
             Kind::Stream => {
                 let Ok(row) = serde_json::from_slice::<StreamRow>(value) else { return false };
-                // The rows of streams come before all rows that belong to them, so their findings get the name.
+                // A stream's row sorts before all rows that belong to the stream, so their findings can use its name.
                 self.names.insert(key.stream, row.config.name);
                 true
             }
@@ -107,7 +110,7 @@ impl Checker {
             Kind::Pending => decode_pending(value).is_some(),
             Kind::Summary => Summary::decode(value).is_some(),
             Kind::Source => SourceRow::decode(value).is_some(),
-            // These values have no decoder here. Only an export marks one as damaged.
+            // These values have no decoder here. They count as damaged only if an export has marked them.
             Kind::Keys | Kind::Ids | Kind::Schedule | Kind::Session | Kind::Queued => *value != UNREADABLE,
         }
     }

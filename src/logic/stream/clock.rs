@@ -7,11 +7,11 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::limits::CLOCK_AHEAD_NS_MAX;
 
-/// Earliest wall-clock time to which a tenant's clock goes back, in nanoseconds: 2026. Machines without a clock start
-/// in 1970.
+/// Earliest wall-clock time to which a tenant's clock may be set back, in nanoseconds: the start of 2026. Earlier times
+/// are not trusted, because machines without a real-time clock start in 1970.
 const CLOCK_TRUSTED_NS_MIN: u64 = 1_767_225_600_000_000_000;
 
-/// Present time, from both clocks of the machine.
+/// Current time, from both clocks of the machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time, for leases and pulls.
@@ -20,8 +20,8 @@ pub struct Now {
     pub unix_ns: u64,
 }
 
-/// Clock of one tenant. It follows the wall clock. While it is slightly ahead, it runs at normal speed instead of going
-/// back.
+/// Clock of one tenant. It follows the wall clock. While it is slightly ahead of the wall clock, it keeps running at
+/// normal speed instead of stepping back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
     /// Nanoseconds since 1970 at `at`.
@@ -58,7 +58,8 @@ impl Clock {
         jumps
     }
 
-    /// Returns the time from which the age of a message counts. A time in the future comes from before a jump back.
+    /// Returns the time from which the age of a message counts. A timestamp in the future predates a backward jump of
+    /// the clock, so it counts from that jump.
     pub(crate) const fn past(&self, ns: u64) -> u64 {
         if ns > self.ns { self.since_ns } else { ns }
     }
@@ -71,7 +72,8 @@ impl Clock {
         self.ns.saturating_add(ahead_ns).saturating_sub(behind_ns)
     }
 
-    /// Returns the monotonic instant at which this clock shows `ns`, or its present if that is over.
+    /// Returns the monotonic instant at which this clock shows `ns`, or the instant of its last update if `ns` is in
+    /// the past.
     pub(crate) const fn time_at(&self, ns: u64) -> Time {
         // Rounding down would wake the keeper before the work is due.
         self.at.plus_micros(ns.saturating_sub(self.ns).div_ceil(1000))

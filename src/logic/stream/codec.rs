@@ -8,7 +8,7 @@ pub(crate) trait Write {
     /// Appends bytes after their length.
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self;
 
-    /// Adds a zero byte to the number that was just appended. Its value stays.
+    /// Appends a redundant zero byte to the number that was just appended, without changing its value.
     fn pad(&mut self);
 }
 
@@ -66,7 +66,7 @@ impl<'a> Read<'a> {
         None
     }
 
-    /// Returns true if [`Write::pad`] has followed the next number.
+    /// Returns true if the next number was padded by [`Write::pad`].
     pub(crate) fn is_padded(&self) -> bool {
         let last = self.0.iter().enumerate().find(|(_, byte)| **byte & 0x80 == 0);
         matches!(last, Some((1.., 0)))

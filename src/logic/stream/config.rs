@@ -48,11 +48,15 @@ pub(crate) fn read_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError>
     T::deserialize(without_nulls(value)).map_err(|error| ApiError::invalid_json(&error))
 }
 
-/// Same as [`read_json`] for a frequent request whose fields are no objects. A body without nulls needs no tree of
-/// values.
+/// Same as [`read_json`], but faster for a frequent request without nested objects. A body without nulls is parsed
+/// directly, without an intermediate tree of values.
 pub(crate) fn read_flat_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    let direct = if body.len() <= STREAM_REQUEST_BYTES_MAX { serde_json::from_slice(body).ok() } else { None };
-    direct.map_or_else(|| read_json(body), Ok)
+    if body.len() <= STREAM_REQUEST_BYTES_MAX
+        && let Ok(request) = serde_json::from_slice::<T>(body)
+    {
+        return Ok(request);
+    }
+    read_json(body)
 }
 
 fn without_nulls(value: Value) -> Value {
@@ -65,12 +69,13 @@ fn without_nulls(value: Value) -> Value {
     }
 }
 
-/// Returns true for the default value of a type. Such values are left out of answers.
+/// Returns true for the default value of a type. Such values are omitted from responses.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Parses the subject of a stored message. Returns `None` if it has a wildcard: rights could not be checked for it.
+/// Parses the subject of a stored message. Returns `None` if it has a wildcard, because permissions could not be
+/// checked for it.
 pub(crate) fn literal(text: &str) -> Option<RawName<'_>> {
     RawName::parse_text(text).ok().filter(|name| name.tokens().all(|token| token != "*" && token != ">"))
 }

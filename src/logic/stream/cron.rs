@@ -9,8 +9,8 @@ use time::{Date, OffsetDateTime};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const DAY_SECONDS: u32 = 24 * 60 * 60;
-/// Number of days that a search looks at. The longest gap between two 29ths of February has eight years, and a day
-/// on which the offset changes counts twice.
+/// Maximum number of days that a search examines. The longest gap between two leap days is eight years, and a day on
+/// which the UTC offset changes counts twice.
 const DAYS_SEARCHED: usize = 8 * 370;
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
@@ -59,13 +59,13 @@ impl Cron {
             months: field(1..=12, &MONTHS)?,
             weekdays: field(0..=6, &WEEKDAYS)?,
         };
-        fields.next().is_none().then_some(cron)
+        if fields.next().is_some() { None } else { Some(cron) }
     }
 
-    /// Returns the first time after `ns` at which a clock in `zone` matches, if there is one, and the number of days
-    /// that were looked at.
+    /// Returns the first time after `ns` at which the local time in `zone` matches, if any, and the number of days that
+    /// were examined.
     ///
-    /// So a time that the zone skips never matches, and one that it repeats matches twice.
+    /// A local time that the zone skips never matches, and a local time that it repeats matches twice.
     pub(crate) fn next_after(self, ns: u64, zone: &TimeZone) -> (Option<u64>, usize) {
         let mut days = 0;
         let found = self.search(ns / SECOND_NS + 1, zone, &mut days);
@@ -78,7 +78,10 @@ impl Cron {
         while *days < DAYS_SEARCHED {
             let offset = i64::from(zone.to_offset(from).seconds());
             let change = zone.following(from).next().map(|change| change.timestamp());
-            let end = change.map_or(i64::MAX, |change| change.as_second() + offset);
+            let end = match change {
+                Some(change) => change.as_second() + offset,
+                None => i64::MAX,
+            };
             if let Some(local) = self.first_within(from.as_second() + offset..end, days) {
                 return Some(local - offset);
             }
@@ -98,7 +101,8 @@ impl Cron {
             if self.has_day(date)
                 && let Some(second) = self.first_second(from_second)
             {
-                return Some(midnight + i64::from(second)).filter(|at| *at < range.end);
+                let time = midnight + i64::from(second);
+                return if time < range.end { Some(time) } else { None };
             }
             date = date.next_day()?;
             midnight += i64::from(DAY_SECONDS);
@@ -116,7 +120,7 @@ impl Cron {
         is_day && self.months.has(u8::from(date.month()).into())
     }
 
-    /// Returns the first matching second of a day from this one on.
+    /// Returns the first matching second of a day, starting at `second`.
     fn first_second(self, mut second: u32) -> Option<u32> {
         while second < DAY_SECONDS {
             if !self.hours.has(second / 3600) {
@@ -134,8 +138,8 @@ impl Cron {
 }
 
 impl Field {
-    /// Parses a list of `*`, `a` and `a-b`, each with an optional `/step`. `names` stand for the values from the lowest
-    /// one on.
+    /// Parses a list of `*`, `a` and `a-b`, each with an optional `/step`. `names` are aliases for the values in `all`,
+    /// in ascending order.
     fn parse(text: &str, all: &RangeInclusive<u32>, names: &[&str]) -> Option<Self> {
         let value = |text: &str| {
             let named = all.clone().zip(names).find(|(_, name)| name.eq_ignore_ascii_case(text));
@@ -150,10 +154,13 @@ impl Field {
             let is_star = range == "*" || range == "?";
             let values = match range.split_once('-') {
                 _ if is_star => all.clone(),
-                Some((first, last)) => Some(value(first)?..=value(last)?).filter(|values| !values.is_empty())?,
+                Some((first, last)) => value(first)?..=value(last)?,
                 None if step.is_some() => value(range)?..=*all.end(),
                 None => value(range)?..=value(range)?,
             };
+            if values.is_empty() {
+                return None;
+            }
             let step = step.unwrap_or(1);
             field.is_any |= is_star && step == 1;
             field.values = values.step_by(step).fold(field.values, |bits, value| bits | 1 << value);

@@ -5,17 +5,16 @@
 //! two [`Track`]s. It does no I/O: the caller carries out its [`Action`]s and reports the results. A *step* is one unit
 //! of a keeper's work, and a *cycle* is all steps for one commit.
 //!
-//! - An answer leaves only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
+//! - A response is sent only after all earlier changes of its tenant are stored. Heartbeats and refusals do not wait.
 //! - A consumer's setting can exempt its changes from that rule, for at most [`UNSYNCED_MS_MAX`].
-//! - The confirmation of a source or mirror is exempt, too, and gets no commit of its own for a long time: it is
-//!   *deferred*.
-//! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so the order is that of
-//!   [`Turns`].
+//! - The confirmation of a source or mirror is also exempt. It is *deferred*: it waits a long time for another commit
+//!   before it triggers one itself.
+//! - Tenants share the cycles by weight. The cost of a step is known only afterwards, so [`Turns`] sets the order.
 //! - A tenant that waits for rows delays no other tenant. A tenant without work is never visited.
-//! - While the store's checkpoints lag behind its commits, only the tenants that fill it wait.
-//! - A tenant whose republished messages, advisories or answers pile up waits until they have left. None of them is
-//!   dropped.
-//! - After a failed commit, its tenants begin again with their stored rows.
+//! - While the store's checkpoints lag behind its commits, only the tenants that write heavily are throttled.
+//! - A tenant with a backlog of republished messages, advisories or responses pauses until they have been sent. None of
+//!   them is dropped.
+//! - After a failed commit, the affected tenants restart from their stored rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,7 +72,7 @@ pub enum Action {
     /// Subscribe to exactly these subjects, besides the requests of the API, and send writes for mirrored buckets to
     /// their origins.
     Subscribe(TenantKey, Vec<RawFilter>, glocal_core::site::BucketOrigins),
-    /// Tell all brokers that these subjects are deliver subjects of push consumers (true), or are none (false).
+    /// Announce to all brokers that these subjects are (true) or are not (false) deliver subjects of push consumers.
     Announce(TenantKey, Vec<(Arc<str>, bool)>),
     /// Send these messages, in order.
     Send(TenantKey, Vec<Answer>),
@@ -97,7 +96,7 @@ pub struct Changes {
 /// Numbers of faults in all tenants since the start of a home.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Operations that were dropped without an answer.
+    /// Operations that were dropped without a response.
     pub lost: DropCounts,
     /// Damaged rows, and tenants that are refused because of damage.
     pub damaged: u64,
@@ -117,21 +116,21 @@ pub struct Home {
     members: BTreeMap<TenantKey, Box<Member>>,
     /// Tenants that can make a step.
     turns: Turns<TenantKey>,
-    /// Tenants to look at in the next call of [`Self::poll`].
+    /// Tenants to visit in the next call of [`Self::poll`].
     woken: BTreeSet<TenantKey>,
     timers: Timers<TenantKey>,
-    /// Tenants with an unanswered [`Action::Own`] or [`Action::Read`].
+    /// Tenants with a pending [`Action::Own`] or [`Action::Read`].
     asked: BTreeSet<TenantKey>,
     tracks: Tracks,
     throttle: Throttle,
     /// Time until which the cycles of backlogs are [short](Cycle::is_short).
     shared_until: Time,
-    /// Time of the last call of [`Self::poll`]. Operations that are offered have arrived after it, or little before.
+    /// Time of the last call of [`Self::poll`]. Newly offered operations arrived after this time, or shortly before it.
     polled_at: Time,
     is_full: bool,
     disk: Option<DiskUse>,
     is_leaving: bool,
-    /// Faults without the losses of present members.
+    /// Fault counts, excluding the losses that current members still count themselves.
     faults: Faults,
     actions: Vec<Action>,
 }
@@ -184,24 +183,23 @@ impl Home {
         }
     }
 
-    /// Gives a tenant's store its own rights. Through them it looks up the rights of the clients on whose behalf it
-    /// works. Without them, it refuses the work of sources, mirrors, `subject_transform` and `republish`, and new
-    /// schedules and dead letters when they are due.
+    /// Sets the permissions of a tenant's store, through which it looks up the permissions of the clients on whose
+    /// behalf it works. Without them, the store refuses the work of sources, mirrors, `subject_transform` and
+    /// `republish`, and refuses new schedules and dead letters when they are due.
     pub fn set_permissions(&mut self, tenant: TenantKey, store: Arc<dyn Permissions>) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_permissions(store);
         }
     }
 
-    /// Says which store of a tenant this is, and which sites the tenant has. By default it is the home, and there are
-    /// none.
+    /// Sets which of a tenant's stores this is, and which sites the tenant has. The default is the home, without sites.
     pub fn set_sites(&mut self, tenant: TenantKey, sites: Sites) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_sites(sites);
         }
     }
 
-    /// Says on which terms a tenant's store keeps its MQTT sessions. By default it keeps none. Returns true if the
+    /// Sets the terms on which a tenant's store keeps MQTT sessions. By default it keeps none. Returns true if the
     /// caller must [reopen](Self::reopen) the tenant.
     pub fn set_mqtt(&mut self, tenant: TenantKey, terms: Option<MqttTerms>) -> bool {
         self.member(tenant).is_some_and(|member| member.keeper.set_mqtt(terms))
@@ -209,35 +207,37 @@ impl Home {
 
     /// Sets the limits of a tenant's retained messages for the time in which its store keeps no sessions.
     pub fn set_retained(&mut self, tenant: TenantKey, terms: RetainedTerms) {
-        self.member(tenant).into_iter().for_each(|member| member.keeper.set_retained(terms));
+        if let Some(member) = self.member(tenant) {
+            member.keeper.set_retained(terms);
+        }
     }
 
-    /// Says if a route leads to a site of a tenant, or with `None` to its home. By default one does. Each call with
-    /// `true` makes the copies from that store ask at once.
+    /// Sets whether a tenant's site, or its home for `None`, is reachable. The default is true. Each call with `true`
+    /// makes the streams that replicate from that store send a request at once.
     pub fn set_reachable(&mut self, tenant: TenantKey, site: Option<&SiteName>, is_reachable: bool) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_reachable(site, is_reachable);
         }
     }
 
-    /// Sets the pace of the first edge on the route to a site of a tenant, or with `None` to its home. It has effect
-    /// when the copies ask anew.
+    /// Sets the pace of the first edge on the route to a tenant's site, or to its home for `None`. It takes effect with
+    /// the next replication requests.
     pub fn set_pace(&mut self, tenant: TenantKey, site: Option<&SiteName>, pace: Pace) {
         if let Some(member) = self.member(tenant) {
             member.keeper.set_pace(site, pace);
         }
     }
 
-    /// Takes an answer to a request for a [`crate::keeper::Target::Store`], with the key of that request. The caller
-    /// must have checked that the store `from` has sent it. It needs no room: the keeper drops what it cannot hold, and
-    /// asks again.
+    /// Handles the response to a request for a [`crate::keeper::Target::Store`]. `key` identifies the request. The
+    /// caller must have checked that the store `from` sent the response. It need not check for capacity, because the
+    /// keeper drops any data that it cannot hold, and requests it again.
     pub fn copied(&mut self, tenant: TenantKey, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
         if let Some(member) = self.member(tenant) {
             member.keeper.copied(from, key, headers, payload);
         }
     }
 
-    /// Removes a tenant. Its pulls end, and operations that are in no commit yet are refused.
+    /// Removes a tenant. Its pulls are cancelled, and operations that are in no commit yet are refused.
     pub fn remove(&mut self, tenant: TenantKey) {
         self.reopen(tenant);
         let Some(mut member) = self.members.remove(&tenant) else { return };
@@ -245,7 +245,7 @@ impl Home {
         self.faults.add_lost(member.keeper.lost);
     }
 
-    /// Reads a tenant's rows again under a new term, because they were changed from outside. Its pulls end.
+    /// Reloads a tenant's rows under a new term, because they were changed externally. Its pulls are cancelled.
     pub fn reopen(&mut self, tenant: TenantKey) {
         let Some(member) = self.member(tenant) else { return };
         let mut statuses = member.restart(Vec::new(), Vec::new(), Time::IMMEDIATELY);
@@ -254,7 +254,8 @@ impl Home {
         send(&mut self.actions, tenant, statuses);
     }
 
-    /// Says if the disk is full. Then new messages are refused, and messages can still be acknowledged and deleted.
+    /// Sets whether the disk is full. While it is, new messages are refused, but messages can still be acknowledged and
+    /// deleted.
     pub fn set_full(&mut self, is_full: bool) {
         if is_full && !self.is_full {
             self.wake_deferring();
@@ -262,28 +263,28 @@ impl Home {
         self.is_full = is_full;
     }
 
-    /// Tells the space on the disk. A site makes room before the disk is full.
+    /// Sets the current disk usage, so that a site can free space before the disk is full.
     pub const fn set_disk(&mut self, disk: Option<DiskUse>) {
         self.disk = disk;
     }
 
-    /// Says if this broker is about to stop, or to hand its store over. Then all answers wait for their commits, so
-    /// that the successor forgets none. Returns true if deferred changes now get a commit.
+    /// Sets whether this broker is about to stop, or to hand over its store. If so, all responses wait for their
+    /// commits, so that the successor loses no confirmed change. Returns true if deferred changes are now committed.
     pub fn set_leaving(&mut self, is_leaving: bool) -> bool {
         let has_begun = is_leaving && !self.is_leaving;
         self.is_leaving = is_leaving;
         has_begun && self.wake_deferring()
     }
 
-    /// Says if a tenant's store is about to be removed. Then none of its changes is deferred.
+    /// Sets whether a tenant's store is about to be removed. If so, none of its changes is deferred.
     pub fn set_draining(&mut self, tenant: TenantKey, is_draining: bool) {
         if let Some(member) = self.member(tenant) {
             member.is_draining = is_draining;
         }
     }
 
-    /// Says if the store's checkpoints lag behind its commits. Then the tenants that write much wait, and the others
-    /// continue.
+    /// Sets whether the store's checkpoints lag behind its commits. If so, the tenants that write heavily are
+    /// throttled, and the others continue.
     pub fn set_behind(&mut self, is_behind: bool) {
         if is_behind {
             self.throttle.apply();
@@ -292,7 +293,7 @@ impl Home {
         }
     }
 
-    /// Returns true if tenants with little work have lately shared the home with a backlog.
+    /// Returns true if tenants with little work have recently shared the home with a backlog.
     #[must_use]
     pub fn is_shared(&self, now: Time) -> bool {
         now < self.shared_until
@@ -302,30 +303,33 @@ impl Home {
     pub fn offer(&mut self, tenant: TenantKey, operation: Operation) {
         let polled_at = self.polled_at;
         if let Some(member) = self.member(tenant) {
-            let arrival = member.backlog_since.map_or(polled_at, |since| since.min(polled_at));
+            let arrival = member.backlog_since.unwrap_or(polled_at).min(polled_at);
             member.push(arrival, operation);
         }
     }
 
-    /// Notes the arrival of a tenant's oldest request or acknowledgement that is not offered yet. No lease ends after
-    /// this time.
+    /// Records the arrival time of a tenant's oldest request or acknowledgement that has not been offered yet. Leases
+    /// that end after this time do not expire, because their acknowledgements may be waiting.
     pub fn set_backlog(&mut self, tenant: TenantKey, since: Option<Time>) {
         if let Some(member) = self.member(tenant) {
             member.backlog_since = since;
         }
     }
 
-    /// Says if so many of a tenant's operations are not offered yet that its timed work must wait for them.
+    /// Sets whether a tenant's backlog of operations that have not been offered is so large that its timed work must
+    /// wait.
     pub fn set_overfull(&mut self, tenant: TenantKey, is_overfull: bool) {
         if let Some(member) = self.member(tenant) {
             member.keeper.prefers_operations = is_overfull;
         }
     }
 
-    /// Notes the size of the messages of [`Action::Send`] that wait for a tenant's turns on the processor. The tenant
-    /// makes no step while there are too many.
+    /// Records the size of the messages from [`Action::Send`] that the caller has not sent yet. The tenant makes no
+    /// step while that size is above its limit.
     pub fn set_unsent(&mut self, tenant: TenantKey, bytes: usize) {
-        if self.members.get_mut(&tenant).is_some_and(|member| member.unsent.set_outside(bytes as u64)) {
+        if let Some(member) = self.members.get_mut(&tenant)
+            && member.unsent.set_outside(bytes as u64)
+        {
             self.woken.insert(tenant);
         }
     }
@@ -336,8 +340,8 @@ impl Home {
         self.members.get(&tenant).is_some_and(|member| member.has_capacity())
     }
 
-    /// Ends the pulls of a requester that has not received an answer. If the answer was a message, `reply` is its reply
-    /// subject: its lease is cancelled, and the delivery does not count.
+    /// Cancels the pulls of a requester that has not received a response. If the response was a message, `reply` is its
+    /// reply subject. The message's lease is then cancelled, and the delivery does not count.
     pub fn undelivered(&mut self, tenant: TenantKey, to: &Address, reply: &str) {
         if let Some(member) = self.member(tenant) {
             member.keeper.undelivered(to, reply);
@@ -351,7 +355,7 @@ impl Home {
         }
     }
 
-    /// Ends a tenant's pulls from a broker that has lost its route or has restarted.
+    /// Cancels a tenant's pulls from a broker that has become unreachable or has restarted.
     pub fn lose_origin(&mut self, tenant: TenantKey, origin: BrokerIndex) {
         if let Some(member) = self.member(tenant) {
             member.keeper.lose_origin(origin);
@@ -362,14 +366,14 @@ impl Home {
     pub fn owned(&mut self, tenant: TenantKey, result: Result<Term, OwnError>, now: Now) {
         self.asked.remove(&tenant);
         let Some(member) = self.member(tenant) else { return };
-        // A restart in the meantime has made the result useless.
+        // The result is stale if the tenant has restarted in the meantime.
         if member.access != Access::Asked {
             return;
         }
         match result {
             Ok(term) => member.access = Access::Owned(term),
             Err(error) => {
-                // A refused tenant tries again and again, but its damage counts once.
+                // A refused tenant retries repeatedly, but its damage is counted only once.
                 if matches!(error, OwnError::Damaged(_)) && member.refusal.is_none() {
                     self.faults.damaged += 1;
                 }
@@ -378,12 +382,14 @@ impl Home {
         }
     }
 
-    /// Audits a tenant's keeper with each commit of the term that begins, and panics if a count is wrong. This is for
-    /// tests.
+    /// Enables an audit of a tenant's keeper at each commit of the new term, which panics if a count is wrong. This is
+    /// for tests.
     ///
-    /// The call precedes [`Self::owned`]. `rows` are all rows of the tenant, and the home keeps them in memory.
+    /// Must be called before [`Self::owned`]. `rows` are all rows of the tenant, and the home keeps them in memory.
     pub fn audit_from(&mut self, tenant: TenantKey, rows: BTreeMap<Key, Bytes>) {
-        if let Some(member) = self.member(tenant).filter(|member| member.access == Access::Asked) {
+        if let Some(member) = self.member(tenant)
+            && member.access == Access::Asked
+        {
             member.audited = Some(Box::new(Audited::new(rows)));
         }
     }
@@ -425,7 +431,7 @@ impl Home {
                     answers
                 }
                 (Some(member), Err(error)) => member.fail(error, operations, answers, now.time),
-                // The tenant was removed during the commit. Its changes are stored all the same.
+                // The tenant was removed during the commit, but its changes are stored.
                 (None, Ok(())) => answers,
                 (None, Err(CommitError::Unknown(_))) => continue,
                 (None, Err(_)) => operations.iter().filter_map(|operation| self.turn_away(operation)).collect(),
@@ -449,7 +455,7 @@ impl Home {
         }
         self.serve_backlogs(now);
 
-        // Both tracks look at the pace before one of them moves it.
+        // Read the ready times of both tracks first, because beginning a commit advances their shared pace.
         let due = [Track::Sparse, Track::Backlog].map(|track| (track, self.ready_at(track)));
         for (track, ready_at) in due {
             let next = &mut self.tracks.of_mut(track).next;
@@ -466,13 +472,14 @@ impl Home {
         std::mem::take(&mut self.actions)
     }
 
-    /// Returns the actions that have arisen since the last [`Self::poll`]. Their answers are refusals, or a commit has
-    /// confirmed them. So they are true even if another broker may have taken over the store since.
+    /// Returns the actions that have arisen since the last [`Self::poll`]. Their responses are either refusals or
+    /// confirmed by a commit, so they are valid even if another broker has taken over the store since.
     pub fn take_settled(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Refuses an operation without looking at the rows. Returns its answer, and counts it if it is lost without one.
+    /// Refuses an operation without reading any rows. Returns the refusal, or counts the operation as lost if its
+    /// sender cannot be sent one.
     pub fn turn_away(&mut self, operation: &Operation) -> Option<Answer> {
         let refusal = operation.refusal(&ApiError::unavailable(), "");
         if refusal.is_none() && operation.is_counted_if_lost() {
@@ -508,7 +515,7 @@ impl Home {
     #[must_use]
     pub fn totals_of(&self, tenant: TenantKey) -> Option<Totals> {
         let keeper = &self.members.get(&tenant)?.keeper;
-        keeper.is_open().then(|| keeper.add_to(Totals::default()))
+        if keeper.is_open() { Some(keeper.add_to(Totals::default())) } else { None }
     }
 
     /// Returns the tenants that cannot use their streams, with the reasons.
@@ -516,13 +523,13 @@ impl Home {
         self.members.iter().filter_map(|(tenant, member)| Some((*tenant, member.refusal.as_deref()?)))
     }
 
-    /// Returns a tenant for a change, and makes the next call of [`Self::poll`] look at it.
+    /// Returns a tenant's state for modification, and schedules a visit in the next call of [`Self::poll`].
     fn member(&mut self, tenant: TenantKey) -> Option<&mut Member> {
         self.woken.insert(tenant);
         self.members.get_mut(&tenant).map(Box::as_mut)
     }
 
-    /// Makes the next call of [`Self::poll`] look at the tenants with deferred changes. Returns true if there are any.
+    /// Schedules a visit to each tenant with deferred changes. Returns true if there are any.
     fn wake_deferring(&mut self) -> bool {
         let deferring = self.members.iter().filter(|(_, member)| member.is_deferring());
         let tenants: Vec<_> = deferring.map(|(tenant, _)| *tenant).collect();
@@ -535,7 +542,7 @@ impl Home {
         let Some(member) = self.members.get_mut(&tenant) else { return };
         let statuses = member.restart(Vec::new(), Vec::new(), now.time.plus_millis(STREAM_RETRY_MS));
         send(&mut self.actions, tenant, statuses);
-        // Each attempt fails anew, but the log gets a reason once.
+        // Each retry fails again, but the same reason is logged only once.
         if member.refusal.as_ref() != Some(&reason) {
             member.refusal = Some(reason.clone());
             self.actions.push(Action::Report(Some(tenant), reason));
@@ -556,7 +563,7 @@ impl Home {
         {
             *self.tracks.sparse.next.costs.entry(tenant).or_default() += cost;
             self.turns.charge(Usage { payer: Some(tenant), weight, nanos: cost });
-            // A turn ends earlier only if the tenant has no more work.
+            // A turn costs less than a quantum only if the tenant has no more work.
             if cost < COMMIT_QUANTUM_BYTES {
                 break;
             }
@@ -629,11 +636,11 @@ impl Home {
 
     /// Returns the latest end of a tenant's [rest](cycle), or `None` if it does not rest.
     fn rests_until(&self, tenant: TenantKey, now: Time) -> Option<Time> {
-        let end = self.tracks.rest_end(tenant).filter(|end| *end > now)?;
-        self.members.get(&tenant)?.has_short_queue().then_some(end)
+        let end = self.tracks.rest_end(tenant)?;
+        if end > now && self.members.get(&tenant)?.has_short_queue() { Some(end) } else { None }
     }
 
-    /// Passes on a tenant's results, and notes when it needs a turn, a commit or the next visit.
+    /// Emits a tenant's results, and schedules its next turn, commit or visit.
     fn visit(&mut self, tenant: TenantKey, track: Track, now: Time) {
         let running = self.tracks.running(tenant);
         let is_running = running.is_some();
@@ -662,18 +669,19 @@ impl Home {
         }
         let keeper = &member.keeper;
         if keeper.needs_commit() {
-            // Changes for which nobody waits can share a later commit.
+            // Changes without a waiting response can share a later commit.
             let due = if keeper.output.answers.is_empty() { now.plus_millis(COMMIT_DELAY_MS_MAX) } else { now };
             let cycle = self.tracks.join(tenant, track);
             cycle.due = earliest(cycle.due, Some(due));
         } else if !keeper.output.answers.is_empty() || !member.decided.is_empty() {
-            // These wait for the running commit. The size of the next cycle limits their memory.
+            // These responses and operations wait for the running commit. The size of the next cycle limits their
+            // memory.
             self.tracks.join(tenant, track).due.get_or_insert(now.plus_millis(COMMIT_DELAY_MS_MAX));
         }
 
         let mut next = None;
         match member.access {
-            // A new term would depose the tenant's running commit, and an old result could be taken for the new one.
+            // A new term would depose the tenant's running commit, and an old result could be mistaken for the new one.
             Access::Wanted(_) if is_running || self.asked.contains(&tenant) => {}
             Access::Wanted(from) if from > now => next = Some(from),
             Access::Wanted(_) => {
@@ -702,12 +710,15 @@ impl Home {
     /// Returns the time at which the next commit of a track is ready. Returns `None` if nothing has changed, or while a
     /// running commit or the throttle stops it.
     fn ready_at(&self, track: Track) -> Option<Time> {
+        if !self.tracks.is_free(track) || self.throttle.stops(track) {
+            return None;
+        }
         let next = &self.tracks.of(track).next;
-        let due = next.due.filter(|_| self.tracks.is_free(track) && !self.throttle.stops(track))?;
+        let due = next.due?;
         Some(if next.is_full() { Time::IMMEDIATELY } else { due.max(self.tracks.pace_of(next).next()) })
     }
 
-    /// Same as [`Self::ready_at`], but includes the time for which the commit gives way.
+    /// Same as [`Self::ready_at`], but includes the time for which the commit yields to the other track.
     fn commit_at(&self, track: Track) -> Option<Time> {
         Some(self.ready_at(track)?.max(self.tracks.gives_way_until(track)))
     }
@@ -717,9 +728,10 @@ impl Home {
         let commits = self.tracks.of_mut(track);
         let cycle = std::mem::take(&mut commits.next);
         for &tenant in &cycle.tenants {
-            let Some(member) = self.members.get_mut(&tenant).filter(|member| member.keeper.needs_commit()) else {
+            let Some(member) = self.members.get_mut(&tenant) else { continue };
+            if !member.keeper.needs_commit() {
                 continue;
-            };
+            }
             let (Access::Owned(term) | Access::Reading(term, _)) = member.access else { continue };
 
             let is_awaited = member.keeper.has_awaited_changes();
@@ -730,7 +742,7 @@ impl Home {
             self.turns.charge(Usage { payer: Some(tenant), weight: member.weight, nanos: member.keeper.take_cost() });
             let answers = std::mem::take(&mut member.keeper.output.answers);
             let operations = std::mem::take(&mut member.decided);
-            // Answers keep their order.
+            // Later responses must not overtake those that wait for this commit.
             let is_awaited = is_awaited || !answers.is_empty();
             let changed_at = member.changed_at.take().unwrap_or(now);
             let is_small = member.has_few_changes(now);
@@ -753,7 +765,8 @@ impl Home {
     }
 }
 
-/// Returns true if a tenant's answers need no further commit. `running` is its share of a running one.
+/// Returns true if a tenant's responses can be sent without a further commit. `running` is the tenant's share of a
+/// running commit.
 fn may_answer(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, now: Time) -> bool {
     if member.keeper.has_awaited_changes() || running.is_some_and(|share| share.is_awaited) {
         return false;
@@ -763,7 +776,7 @@ fn may_answer(member: &Member, running: Option<&Unconfirmed>, is_leaving: bool, 
     !is_leaving && now < unstored_since.plus_millis(UNSYNCED_MS_MAX)
 }
 
-/// Passes on the results of a tenant that depend on no commit.
+/// Emits the results of a tenant that do not depend on a commit.
 fn pass_on(actions: &mut Vec<Action>, faults: &mut Faults, tenant: TenantKey, member: &mut Member, now: Time) {
     if let Some(line) = member.report_lost(now) {
         actions.push(Action::Report(Some(tenant), line));

@@ -1,11 +1,11 @@
 //! State machine that makes all decisions about the streams of one tenant.
 //!
-//! The keeper does no I/O. Operations, stored rows and the time go in. Changed rows, answers and the time of the next
-//! call come out. The caller must send an answer only after all changes up to its step are stored.
+//! The keeper does no I/O. Its inputs are operations, stored rows and the time. Its outputs are changed rows, responses
+//! and the time of the next call. The caller must send a response only after all changes up to its step are stored.
 //!
 //! The keeper works in short steps, and a commit may follow any step. A step first reads all rows that it needs, and
-//! changes rows only after that. If a row is not in memory, the step stops and is repeated later. So nothing is ever
-//! undone.
+//! changes rows only after that. If a row is not in memory, the step stops and is retried later, so nothing ever has to
+//! be rolled back.
 //!
 //! Long work takes many steps. For example, a purge by subject deletes a few messages in each step and keeps its
 //! position in a `Job`. The home serves other tenants between the steps. The longest requests also let their own tenant
@@ -28,7 +28,7 @@
 //! | delivering them; reading without a consumer | `consuming`, `reading` |
 //! | sources, mirrors and streams at every site; names of sites | `copies`, `domain` |
 //! | retained messages and sessions of MQTT | `retained`, `writers`, `sessions` |
-//! | rights, limits and figures | `gate`, `reach`, `bounds` |
+//! | permissions, limits and statistics | `gate`, `reach`, `bounds` |
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -114,7 +114,7 @@ use writers::Writers;
 
 /// Memory by which a tenant's cache of stored rows may grow before it is emptied, in bytes.
 const ROW_CACHE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// The same limit for a tenant with little memory, in bytes: the rows of one read.
+/// Lowest value of the cache limit, for a tenant with little memory, in bytes. It holds the rows of one read.
 const ROW_CACHE_BYTES_MIN: u64 = 256 * 1024;
 
 /// Cost of one step, and of one changed row, see [`Keeper::take_cost`].
@@ -135,7 +135,7 @@ pub(crate) enum Step {
     Missing(KeyRange),
 }
 
-/// Results of steps. The caller takes them away.
+/// Results of steps, which the caller drains.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// Messages to send after the commit, in order.
@@ -148,7 +148,7 @@ pub(crate) struct Output {
     pub(crate) filters_changed: bool,
     /// Line for the log about the latest jump of the clock.
     pub(crate) jump: Option<String>,
-    /// Damaged rows that steps have met. A row can occur again and again.
+    /// Damaged rows that steps have found. The same row can be listed repeatedly.
     pub(crate) damaged: Vec<Key>,
 }
 
@@ -163,20 +163,21 @@ pub struct Quota {
     pub consumers: u32,
     /// Maximum size of a message in bytes.
     pub payload_bytes: u32,
-    /// True in a cell. Its database makes the replicas, so a stream may ask for any number of them.
+    /// True in a cell. Its database provides the replication, so a stream may request any number of replicas.
     pub is_replicated: bool,
-    /// True if a stream may ask for replicas although the store has one copy. Each answer then names the setting as
+    /// True if a stream may request replicas although the store keeps only one. Each response then lists the setting as
     /// ignored.
     pub ignores_replicas: bool,
     /// True if batches to and from other stores may be compressed.
     pub compresses: bool,
 }
 
-/// Delivery that was acknowledged. A client that has missed the answer repeats the acknowledgement.
+/// Delivery that was acknowledged. It is remembered because a client that misses the response retransmits the
+/// acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct Finished {
     consumer: ConsumerId,
-    /// Time until which a repetition is answered.
+    /// Time until which a retransmitted acknowledgement is confirmed.
     until: Time,
 }
 
@@ -197,8 +198,8 @@ pub(crate) struct Keeper {
     pub(crate) memory_bytes_max: u64,
     /// True if no message may be stored, because the disk is full.
     pub(crate) is_full: bool,
-    /// Arrival of the oldest operation that is not decided. A lease that ends later waits, because its acknowledgement
-    /// may wait too.
+    /// Arrival time of the oldest undecided operation. A lease that ends after this time does not expire yet, because
+    /// its acknowledgement may be in the queue.
     pub(crate) undecided_since: Option<Time>,
     /// True if waiting operations go before timed work, which could otherwise republish messages faster than streams
     /// store them.
@@ -214,7 +215,7 @@ pub(crate) struct Keeper {
     sessions: Option<Box<Sessions>>,
     ledger: Ledger,
     backlogs: Backlogs,
-    /// At a site: the space on its disk, if the store has told it.
+    /// Last disk measurement of a site, if the store has reported one.
     measured: Option<Measured>,
     rolled: Rolled,
     refusals: Refusals,
@@ -245,12 +246,12 @@ pub(crate) struct Keeper {
     advisories: Advisories,
     /// Payload of the next message of a migration, see [`crate::protocol::MigrationBatch::held`].
     held_payload: Bytes,
-    /// Time in the tenant's row as the store is known to have it, see `resumption`.
+    /// Last time that is known to be stored in the tenant's row, see `resumption`.
     stored_ns: u64,
     listeners: Listeners,
     rebuilds: VecDeque<Rebuild>,
     requests: Requests,
-    /// Stored messages in the answers to the current request, for the usage.
+    /// Volume of stored messages in the responses to the current request, for usage records.
     fetched: Volume,
 }
 
@@ -305,7 +306,7 @@ impl Keeper {
         }
     }
 
-    /// Makes one step: of the first waiting operation, or of work that is due.
+    /// Performs one step, either of the first waiting operation or of timed work that is due.
     pub(crate) fn step(&mut self, operation: Option<&Operation>, now: Now) -> Step {
         self.now = now.time;
         self.follow_clock(now);
@@ -321,7 +322,7 @@ impl Keeper {
         if self.prefers_operations {
             self.agenda.give_way();
         }
-        // An operation that has begun relies on its earlier steps, so nothing else may run before it ends or steps
+        // An operation that has begun relies on its earlier steps, so nothing else may run until it completes or is set
         // aside.
         let due = if self.has_begun() { None } else { self.agenda.next(now.time, operation.is_some()) };
         let cost_before = self.cache.cost;
@@ -333,7 +334,7 @@ impl Keeper {
         self.cache.cost += STEP_COST;
         let progress = match result {
             Ok(progress) => progress,
-            // Nothing is evicted now: the repeated step needs the rows that this one has found, too.
+            // The cache is not evicted here, because the retried step also needs the rows that this attempt has found.
             Err(MissingRows(range)) => return Step::Missing(range),
         };
 
@@ -364,7 +365,7 @@ impl Keeper {
         self.job.is_some()
     }
 
-    /// Returns the subjects under which streams take publishes, sorted.
+    /// Returns the subjects under which streams accept publishes, sorted.
     pub(crate) fn filters(&mut self) -> Vec<RawFilter> {
         let mut filters: Vec<_> = self.catalog.filters.iter().map(|stored| stored.filter.clone()).collect();
         filters.retain(|filter| !filter.as_str().starts_with(EVENT_PREFIX));
@@ -432,28 +433,32 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Makes one step of a request, and charges its answer to the tenant's rates.
+    /// Performs one step of a request, and charges its response to the tenant's rate limits.
     fn serve_request(&mut self, request: &str, operation: &Operation) -> Result<Progress, StepError> {
         let first = self.output.answers.len();
         done!(self.request(request, operation)?);
         let fetched = std::mem::take(&mut self.fetched);
         self.charge_get(operation, first)?;
-        operation.permissions.usage().inspect(|usage| usage.fetch(fetched));
+        if let Some(usage) = operation.permissions.usage() {
+            usage.fetch(fetched);
+        }
         Ok(Progress::Done(()))
     }
 
-    /// Counts and answers a refused operation.
+    /// Counts a refused operation, and queues the refusal.
     fn refuse(&mut self, operation: &Operation, error: &ApiError) {
         if operation.is_request() {
             self.requests.refused += 1;
         }
-        // A publisher without a reply subject, or that of a retained will, never learns of the refusal. So log and
-        // metrics count it.
+        // The publisher of a message without a reply subject, or of a retained will, never learns of the refusal. The
+        // loss is therefore counted for the log and the metrics.
         if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
             self.lost.count_refused(operation);
         }
-        if operation.is_publish() {
-            operation.permissions.usage().inspect(|usage| usage.add(Figure::NotStored, 1));
+        if operation.is_publish()
+            && let Some(usage) = operation.permissions.usage()
+        {
+            usage.add(Figure::NotStored, 1);
         }
         self.fetched = Volume::default();
         self.note_unqueued(operation);
@@ -462,7 +467,7 @@ impl Keeper {
         }
     }
 
-    /// Makes one step of an owner's timed work, and notes when the owner has work again.
+    /// Performs one step of an owner's timed work, and schedules the owner's next work.
     fn maintain(&mut self, owner: Owner) -> Result<(), MissingRows> {
         let result = match owner {
             Owner::Tenant => Ok(self.free_memory()),
@@ -477,10 +482,11 @@ impl Keeper {
         let next = match result {
             Ok(Progress::Done(next)) => next,
             Ok(Progress::More) => Some(self.now),
-            // Timed work has no client to tell. The pause keeps a damaged row from using up the tenant's share.
+            // Timed work has no client to report the error to. The delay keeps a damaged row from using up the tenant's
+            // share.
             Err(StepError::Refused(_)) => Some(self.now.plus_millis(STREAM_RETRY_MS)),
             Err(StepError::Missing(range)) => {
-                // An earlier time stays, so that the owner keeps its turn while the rows are read.
+                // `wake` keeps an earlier time, so the owner does not lose its turn while the rows are read.
                 self.agenda.wake(owner, self.now);
                 return Err(MissingRows(range));
             }
@@ -489,7 +495,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Empties a cache that is too large, and plans the next call of [`Self::free_memory`].
+    /// Empties the cache if it is too large, and schedules the next call of [`Self::free_memory`].
     fn limit_cache(&mut self) {
         if self.cache.added_bytes > self.cache_bytes_max() {
             self.cache.evict();
@@ -505,7 +511,7 @@ impl Keeper {
         (self.memory_bytes_max / 4).clamp(ROW_CACHE_BYTES_MIN, ROW_CACHE_BYTES_MAX)
     }
 
-    /// Forgets cached rows, old acknowledgements, idle windows and batches, and silent listeners. Returns the time for
+    /// Frees cached rows, old acknowledgements, idle windows and batches, and expired listeners. Returns the time for
     /// the next call.
     fn free_memory(&mut self) -> Progress<Option<Time>> {
         if self.cache.has_garbage() {

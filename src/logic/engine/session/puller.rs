@@ -1,18 +1,17 @@
-//! Tracks the JetStream pull requests of one session, for flow control and clean-up. It runs at the session's own
-//! broker, while the streams are at the tenant's *home* broker.
-//!
-//! It runs in the session's task, so the tenant pays for it.
+//! Tracks the JetStream pull requests of one session, for flow control and clean-up. The puller runs at the session's
+//! broker, while the streams are at the tenant's *home* broker. It runs in the session's task, so its work is charged
+//! to the tenant.
 //!
 //! - **Credit.** The mesh delivers in order, so one full session would block its whole tenant on this broker. Each pull
-//!   therefore names a window, and the home sends more only after the session has written earlier deliveries.
-//! - **A pull ends with its worker.** If an inbox loses its subscription, the home is told.
-//! - **A pull ends with its home.** If the home has restarted, returned or changed, the client gets status 408. A pull
-//!   for one message is repeated instead, see [`Single`].
-//! - **A subscriber of a deliver subject listens.** The home is told when it comes and goes, see [`listeners`].
+//!   therefore states a window, and the home sends more only after the session has written earlier deliveries.
+//! - **Worker gone.** If an inbox loses its subscription, the puller cancels its pulls at the home.
+//! - **Home lost.** If the home has restarted, reconnected or changed, the client gets status 408. A pull for one
+//!   message is retransmitted instead, see [`Single`].
+//! - **Push consumers.** The puller reports subscriptions to deliver subjects to the home, see [`listeners`].
 //!
-//! Credit and ends of pulls travel to the home in order with the pulls. A home of an older release ignores them.
+//! Credit and cancellations travel to the home in order with the pulls. A home of an older release ignores them.
 //!
-//! All this holds for each of a tenant's [`stores`] separately.
+//! The puller keeps this state separately for each of a tenant's [`stores`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,15 +40,15 @@ mod stores;
 
 use stores::StoreContact;
 
-/// Shortest time between two searches for such pulls in one session, in milliseconds.
+/// Minimum interval between two scans for overdue pulls in one session, in milliseconds.
 const PULL_REVIEW_MS_MIN: u64 = 1_000;
 
-/// Message for the home that the broker sends in a session's name.
+/// Control message that the broker sends to a store on behalf of a session.
 #[derive(Clone, Copy, Debug, Default)]
 struct Note<'a> {
-    /// Site that gets it; `None` for the home.
+    /// Destination site, or `None` for the home.
     site: Option<&'a SiteName>,
-    /// Name in the home's form.
+    /// Subject in the form that the home uses, without a site prefix.
     subject: &'a str,
     /// Reply subject, from which the home learns the session.
     inbox: &'a str,
@@ -57,7 +56,7 @@ struct Note<'a> {
     payload: &'a [u8],
 }
 
-/// Session that has pulled or listened.
+/// Flow control state of a session that has sent a pull or subscribed to a push consumer.
 #[derive(Debug)]
 pub(crate) struct Puller {
     shared: Arc<Shared>,
@@ -67,13 +66,13 @@ pub(crate) struct Puller {
     pulls: Arc<Mutex<SessionPulls>>,
     /// Stores at which the session has pulled or listened. `None` is the home.
     stores: BTreeMap<Option<SiteName>, StoreContact>,
-    /// Number of the newest connection to any of them.
+    /// Generation number of the newest connection to any of the stores.
     era: u64,
     /// Last inbox that the running review has visited.
     reviewed: Option<Arc<str>>,
     /// Start of the next review.
     reviews_at: Option<Time>,
-    /// Time at which the home is told again of all listeners.
+    /// Time at which all listeners are reported to the home again.
     repeats_at: Option<Time>,
     /// A reply subject of the session. Credit needs one, because the home learns a sender's session from it.
     inbox: String,
@@ -102,12 +101,16 @@ impl Puller {
         }
     }
 
-    /// Notes a pull before it is sent, because a home on this broker may answer at once. `era` is from
+    /// Records a pull before it is sent, because a home on this broker may respond at once. `era` is the result of
     /// [`Self::follow_store`].
     pub(crate) fn expect(&mut self, inbox: &str, pull: Pull<'_>, site: Option<SiteName>, era: u64, now: Time) {
         let expires_at = pull.expires_ms.map(|expires_ms| now.plus_millis(expires_ms));
         let overdue_at = expires_at.map(|time| time.plus_millis(PULL_OVERDUE_MS));
-        let single = (pull.wanted == Amount::ONE).then_some(Single { expires_at, heartbeat_ns: pull.heartbeat_ns });
+        let single = if pull.wanted == Amount::ONE {
+            Some(Single { expires_at, heartbeat_ns: pull.heartbeat_ns })
+        } else {
+            None
+        };
         let expected =
             Expected { consumer: pull.consumer.into(), site, rest: pull.wanted, overdue_at, era: Some(era), single };
         self.record(inbox, expected, self.window_bytes());
@@ -123,30 +126,30 @@ impl Puller {
         }
     }
 
-    /// Returns the size of the deliveries that each store may have under way to this session. The stores share its
+    /// Returns the number of bytes that each store may have in flight to this session. The stores share half of its
     /// lane.
     pub(crate) fn window_bytes(&self) -> u64 {
         let stores = self.stores.len().max(1) as u64;
         self.session.inbox().with(|lanes| lanes.bulk_bytes_max()) as u64 / 2 / stores
     }
 
-    /// Takes back a pull that was not sent.
+    /// Removes the record of a pull that was not sent.
     pub(crate) fn withdraw(&self, inbox: &str, pull: Pull<'_>) {
         self.pulls.lock().ended(inbox, Some(pull.wanted));
     }
 
-    /// Makes [`Self::tend`] look at every inbox, at `time` or earlier.
+    /// Schedules a review of all inboxes by [`Self::tend`], at `time` or earlier.
     pub(crate) fn review_at(&mut self, time: Time) {
-        self.reviews_at = Some(self.reviews_at.map_or(time, |other| other.min(time)));
+        self.reviews_at = Some(self.reviews_at.unwrap_or(time).min(time));
     }
 
-    /// Gives credit, and ends some of the pulls that cannot be answered. Returns the time of the next call, unless the
-    /// session is woken before.
+    /// Sends credit, and cancels a batch of the pulls that cannot be served. Returns the time at which the next call is
+    /// due.
     pub(crate) fn tend(&mut self, now: Time, batch: &mut Batch) -> Option<Time> {
         self.follow_stores(now, batch);
         self.give_credit(now, batch);
         if self.pulls.lock().take_given_up() {
-            // The review is delayed, because a home that is stopping gives up each repeated pull, too.
+            // The review is delayed, because a home that is shutting down would also abandon each retransmitted pull.
             self.review_at(now.plus_millis(PULL_REPEAT_MS));
         }
         if self.reviewed.is_none() && self.reviews_at.take_if(|time| *time <= now).is_some() {
@@ -158,13 +161,13 @@ impl Puller {
             self.review(&inbox, &expected, now, batch);
             self.reviewed = Some(inbox);
         }
-        let continues_at = self.reviewed.as_ref().map(|_| now);
-        let credits_at = self.owes_credit().then(|| now.plus_millis(RELIABLE_TICK_MS));
+        let continues_at = if self.reviewed.is_some() { Some(now) } else { None };
+        let credits_at = if self.owes_credit() { Some(now.plus_millis(RELIABLE_TICK_MS)) } else { None };
         let listens_at = self.tend_listeners(now, batch);
         [continues_at, credits_at, listens_at, self.reviews_at].into_iter().flatten().min()
     }
 
-    /// Ends the pulls of an inbox if its worker has gone, or if no answer will come.
+    /// Cancels the pulls of an inbox if its worker has unsubscribed, or if no response can be expected.
     fn review(&mut self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
         if !self.is_subscribed(inbox, batch) {
             return self.end(inbox, expected, now, batch);
@@ -180,12 +183,15 @@ impl Puller {
             }
             return;
         }
-        let repeated = expected.single.filter(|_| is_lost).and_then(|single| repetition(single, now));
+        let repeated = match expected.single {
+            Some(single) if is_lost => repetition(single, now),
+            _ => None,
+        };
         let messages = expected.rest.messages.saturating_sub(u64::from(repeated.is_some()));
         if messages > 0 && self.tell_client(inbox, Amount { messages, ..expected.rest }, now, batch).is_err() {
             return self.review_at(next_review);
         }
-        // The home may still have the pulls, so they end before one is repeated.
+        // The home may still have the pulls, so they are cancelled before one is retransmitted.
         self.end(inbox, expected, now, batch);
         if let Some(body) = repeated {
             self.repeat(inbox, &Expected { era, ..expected.clone() }, &body, now, batch);
@@ -194,19 +200,22 @@ impl Puller {
 
     /// Returns true if the store should have ended the pulls, and its response is not merely delayed.
     fn is_overdue(&self, expected: &Expected, now: Time) -> bool {
-        let Some(overdue_at) = expected.overdue_at.filter(|time| *time <= now) else { return false };
+        let Some(overdue_at) = expected.overdue_at else { return false };
+        if now < overdue_at {
+            return false;
+        }
         let broker = self.stores.get(&expected.site).and_then(StoreContact::broker);
         let is_delayed = broker.is_some_and(|broker| self.shared.transit.is_delayed(self.tenant.key(), broker, now));
         !is_delayed || now >= overdue_at.plus_millis(TRANSIT_WAIT_MS_MAX)
     }
 
-    /// Forgets the pulls of an inbox, here and at the home.
+    /// Cancels the pulls of an inbox, locally and at the store.
     fn end(&self, inbox: &str, expected: &Expected, now: Time, batch: &mut Batch) {
         self.pulls.lock().remove(inbox);
         let subject = format!("{END_PREFIX}{}", expected.consumer);
         let note = Note { site: expected.site.as_ref(), subject: &subject, inbox, ..Note::default() };
         if self.tell_store(note, now, batch).is_err() {
-            // The pulls end with the next delivery that finds no subscription.
+            // The store then cancels the pulls when its next delivery finds no subscription.
             self.tenant.counters().class(Class::Ctrl).dropped(DropReason::Unsaid, 1);
         }
     }

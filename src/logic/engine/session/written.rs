@@ -34,8 +34,11 @@ impl Account {
         for Dequeued { tenant, class, messages, counted, bytes } in drops.drain_taken().rev() {
             let lost_bytes = unwritten.min(bytes);
             unwritten -= lost_bytes;
-            let Some(class) = class.filter(|_| messages > 0) else { continue };
-            // The usage must never be too high, so it lacks a part of which any byte was lost.
+            let Some(class) = class else { continue };
+            if messages == 0 {
+                continue;
+            }
+            // Usage must never be overstated, so a batch is not counted if any of its bytes was lost.
             if lost_bytes == 0 {
                 self.own.usage().deliver(counted);
             }

@@ -15,7 +15,7 @@ use glocal_core::time::Time;
 use crate::message::sender::Sender;
 use crate::shared::Shared;
 
-/// Sender of a message for the home, as its own broker has identified it. All checks use the policy in force.
+/// Sender of a message for the home, as identified by the sender's broker. All checks use the current policy.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub(super) sender: Arc<Sender>,
@@ -32,14 +32,14 @@ impl Caller {
     /// Checks that the sender belongs to the tenant of the message.
     ///
     /// # Errors
-    /// [`Deny::CrossTenant`].
+    /// [`Deny::CrossTenant`] if the sender belongs to another tenant.
     pub fn check_own(&self) -> Result<(), Deny> {
         let is_own = !self.tenant.key().is_granted() && self.sender.info.tenant == self.tenant.id().as_str();
         if is_own { Ok(()) } else { Err(Deny::CrossTenant) }
     }
 
-    /// Checks that the sender is a store of the tenant: a session without a name and a certificate, at a broker that
-    /// the bundle names as home or site. That broker lets no client use the subjects of stream replication.
+    /// Checks that the sender is a store of the tenant: a session without a client identity or certificate, at a broker
+    /// that the bundle names as home or site. That broker refuses the subjects of stream replication to clients.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -58,7 +58,7 @@ impl Caller {
         self.check_store(shared).is_ok() && store.is_some_and(|store| store.site.is_none())
     }
 
-    /// Returns the site at whose broker the message has entered.
+    /// Returns the site on the broker at which the message entered the mesh.
     #[must_use]
     pub fn site(&self, shared: &Shared) -> Option<SiteName> {
         self.tenant.section().store_at(shared.brokers().name(self.sender.origin())?)?.site.cloned()
@@ -80,8 +80,8 @@ impl Caller {
         if is_administrator { Ok(()) } else { Err(Deny::NotAdministrator) }
     }
 
-    /// Returns the agent of the tenant for which [`Self::name`] has returned `name`, as a caller at the sender's
-    /// broker.
+    /// Returns a caller for the tenant's agent `name`, located at the sender's broker. `name` has the form that
+    /// [`Self::name`] returns.
     #[must_use]
     pub fn as_agent(&self, shared: &Shared, name: &str) -> Option<Self> {
         let tenant = self.tenant.id();
@@ -91,7 +91,7 @@ impl Caller {
             None => return None,
         };
         let principal = Principal::announced(tenant.clone(), region, agent);
-        // It sends nothing, so it needs neither a handle nor a session.
+        // The agent sends nothing, so it needs neither a handle nor a session.
         let sender = Sender::local(0, self.sender.origin(), 0, &principal);
         // The sender may use a grant, but this agent does not.
         let tenant = shared.tenants().by_key(self.tenant.key().own()).cloned()?;
@@ -111,22 +111,23 @@ impl Caller {
         self.sender.principal().ok().map(|principal| sender::value_of(principal))
     }
 
-    /// Returns the subjects of the streams at the tenant's home, as far as this broker remembers them.
+    /// Returns the last known subjects of the streams at the tenant's home.
     #[must_use]
     pub fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         Arc::clone(self.tenant.table().far_subjects())
     }
 
-    /// Returns the part of a filter's names that the tenant's rules let the sender use. A sender of another tenant gets
-    /// none.
+    /// Returns how much of a filter the tenant's rules let the sender use. A sender of another tenant may use nothing.
     #[must_use]
     pub fn extent(&self, access: Access, filter: &RawFilter) -> Extent {
-        let principal = self.check_own().and_then(|()| self.sender.principal());
-        let write = access == Access::Write;
-        principal.map_or(Extent::Nothing, |principal| self.tenant.section().extent(principal, write, filter))
+        if self.check_own().is_err() {
+            return Extent::Nothing;
+        }
+        let Ok(principal) = self.sender.principal() else { return Extent::Nothing };
+        self.tenant.section().extent(principal, access == Access::Write, filter)
     }
 
-    /// Returns true if the tenant's rules keep the sender to its own consumers.
+    /// Returns true if the tenant's rules restrict the sender to its own consumers.
     #[must_use]
     pub fn keeps_to_own(&self) -> bool {
         self.sender.principal().is_ok_and(|principal| self.tenant.section().keeps_to_own(principal))
@@ -152,7 +153,7 @@ impl Caller {
         self.tenant.section().check_stored(self.sender.principal()?, filter)
     }
 
-    /// Checks that the sender may publish to a name.
+    /// Checks that the sender may publish to a subject.
     ///
     /// # Errors
     /// The reason for refusing.
@@ -170,14 +171,15 @@ impl Caller {
         let destination = Destination::of(self.tenant.id(), Class::Ctrl, RawName::parse(message.name.as_bytes())?);
         let policy = shared.policy();
         let permit = policy.authorize_entered(&author, Write(destination))?;
-        // An author of another tenant has not chosen the reply subject: its own broker has made it for a call.
+        // An author of another tenant did not choose the reply subject. The author's broker generated it for a call.
         if message.reply.is_empty() || author.tenant() != self.tenant.id() {
             return Ok(());
         }
         policy.check_reply(&author, &self.tenant, permit.rule(), Class::Ctrl, message.reply)
     }
 
-    /// Returns true if the rules let a client of the tenant read a name. Otherwise the message is counted as withheld.
+    /// Returns true if the rules let a client of the tenant read a subject. Otherwise the message is counted as
+    /// withheld.
     #[must_use]
     pub fn may_deliver(&self, reader: &Principal, name: &str) -> bool {
         let Ok(name) = RawName::parse(name.as_bytes()) else { return false };
@@ -191,8 +193,8 @@ impl Caller {
     /// The reason for refusing.
     pub fn check_deliver_subject(&self, shared: &Shared, name: RawName<'_>) -> Result<(), Deny> {
         self.check_own()?;
-        // A reply subject is checked as a shared or flat name, if it looks like one. The home delivers under the raw
-        // name.
+        // The check for reply subjects would read some subjects as shared or flat names. The home delivers under the
+        // raw name, so that name must be writable too.
         if name.tokens().next() != Some(REPLY_TOKEN) {
             self.check_write(shared, name)?;
         }
@@ -200,7 +202,7 @@ impl Caller {
         shared.policy().check_reply(self.sender.principal()?, &self.tenant, &Rule::Own, Class::Bulk, reply)
     }
 
-    /// Counts a refusal. Returns its log line, unless the tenant has caused too many.
+    /// Counts a refusal. Returns its log line, or `None` if the tenant has exceeded its log rate limit.
     #[must_use]
     pub fn refuse(&self, access: Access, name: &str, reason: Deny, now: Time) -> Option<String> {
         self.tenant.counters().deny(access, reason);

@@ -1,8 +1,9 @@
 //! Table of the open [calls](glocal_core::call) of this broker's sessions: requests to another tenant that wait for
 //! their reply. Their memory is charged to the callers' tenants.
 //!
-//! A tenant can have hundreds of thousands that expire together. An expired call is never answered, so it can be freed
-//! later, in small pieces: a few with each new call of its tenant, and the rest between the rounds of the control task.
+//! Hundreds of thousands of a tenant's calls can expire together. An expired call accepts no reply, so it can be freed
+//! lazily, in small batches: a few with each new call of its tenant, and the rest between the rounds of the control
+//! task.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use crate::limits::{CALL_MS, CALLS_FREED_PER_CALL, SESSION_CALLS_MAX};
 /// Memory reserved for one open call beside its subject and its reply subject, in bytes.
 const CALL_RESERVED_BYTES: usize = 320;
 
-/// Request that waits for its answer.
+/// Request that awaits its reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     /// Tenant that has given the grant.
     pub(crate) owner: TenantKey,
-    /// Name of the request, for the second check of the grant.
+    /// Subject of the request, for the second check of the grant.
     pub(crate) name: OwnedName,
     /// Tenant of the caller.
     pub(crate) tenant: Arc<Tenant>,
@@ -36,7 +37,7 @@ pub(crate) struct Call {
     pub(crate) session: u64,
     /// Reply subject that the caller has given.
     pub(crate) inbox: OwnedName,
-    /// Token that all calls of the session share, so that their number is known without a search.
+    /// Token that all calls of the session share. Its reference count gives the number of the session's open calls.
     pub(crate) of_session: Arc<()>,
 }
 
@@ -67,12 +68,13 @@ struct Account {
 
 impl Account {
     fn first_expired(&self, now: Time) -> Option<Ticket> {
-        self.ends.first().filter(|(end, _)| *end <= now).map(|(_, ticket)| *ticket)
+        let (expires_at, ticket) = self.ends.first()?;
+        if *expires_at <= now { Some(*ticket) } else { None }
     }
 }
 
 impl Calls {
-    /// Remembers a call for [`CALL_MS`].
+    /// Registers a call, which expires after [`CALL_MS`].
     ///
     /// # Errors
     /// [`Deny::OpenRequests`] or [`Deny::Memory`].
@@ -85,10 +87,13 @@ impl Calls {
             return Err(Deny::OpenRequests);
         }
         let memory = call.tenant.memory();
-        let first = || Account { ends: BTreeSet::new(), bytes: 0, reserved: Reserved::new(Arc::clone(memory)) };
-        let Account { ends, bytes, reserved } = table.callers.entry(tenant).or_insert_with(first);
+        let Account { ends, bytes, reserved } = table.callers.entry(tenant).or_insert_with(|| Account {
+            ends: BTreeSet::new(),
+            bytes: 0,
+            reserved: Reserved::new(Arc::clone(memory)),
+        });
         let wanted = *bytes + call.bytes();
-        // The other half stays free for the tenant's sessions and subscriptions.
+        // Calls may use only half of the tenant's memory, so that the rest stays free for sessions and subscriptions.
         if wanted > reserved.half_of_limit() || !reserved.cover(wanted) {
             return Err(Deny::Memory);
         }
@@ -99,10 +104,13 @@ impl Calls {
         Ok(())
     }
 
-    /// Ends a call to `owner` and returns it, if it is still open.
+    /// Removes and returns a call to `owner`, unless it has expired.
     pub(crate) fn take(&self, ticket: Ticket, owner: TenantKey, now: Time) -> Option<Call> {
         let mut table = self.0.lock();
-        let (_, call) = table.calls.get(&ticket).filter(|(end, call)| now < *end && call.owner == owner)?;
+        let (expires_at, call) = table.calls.get(&ticket)?;
+        if now >= *expires_at || call.owner != owner {
+            return None;
+        }
         if off(Guard::OneAnswer) {
             return Some(call.clone());
         }
@@ -124,7 +132,7 @@ impl Calls {
 }
 
 impl Table {
-    /// Frees expired calls of a tenant. Returns true if it has found `count` of them.
+    /// Frees up to `count` expired calls of a tenant. Returns true if that limit was reached.
     fn expire(&mut self, tenant: TenantKey, count: usize, now: Time) -> bool {
         for _ in 0..count {
             let ticket = self.callers.get(&tenant).and_then(|account| account.first_expired(now));

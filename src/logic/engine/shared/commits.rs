@@ -1,10 +1,10 @@
 //! Table of the native protocol's publishes whose acknowledgement waits until the store of persistent MQTT sessions has
 //! committed them.
 //!
-//! Each has a *ticket*, which the store's answer names. An MQTT session keeps such a list itself.
+//! Each publish has a *ticket*, which the store's response carries. An MQTT session tracks its publishes itself.
 //!
-//! A message that the store has queued for other brokers' stores survives a network partition. So its acknowledgement
-//! waits only briefly for the direct delivery to other brokers.
+//! A message that the store has queued for other brokers' stores survives a network partition. Its acknowledgement
+//! therefore waits only briefly for the direct delivery to other brokers.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
@@ -19,16 +19,16 @@ use super::flows::Waiting;
 use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_QUEUED_ACK_MS_MAX};
 use crate::message::encoder;
 
-/// Table of these publishes. The queues of the home bound its size.
+/// Publishes that wait for a commit. The capacity of the home's queues limits their number.
 #[derive(Debug, Default)]
 pub(crate) struct Commits(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
     last_ticket: u64,
-    /// Publishes without the store's answer, by their tickets.
+    /// Publishes that await the store's response, by ticket.
     waiting: BTreeMap<u64, Publish>,
-    /// Those that only wait for other brokers, and only briefly.
+    /// Committed publishes that still wait briefly for other brokers, by ticket.
     committed: BTreeMap<u64, Publish>,
     /// Task that waits until `committed` has an entry.
     ticker: Option<Waker>,
@@ -38,21 +38,21 @@ struct Table {
 struct Publish {
     waiting: Waiting,
     since: Time,
-    /// Its tenant, if the wait for other brokers may end early.
+    /// The publish's tenant, if the wait for other brokers may be cut short.
     brief_for: Option<TenantKey>,
 }
 
-/// What the store has done with a publish.
+/// Result of a publish at the session store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Queued,
-    /// Its sessions were just switched off, so there is nothing to wait for.
+    /// Stored sessions were just disabled, so there is no commit to wait for.
     NoStore,
     Refused,
 }
 
 impl Commits {
-    /// Adds a publish, and returns its ticket. Forgets those whose store has ended without an answer.
+    /// Adds a publish, and returns its ticket. Also removes the publishes for which the store's response is overdue.
     pub(crate) fn add(&self, waiting: Waiting, brief_for: Option<TenantKey>, now: Time) -> u64 {
         let mut table = self.0.lock();
         while pop_older(&mut table.waiting, MQTT_COMMIT_MS_MAX, now).is_some() {}
@@ -62,7 +62,7 @@ impl Commits {
         ticket
     }
 
-    /// Takes back a publish that the store has not been given.
+    /// Removes a publish that was not passed to the store.
     pub(crate) fn withdraw(&self, ticket: u64) {
         let removed = self.0.lock().waiting.remove(&ticket);
         if let Some(Publish { waiting, .. }) = removed {
@@ -71,11 +71,15 @@ impl Commits {
         }
     }
 
-    /// Passes the store's answer to the publisher. A client chooses its reply subjects, so only its own tickets count.
+    /// Passes the store's response to the publisher. A client can choose any reply subject, so a ticket is accepted
+    /// only from the session that owns it.
     pub(crate) fn answer(&self, session: u64, ticket: u64, outcome: Outcome) {
         let mut table = self.0.lock();
         let is_own = table.waiting.get(&ticket).is_some_and(|publish| publish.waiting.session.id() == session);
-        let Some(publish) = is_own.then(|| table.waiting.remove(&ticket)).flatten() else { return };
+        if !is_own {
+            return;
+        }
+        let Some(publish) = table.waiting.remove(&ticket) else { return };
         drop(table);
         let waiting = &publish.waiting;
 
@@ -99,7 +103,7 @@ impl Commits {
         }
     }
 
-    /// Waits until there is a committed publish that can become late. Only one task may wait.
+    /// Waits until there is a committed publish that can time out. Only one task may wait.
     pub(crate) fn poll_committed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut table = self.0.lock();
         if !table.committed.is_empty() {
@@ -116,9 +120,12 @@ impl Commits {
     }
 }
 
-/// Removes the first publish, if it has waited for this long.
+/// Removes the oldest publish, if it has waited for at least `millis`.
 fn pop_older(publishes: &mut BTreeMap<u64, Publish>, millis: u64, now: Time) -> Option<Publish> {
-    let first = publishes.first_entry().filter(|first| first.get().since.plus_millis(millis) <= now)?;
+    let first = publishes.first_entry()?;
+    if now < first.get().since.plus_millis(millis) {
+        return None;
+    }
     Some(first.remove())
 }
 

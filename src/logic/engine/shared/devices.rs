@@ -1,8 +1,8 @@
-//! Table of this broker's MQTT sessions by client id. It has the connected ones, and the *parked* ones, which wait for
-//! their client to reconnect.
+//! Table of this broker's MQTT sessions by client id. It holds the connected sessions and the *parked* sessions, which
+//! wait for their client to reconnect.
 //!
-//! A session's key consists of its tenant, agent and client id. So no agent can take over the session of another one. A
-//! new connection that finds its key in use claims it, and looks again until the session is parked or has ended.
+//! A session's key consists of its tenant, agent and client id, so no agent can take over another agent's session. A
+//! new connection that finds its key in use claims the key, and retries until the session is parked or has ended.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::commits::{Commits, Outcome};
 use crate::message::asked::PendingRequest;
 
-/// Time for which a home that knows no retained messages is not asked again, in milliseconds.
+/// Time before a home that does not support retained messages is tried again, in milliseconds.
 const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
 
 /// Tenant, agent and client id of a session.
@@ -31,7 +31,7 @@ const MQTT_RETAIN_AGAIN_MS: u64 = 60_000;
 pub(crate) struct SessionKey(Arc<str>);
 
 impl SessionKey {
-    /// Returns the key of a client id. A certificate without region and agent is an agent of its own.
+    /// Returns the key for a client id. If the certificate has no region and agent, its uid replaces them.
     pub(crate) fn new(principal: &Principal, client_id: &str) -> Self {
         let tenant = principal.tenant();
         Self(Arc::from(match principal.named() {
@@ -46,20 +46,25 @@ impl SessionKey {
     }
 }
 
-/// Returns the agent and the client id in the text of a [`SessionKey`]. A certificate without region and agent has no
-/// name.
+/// Splits the text of a [`SessionKey`] into agent and client id. The agent is `None` for a certificate without region
+/// and agent.
 #[must_use]
 pub fn split_session_key(key: &str) -> (Option<&str>, &str) {
     let (owner, client_id) = key.split_once(' ').unwrap_or((key, ""));
-    (owner.split_once('/').map(|(_, agent)| agent).filter(|agent| agent.contains('/')), client_id)
+    let agent = match owner.split_once('/') {
+        // A named agent has the form `<region>/<agent>`.
+        Some((_tenant, agent)) if agent.contains('/') => Some(agent),
+        _ => None,
+    };
+    (agent, client_id)
 }
 
 /// Request of a new connection for a client id that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TakeoverRequest {
-    /// It wants to go on with the session.
+    /// The connection resumes the existing session.
     Resume,
-    /// It wants the session to end.
+    /// The connection discards the existing session.
     Clean,
 }
 
@@ -73,9 +78,9 @@ pub(crate) struct Devices {
 #[derive(Debug, Default)]
 struct Table {
     entries: HashMap<SessionKey, Entry>,
-    /// Sessions by their numbers, for the answers of stores.
+    /// Sessions by number, for routing the responses of stores.
     sessions: HashMap<u64, Arc<SessionHandle>>,
-    /// Tenants whose home is of a release without retained messages, each with the time at which it is asked again.
+    /// Tenants whose home runs a release without retained messages, each with the time of the next attempt.
     old_homes: HashMap<TenantKey, Time>,
 }
 
@@ -91,7 +96,7 @@ impl Devices {
     /// Registers `session` under a free key.
     ///
     /// # Errors
-    /// The `parked_index` of the session that has the key. That session is told of the claim.
+    /// The `parked_index` of the session that holds the key. That session is notified of the claim.
     pub(crate) fn enter(
         &self,
         key: &SessionKey,
@@ -135,8 +140,9 @@ impl Devices {
         table.sessions.trim();
     }
 
-    /// Passes the answer of a store to its MQTT session. Returns false if `inbox` is not of that kind. A session that
-    /// has ended needs no answer: it has acknowledged nothing that waited for one.
+    /// Passes a store's response to its MQTT session. Returns false if `inbox` is not a reply subject for such
+    /// responses. A response for a closed session is dropped, which is safe because that session never acknowledged the
+    /// publish.
     #[inline]
     pub(crate) fn answer(&self, session: u64, tenant: &Tenant, inbox: &str, payload: &[u8]) -> bool {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return false };
@@ -145,13 +151,15 @@ impl Devices {
             self.commits.answer(session, ticket, outcome);
             return true;
         }
-        if let Some(session) = self.session(session).filter(|session| session.principal().tenant() == tenant.id()) {
+        if let Some(session) = self.session(session)
+            && session.principal().tenant() == tenant.id()
+        {
             session.note(Note::Answer { key: key.into(), payload: Bytes::copy_from_slice(payload) });
         }
         true
     }
 
-    /// Passes the commit of a publish to its session, unless that has ended.
+    /// Notifies a session that its publish is committed, unless the session has ended.
     pub(crate) fn tell_queued(&self, session: u64, inbox: &str, queued: Enqueued) {
         let Some(key) = inbox.strip_prefix(ANSWER_PREFIX) else { return };
         if let Some(PendingRequest::Ticket(ticket)) = PendingRequest::parse(key) {
@@ -162,7 +170,7 @@ impl Devices {
         }
     }
 
-    /// Passes an event of a session store to its session, unless that has ended.
+    /// Passes an event of a session store to its session, unless the session has ended.
     pub(crate) fn tell(&self, attachment: Attachment, event: Event) {
         if let Some(session) = self.session(attachment.session) {
             session.note(Note::Store(attachment.attempt, event));
@@ -174,13 +182,15 @@ impl Devices {
         self.table.lock().sessions.get(&id).cloned()
     }
 
-    /// Makes the sessions of some tenants look at their session store.
+    /// Wakes the sessions of the matching tenants, so that they check the state of their session store.
     pub(crate) fn wake(&self, is_of_tenants: impl Fn(&TenantId) -> bool) {
         let table = self.table.lock();
         let woken: Vec<_> =
-            table.sessions.values().filter(|one| is_of_tenants(one.principal().tenant())).cloned().collect();
+            table.sessions.values().filter(|session| is_of_tenants(session.principal().tenant())).cloned().collect();
         drop(table);
-        woken.iter().for_each(|session| session.retry());
+        for session in &woken {
+            session.retry();
+        }
     }
 
     /// Returns true if a tenant has a home, unless that home has recently shown that it does not support retained

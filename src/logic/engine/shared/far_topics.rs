@@ -1,8 +1,8 @@
 //! Remembers the MQTT topics that clients publish with QoS 1 or 2 at a *site* (a broker with a local stream store), but
 //! that only the tenant's remote main store (*home*) stores.
 //!
-//! In a network partition these messages are refused, and in MQTT 3.1.1 all later ones of the device wait behind them.
-//! So the site warns its operator.
+//! During a network partition these messages are refused, and in MQTT 3.1.1 they block all later messages of the
+//! device. The site therefore warns its operator.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -13,15 +13,15 @@ use glocal_core::tenant::Tenant;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-/// Number of a tenant's latest topics for a stream of the home that a site remembers, for its warning.
+/// Maximum number of topics that a site remembers for one tenant.
 const MQTT_FAR_TOPICS_MAX: usize = 16;
 
-/// The latest names of each tenant.
+/// The most recent of each tenant's topics that only the home stores.
 #[derive(Debug, Default)]
 pub struct FarTopics(Mutex<HashMap<TenantKey, VecDeque<Box<str>>>>);
 
 impl FarTopics {
-    /// Records the name of a device's message, if the home stores it, and the broker `node` is a site that does not.
+    /// Records the subject of a device's message, if the broker `node` is a site and only the home stores the subject.
     pub(crate) fn note(&self, tenant: &Tenant, node: &NodeId, name: RawName<'_>, found: &Match) {
         if !is_far(found) || tenant.section().store_at(node).is_none_or(|store| store.site.is_none()) {
             return;
@@ -34,7 +34,7 @@ impl FarTopics {
         }
     }
 
-    /// Returns the subjects of the home's streams that still store one of a tenant's names.
+    /// Returns the subject filters of the home's streams that still capture one of a tenant's recorded topics.
     pub fn subjects(&self, tenant: &Tenant) -> BTreeSet<String> {
         let names = self.0.lock().get(&tenant.key()).cloned().unwrap_or_default();
         let (table, section) = (tenant.table(), tenant.section());

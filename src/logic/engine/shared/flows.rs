@@ -3,8 +3,8 @@
 //!
 //! [`crate::deliver::reliable`] connects this state to the lanes and to other brokers.
 //!
-//! Each tenant has one `Flow` for each of the two classes. Its `Outgoing` half is for messages that entered at this
-//! broker, its `Incoming` half for messages of other origins. Each half has a lock of its own.
+//! Each tenant has one `Flow` for each of the two reliable classes. The `Outgoing` half holds messages that entered at
+//! this broker, and the `Incoming` half holds messages of other origins. Each half has its own lock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -47,8 +47,8 @@ use deferred::Deferred;
 pub(crate) use deferred::DeferredMessage;
 pub(crate) use waiting::{CompositeAck, Waiting};
 
-/// Message that is buffered (*stored*) in memory. One from a session here is kept until its targets have it, and one
-/// from another broker until it can be delivered in order.
+/// Message that is buffered (*stored*) in memory. A message from a local session is kept until its targets acknowledge
+/// it. A message from another broker is kept until it can be delivered in order.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredMessage {
     pub(crate) sender: Arc<Sender>,
@@ -67,16 +67,16 @@ pub(crate) struct StoredMessage {
     pub(crate) groups: Groups,
     /// Brokers that were chosen for a group and had no member.
     pub(crate) tried: SmallVec<[BrokerIndex; 2]>,
-    /// Session here that waits for a reply.
+    /// Local session that waits for a reply.
     pub(crate) requester: Option<Requester>,
 }
 
-/// Progress of the delivery of one message to subscribers here. [`crate::deliver::local`] advances it.
+/// Progress of the delivery of one message to local subscribers. [`crate::deliver::local`] advances it.
 #[derive(Debug, Default)]
 pub(crate) struct LocalDelivery {
     /// MQTT sessions that get the message from the session store of this broker instead.
     pub(crate) takers: StoredReceivers,
-    /// Time at which that was decided, for a message of another broker in a reliable class.
+    /// Time at which `takers` was determined, for a message of another broker in a reliable class.
     pub(crate) arrived_at: Option<Time>,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
@@ -93,8 +93,8 @@ pub(crate) struct Requester {
     pub(crate) session: Arc<SessionHandle>,
     /// Client's own number for the request.
     pub(crate) number: u64,
-    /// Number of possible answers: one for the plain subscribers of each broker, one for each group, and one until all
-    /// copies have been sent.
+    /// Number of replies that are still possible: one for the plain subscribers of each broker, one for each queue
+    /// group, and an extra one until all copies have been sent.
     pub(crate) left: Arc<AtomicUsize>,
 }
 
@@ -103,20 +103,21 @@ impl Requester {
         Self { session: Arc::clone(session), number: number.unwrap_or(0), left: Arc::new(AtomicUsize::new(1)) }
     }
 
-    /// Notes that a copy may have been delivered. It adds an answer that is never lost, so the request can only time
-    /// out.
+    /// Records that a copy may have been delivered. This adds a possible reply that is never subtracted, so the request
+    /// can no longer fail except by a timeout.
     pub(crate) fn keep_waiting(&self) {
         self.left.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Notes that `lost` possible answers will not come. Returns true if none is left.
+    /// Subtracts `lost` possible replies. Returns true if none remains.
     pub(crate) fn lose(&self, lost: usize) -> bool {
         if lost == 0 {
             return false;
         }
         // The update fails at zero, so only one caller ever gets true, and the requester is informed once.
-        let subtract = |left: usize| (left > 0).then(|| left.saturating_sub(lost));
-        let before = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let before = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            if left > 0 { Some(left.saturating_sub(lost)) } else { None }
+        });
         before.is_ok_and(|left| left <= lost)
     }
 }
@@ -151,8 +152,8 @@ impl StoredMessage {
         redirected
     }
 
-    /// Returns the same message for another incarnation of this broker. Its target may have got it from the earlier
-    /// one.
+    /// Returns the same message for another incarnation of this broker. It is marked `redelivered`, because its target
+    /// may have received it from the earlier incarnation.
     pub(crate) fn in_incarnation(&self, incarnation: u64) -> Self {
         Self { incarnation, redelivered: true, groups_only: true, ..self.clone() }
     }
@@ -183,8 +184,8 @@ impl StoredMessage {
     }
 }
 
-/// Delivery of the stored messages of one origin to sessions here, one after another. A message with many subscribers
-/// takes several turns.
+/// Sequential delivery of one origin's stored messages to local sessions. A message with many subscribers takes several
+/// turns.
 #[derive(Debug)]
 pub(crate) struct StoredDelivery {
     pub(crate) matches: MatchCache<Match>,
@@ -215,9 +216,9 @@ pub(crate) struct Flow {
     pub(crate) deliveries: Mutex<HashMap<(BrokerIndex, u64), StoredDelivery>>,
     /// Queue in which these deliveries wait if the tenant has no memory for their lists of subscribers.
     pub(crate) lists: Arc<Claims>,
-    /// Sessions that wait for room.
+    /// Sessions that wait for capacity.
     pub(crate) waiters: Mutex<Vec<Arc<SessionHandle>>>,
-    /// Copies for targets that have restarted or were given up. The next ticks find other targets for them.
+    /// Copies for targets that have restarted or were abandoned. The next ticks find other targets for them.
     pub(crate) orphans: Mutex<VecDeque<(BrokerIndex, Orphan<Arc<StoredMessage>>)>>,
 }
 
@@ -244,7 +245,7 @@ impl Flow {
             && self.orphans.lock().is_empty()
     }
 
-    /// Wakes all sessions that wait for room.
+    /// Wakes all sessions that wait for capacity.
     pub(crate) fn wake(&self) {
         for session in std::mem::take(&mut *self.waiters.lock()) {
             session.retry();
@@ -300,21 +301,21 @@ pub struct Reliable {
     ticker: Mutex<Option<Waker>>,
     /// Messages for the home on this broker.
     pub home: Queues,
-    /// Sessions that wait for news of their tenant's home.
+    /// Sessions that must be notified when their tenant's home changes.
     pub(crate) pullers: Pullers,
-    /// Brokers that can be reached only over edges which their ends have called silent.
+    /// Brokers that are reachable only over edges that are reported as silent.
     pub(crate) silenced: RwLock<BTreeSet<BrokerIndex>>,
     /// Known incarnations of other brokers. Control frames of all other incarnations are refused.
     pub(crate) incarnations: RwLock<HashMap<BrokerIndex, u64>>,
     /// The node's memory, in which each tenant has its account.
     pub(crate) memory: Arc<Pool>,
-    /// Memory of all stored messages. The tenant that stores most gives way first.
+    /// Memory of all stored messages. When it is scarce, the tenant that uses the most is limited first.
     pub(crate) kept: Arc<Pool>,
     /// Next result of [`Self::new_deliverer`].
     pub(crate) next_deliverer: AtomicU64,
 }
 
-/// Reader number of the tick, which delivers messages that have waited for room in a lane.
+/// Deliverer number of the periodic tick, which delivers messages that have waited for capacity in a lane.
 pub(crate) const TICK: Deliverer = Deliverer(0);
 
 impl Reliable {
@@ -336,7 +337,7 @@ impl Reliable {
         }
     }
 
-    /// Returns a new number for a reader.
+    /// Returns an unused deliverer number.
     pub fn new_deliverer(&self) -> Deliverer {
         Deliverer(self.next_deliverer.fetch_add(1, Ordering::Relaxed))
     }
@@ -362,10 +363,10 @@ impl Reliable {
         windows
     }
 
-    /// Returns true if a copy that was accepted until the time `until` still waits for its path to a reachable broker.
+    /// Returns true if a copy that was accepted at or before `until` still waits to be sent to a reachable broker.
     pub(crate) fn holds_back(&self, tenant: TenantKey, class: Class, until: Time) -> bool {
-        let flows = self.known(tenant).filter(|_| class.is_reliable());
-        flows.is_some_and(|flows| flows.of(class).outgoing.lock().holds_back(until))
+        let Some(flows) = self.known(tenant) else { return false };
+        class.is_reliable() && flows.of(class).outgoing.lock().holds_back(until)
     }
 
     /// Returns the incarnation of another broker, or zero if it is unknown.
@@ -373,8 +374,8 @@ impl Reliable {
         self.incarnations.read().get(&broker).copied().unwrap_or(0)
     }
 
-    /// Returns the flows for one key of a tenant, to add work. The first call makes them. The tenant's own key and its
-    /// key for granted messages use the same memory accounts.
+    /// Returns the flows for one key of a tenant, and marks them as active. The first call creates them. The tenant's
+    /// own key and its key for granted messages use the same memory accounts.
     pub(crate) fn flows(&self, tenant: TenantKey) -> Arc<Flows> {
         if let Some(flows) = self.active.read().get(&tenant) {
             return Arc::clone(flows);
@@ -402,7 +403,7 @@ impl Reliable {
         Poll::Pending
     }
 
-    /// Ends the periodic visits of a tenant's flows if they have no work. [`Self::flows`] begins them again.
+    /// Stops the periodic processing of a tenant's flows if they are idle. [`Self::flows`] resumes it.
     pub(crate) fn rest(&self, tenant: TenantKey) {
         let _tenants = self.tenants.write();
         let mut active = self.active.write();
@@ -449,7 +450,7 @@ pub(crate) struct OwedAck {
     pub(crate) deliverer: Deliverer,
     /// True if messages have arrived or were delivered since the last acknowledgement.
     pub(crate) is_due: bool,
-    /// Incarnation of the origin, if it does not know this broker's incarnation yet.
+    /// Incarnation of the origin, if the origin has not learned this broker's incarnation yet.
     pub(crate) unaware_origin: Option<u64>,
 }
 
@@ -488,18 +489,18 @@ pub(crate) struct Requests {
     pub(crate) kept: HashMap<RequestKey, KeptRequest>,
     pub(crate) order: VecDeque<(Time, RequestKey)>,
     pub(crate) bytes: usize,
-    /// The reservation for them in the tenant's account.
+    /// Memory reserved for the requests in the tenant's account.
     memory: Option<Reserved>,
 }
 
 impl Requests {
-    /// Reserves memory for the requests and `more` bytes. Returns false if there is no room.
+    /// Reserves memory for the requests plus `more` bytes. Returns false if the tenant has too little free memory.
     pub(crate) fn reserve(&mut self, tenant: &Tenant, more: usize) -> bool {
         let memory = self.memory.get_or_insert_with(|| Reserved::new(Arc::clone(tenant.memory())));
         memory.cover(self.bytes + more)
     }
 
-    /// Forgets requests that are too old.
+    /// Removes expired requests.
     pub(crate) fn sweep(&mut self, now: Time) {
         self.shrink(REQUESTS_KEPT_MAX, REQUESTS_BYTES_MAX, now);
         if self.order.is_empty() {
@@ -508,7 +509,8 @@ impl Requests {
         }
     }
 
-    /// Forgets requests that are too old, and the oldest ones above `max` requests or `bytes_max` bytes.
+    /// Removes expired requests, and then the oldest requests until at most `max` requests and `bytes_max` bytes
+    /// remain.
     pub(crate) fn shrink(&mut self, max: usize, bytes_max: usize, now: Time) {
         while let Some((since, key)) = self.order.front().copied() {
             let old = now >= since.plus_millis(REQUESTS_KEPT_MS);

@@ -1,9 +1,9 @@
 //! Input queues of this broker's stream store (the *home*), for messages to store, API requests and acknowledgements. A
 //! tenant has a queue only while it has such messages.
 //!
-//! The tenant's streams wait until their republished messages are published, and one of these may be for another
-//! stream. If it waited for room here, both would wait in a circle. So such messages exceed the limit of a queue, and
-//! make its other publishers wait.
+//! A tenant's streams block until their republished messages are published, and such a message may be addressed to
+//! another stream. If it waited for capacity here, the result would be a deadlock. Republished messages may therefore
+//! exceed the limit of a queue, while its other publishers wait.
 
 use std::collections::vec_deque::Drain;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,8 +34,7 @@ use crate::limits::{HOME_OVERFULL_BYTES, HOME_QUEUE_BYTES_MAX, HOME_REPUBLISHED_
 use crate::message::asked::PendingRequest;
 use crate::message::{Full, Message};
 
-/// Converts the number of a session to its token, and back. After a restart of its broker, an old token names no
-/// session.
+/// Converts a session number to its token, and back. After a broker restarts, its old tokens match no session.
 #[must_use]
 pub const fn token(session: u64, incarnation: u64) -> u64 {
     session ^ incarnation.rotate_left(32)
@@ -46,13 +45,13 @@ pub const fn token(session: u64, incarnation: u64) -> u64 {
 pub enum Arrival {
     /// Message of a client.
     Request(Request),
-    /// No session has received the answer with this reply subject, which may be empty.
+    /// Report that no session has received the response with this reply subject, which may be empty.
     Undelivered(Address, String),
 }
 
 impl Arrival {
-    /// Returns the reason under which it is counted if the home does not take it. Only the copy for stored sessions is
-    /// acknowledged without the home's answer.
+    /// Returns the drop reason to count if the home does not accept this arrival. Only the copy for stored sessions is
+    /// acknowledged without the home's response.
     fn reason_of_loss(&self) -> DropReason {
         match self {
             Self::Request(Request { mqtt: Some(copy), reply: None, .. }) if !copy.is_unpromised() => {
@@ -74,13 +73,14 @@ pub struct Request {
     pub payload: Bytes,
     /// Requester, if the message has a reply subject.
     pub reply: Option<Address>,
-    /// True sender.
+    /// Authenticated sender.
     pub caller: Caller,
     /// Request for the session store. It takes the place of headers and payload.
     pub mqtt: Option<Arc<stored::Request>>,
 }
 
-/// Answer of a store to the request of a *copy*: a source or mirror that replicates one of its streams.
+/// Response of a store to a replication request. A *copy* is a source or mirror that replicates one of the store's
+/// streams.
 #[derive(Debug)]
 pub struct StreamCopyAnswer {
     /// Tenant.
@@ -91,9 +91,9 @@ pub struct StreamCopyAnswer {
     pub headers: Bytes,
     /// Payload.
     pub payload: Bytes,
-    /// Class in which it has travelled.
+    /// Class in which the response was sent.
     pub class: Class,
-    /// Broker that has sent it.
+    /// Broker that sent the response.
     pub(crate) origin: BrokerIndex,
     /// Token of the session to which it is addressed.
     pub(crate) token: u64,
@@ -105,31 +105,31 @@ impl StreamCopyAnswer {
     }
 }
 
-/// Events since the home last looked.
+/// Events since the home's last poll.
 #[derive(Debug, Default)]
 pub struct HomeEvents {
     /// Tenants that have arrivals now and had none before. Call [`Queues::take`] for each until nothing is left.
     pub tenants: Vec<TenantKey>,
     /// True if routes have changed.
     pub is_rerouted: bool,
-    /// The first answers for each tenant's copies, in their order. They bypass the queues of publishers, and take no
-    /// room there.
+    /// The next batch of each tenant's replication responses, in order. They bypass the publishers' queues, and use
+    /// none of their capacity.
     pub copied: Vec<StreamCopyAnswer>,
 }
 
 /// Arrivals of one tenant.
 #[derive(Debug, Default)]
 pub struct TenantArrivals {
-    /// Arrivals in their order.
+    /// Arrivals, oldest first.
     pub arrivals: Vec<Arrival>,
-    /// Time of the oldest request or acknowledgement among them.
+    /// Time of the oldest request or acknowledgement in `arrivals`.
     pub since: Option<Time>,
-    /// Time of the oldest request or acknowledgement that is left.
+    /// Time of the oldest request or acknowledgement that remains in the queue.
     pub left_since: Option<Time>,
-    /// True if any arrival is left.
+    /// True if the queue is not empty yet.
     pub is_left: bool,
-    /// True if republished messages have filled the queue far beyond its limit. The home must not make more than it
-    /// takes.
+    /// True if republished messages have filled the queue far beyond its limit. The home must then not republish more
+    /// than it consumes.
     pub is_overfull: bool,
 }
 
@@ -141,7 +141,7 @@ pub struct Queues(Inbox<Tenants>);
 struct Tenants {
     queues: HashMap<TenantKey, Queue>,
     news: HomeEvents,
-    /// Answers for copies, of the tenants that have some.
+    /// Queued replication responses, by tenant.
     copied: BTreeMap<TenantKey, StreamCopyQueue>,
     /// Latest session with which each tenant's site on this broker has subscribed to the subjects of its streams.
     ports: HashMap<TenantKey, u64>,
@@ -163,7 +163,8 @@ struct StreamCopyQueue {
 }
 
 impl StreamCopyQueue {
-    /// Moves as many answers to `taken` as [`Queues::take`] takes arrivals of both classes.
+    /// Moves a batch of responses to `taken`. The batch has the size that [`Queues::take`] allows for both classes
+    /// together.
     fn take(&mut self, taken: &mut Vec<StreamCopyAnswer>) {
         let rest = self.bytes.saturating_sub(2 * HOME_TAKEN_BYTES_MAX);
         while self.bytes > rest
@@ -185,13 +186,13 @@ struct Queue {
     charge: Charge,
     /// Time since which a lane is full and the home has taken nothing.
     full_since: Option<Time>,
-    /// Sessions that wait for room.
+    /// Sessions that wait for capacity.
     waiters: Vec<Arc<SessionHandle>>,
 }
 
 impl Queue {
-    /// Removes the first arrivals of both lanes. The lanes only divide the room, so the result is in the order of
-    /// arrival.
+    /// Removes a batch from both lanes, merged in the order of arrival. The lanes separate only the capacity, and give
+    /// no priority.
     fn take(&mut self) -> Vec<Arrival> {
         let ctrl = self.ctrl.take();
         let mut bulk = self.bulk.take().peekable();
@@ -218,7 +219,7 @@ impl Lane {
         self.arrivals.front().map(|first| first.time)
     }
 
-    /// Removes the first arrivals, with about [`HOME_TAKEN_BYTES_MAX`].
+    /// Removes the oldest arrivals, up to about [`HOME_TAKEN_BYTES_MAX`].
     fn take(&mut self) -> Drain<'_, Queued> {
         let rest = self.bytes.saturating_sub(HOME_TAKEN_BYTES_MAX);
         let mut count = 0;
@@ -244,7 +245,7 @@ struct Queued {
 /// Limit of a queue for one arrival.
 #[derive(Clone, Copy)]
 enum QueueLimit<'r> {
-    /// Limit that all publishers share. The session, if there is one, waits for room.
+    /// Limit that all publishers share. The session, if any, waits for capacity.
     Shared(Option<&'r Arc<SessionHandle>>),
     /// Limit for the broker's internal sessions, which republish the messages of the tenant's streams.
     Own(&'r Arc<SessionHandle>),
@@ -253,7 +254,10 @@ enum QueueLimit<'r> {
 
 impl<'r> QueueLimit<'r> {
     fn of(waiter: Option<&'r Arc<SessionHandle>>) -> Self {
-        waiter.filter(|session| session.principal().role() == Role::Internal).map_or(Self::Shared(waiter), Self::Own)
+        match waiter {
+            Some(session) if session.principal().role() == Role::Internal => Self::Own(session),
+            _ => Self::Shared(waiter),
+        }
     }
 }
 
@@ -290,27 +294,27 @@ impl Queues {
         self.0.poll_drain(cx, take).map(Option::unwrap_or_default)
     }
 
-    /// Tells the home that routes have changed.
+    /// Notifies the home that routes have changed.
     pub(crate) fn note_rerouted(&self) {
         self.0.push_batch(|tenants| tenants.news.is_rerouted = true);
     }
 
-    /// Makes the home open a tenant, as a message would. Another broker waits for the subjects of its streams.
+    /// Makes the home open a tenant, as a message would, because another broker waits for the subjects of its streams.
     pub(crate) fn note_wanted(&self, tenant: TenantKey) {
         self.0.push_batch(|tenants| tenants.news.tenants.push(tenant));
     }
 
-    /// Notes the session with which a tenant's site subscribes to the subjects of its streams.
+    /// Records the session with which a tenant's site subscribes to the subjects of its streams.
     pub(crate) fn note_port(&self, tenant: TenantKey, session: u64) {
         self.0.with(|tenants| tenants.ports.insert(tenant, session));
     }
 
-    /// Returns the session that was last noted for a tenant's site. It may have ended.
+    /// Returns the session that was last recorded for a tenant's site. The session may have closed since.
     pub(crate) fn port_of(&self, tenant: TenantKey) -> Option<u64> {
         self.0.with(|tenants| tenants.ports.get(&tenant).copied())
     }
 
-    /// Notes the buckets that a tenant's site on this broker mirrors.
+    /// Records the buckets that a tenant's site on this broker mirrors.
     pub fn note_bucket_origins(&self, tenant: TenantKey, origins: BucketOrigins) {
         self.0.with(|tenants| {
             if origins.is_empty() {
@@ -351,7 +355,7 @@ impl Queues {
         taken
     }
 
-    /// Queues a message. Without room, `waiter` is woken when there may be some.
+    /// Queues a message. If the queue is full, `waiter` is woken when capacity may be available.
     ///
     /// # Errors
     /// [`Full`].
@@ -380,10 +384,10 @@ impl Queues {
         self.add(tenant, destination.class(), bytes, QueueLimit::of(waiter), now, request)
     }
 
-    /// Queues the copy of a message for the session store. With `asked`, the publisher's session gets the answer.
+    /// Queues the copy of a message for the session store. If `asked` is set, the publisher's session gets a response.
     ///
     /// # Errors
-    /// [`Full`]. Then `waiter` is woken when there may be room.
+    /// [`Full`]. `waiter` is then woken when capacity may be available.
     pub(crate) fn push_for_sessions(
         &self,
         message: &Message<'_>,
@@ -398,7 +402,8 @@ impl Queues {
         self.add(message.tenant, Class::Bulk, bytes, QueueLimit::of(waiter), now, make)
     }
 
-    /// Queues another request for the session store. It needs no room, because each session has only a few.
+    /// Queues a control request for the session store. No limit applies, because each session has only a few such
+    /// requests.
     pub(crate) fn tell_sessions(
         &self,
         shared: &Shared,
@@ -414,15 +419,16 @@ impl Queues {
         let _ = self.add(&caller.tenant, class, bytes, QueueLimit::Unlimited, now, make);
     }
 
-    /// Queues an answer for the copy whose request had this key. Drops it unless a store of the tenant has sent it.
+    /// Queues the response to the replication request with this key. Drops the response unless it is from a store of
+    /// the tenant.
     ///
     /// # Errors
-    /// [`Full`]. The mesh then keeps the answer, and its origin waits.
+    /// [`Full`]. The mesh then buffers the response, and its origin waits.
     pub(crate) fn push_stream_copy(&self, shared: &Shared, message: &Message<'_>, key: &str) -> Result<(), Full> {
         let Message { tenant, destination, headers, payload, sender, reply_token, .. } = *message;
         let caller = Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) };
         if caller.check_store(shared).is_err() {
-            // The bundle may have changed while the answer was under way.
+            // The bundle may have changed while the response was in flight.
             message.counters().dropped(DropReason::Gone, 1);
             return Ok(());
         }
@@ -437,9 +443,11 @@ impl Queues {
         };
         let added = self.0.push_batch(|Tenants { copied, .. }| {
             let memory = tenant.memory();
-            let first =
-                || StreamCopyQueue { answers: VecDeque::new(), bytes: 0, charge: Charge::new(Arc::clone(memory)) };
-            let queue = copied.entry(tenant.key()).or_insert_with(first);
+            let queue = copied.entry(tenant.key()).or_insert_with(|| StreamCopyQueue {
+                answers: VecDeque::new(),
+                bytes: 0,
+                charge: Charge::new(Arc::clone(memory)),
+            });
             if queue.bytes > 0 && queue.bytes + answer.bytes() > HOME_QUEUE_BYTES_MAX.min(memory.room()) {
                 return Err(Full);
             }
@@ -451,7 +459,8 @@ impl Queues {
         added.unwrap_or(Ok(()))
     }
 
-    /// Queues the report of another broker. Without room it is dropped, and the lease expires.
+    /// Queues another broker's report of an undelivered message. If the queue is full, the report is dropped, and the
+    /// message's lease expires instead.
     pub(crate) fn push_undelivered(&self, tenant: &Tenant, origin: BrokerIndex, body: Undelivered, now: Time) {
         let Undelivered { token, inbox, reply } = body;
         let bytes = inbox.len() + reply.len();
@@ -488,7 +497,7 @@ impl Queues {
                 }
             });
             let lane = if class == Class::Bulk { &mut queue.bulk } else { &mut queue.ctrl };
-            // An empty lane takes any one message, so that a large one cannot wait for ever.
+            // An empty lane accepts a message of any size, so that a large message cannot wait forever.
             if lane.bytes == 0 || lane.bytes + bytes <= bytes_max {
                 queue.newest += 1;
                 lane.bytes += bytes;
@@ -502,7 +511,7 @@ impl Queues {
                 }
                 return Err(Full);
             } else {
-                // A home that takes nothing must not stop the other subscribers.
+                // A stalled home must not block the other subscribers, so drop the message.
                 tenant.counters().class(class).dropped(make().reason_of_loss(), 1);
             }
             Ok(())

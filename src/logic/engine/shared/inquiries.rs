@@ -1,7 +1,8 @@
 //! Queues of the *inquiries*, diagnostic requests about a tenant, that wait for this broker's response. A tenant has a
 //! queue only while it has such requests.
 //!
-//! Administrators and superusers have a queue of their own, so an agent that floods cannot keep them from finding it.
+//! Administrators and superusers have a separate queue, so a flooding agent cannot block the inquiries that would
+//! identify it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::home_queues::token;
 use crate::limits::{INQUIRIES_WAITING_MAX, INQUIRY_BYTES_MAX};
 use crate::message::Message;
 
-/// Name of a queue.
+/// Key that identifies a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct QueueKey {
     /// Tenant that the inquiries are about.
@@ -33,11 +34,11 @@ pub struct QueueKey {
 /// Request for this broker.
 #[derive(Debug)]
 pub struct Inquiry {
-    /// Sender, as its own broker has identified it. Its role is not known.
+    /// Sender, as identified by the sender's broker. Its role is unknown.
     pub sender: Arc<Principal>,
-    /// Requester.
+    /// Address for the response.
     pub reply: Address,
-    /// Question, unchecked.
+    /// Request body, not yet validated.
     pub payload: Bytes,
     _charge: Charge,
 }
@@ -83,7 +84,7 @@ impl Inquiries {
         })
     }
 
-    /// Queues a message. Returns false, and counts it as dropped, if it is no valid request or if its queue is full.
+    /// Queues a message. Returns false, and counts a drop, if the message is not a valid request or its queue is full.
     pub(crate) fn push(&self, message: &Message<'_>) -> bool {
         let pushed = self.try_push(message);
         pushed.inspect_err(|reason| message.counters().dropped(*reason, 1)).is_ok()
@@ -91,9 +92,14 @@ impl Inquiries {
 
     fn try_push(&self, message: &Message<'_>) -> Result<(), DropReason> {
         let Message { tenant, reply, payload, sender, incarnation, .. } = *message;
-        // Another agent can make a responder publish to any name, but such a reply has no reply subject.
-        let inbox = std::str::from_utf8(reply).ok().filter(|reply| !reply.is_empty() && !tenant.key().is_granted());
-        let (Some(inbox), Ok(principal)) = (inbox, sender.principal()) else { return Err(DropReason::Malformed) };
+        // An agent can trick a responder into publishing to any subject, but that reply has no reply subject. Requiring
+        // one keeps agents from sending inquiries under a responder's identity.
+        if reply.is_empty() || tenant.key().is_granted() {
+            return Err(DropReason::Malformed);
+        }
+        let (Ok(inbox), Ok(principal)) = (std::str::from_utf8(reply), sender.principal()) else {
+            return Err(DropReason::Malformed);
+        };
         if payload.len() > INQUIRY_BYTES_MAX {
             return Err(DropReason::TooLarge);
         }
@@ -123,7 +129,7 @@ impl Inquiries {
     }
 }
 
-/// Returns true for an administrator, and for a sender of another tenant. Policy lets only superusers be such senders.
+/// Returns true for an administrator, and for a sender of another tenant, which the policy allows only for superusers.
 fn is_preferred(tenant: &Tenant, sender: &Principal) -> bool {
     sender.tenant() != tenant.id() || tenant.section().is_administrator(sender)
 }

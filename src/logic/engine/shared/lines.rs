@@ -19,7 +19,7 @@ use glocal_core::time::Time;
 use super::Shared;
 use super::link::meter::Meter;
 
-/// Maximum number of grants under one lock of a line.
+/// Maximum number of grants that are issued while a line's lock is held.
 const GRANTS_AT_ONCE_MAX: usize = 256;
 
 /// Both directions of a broker's line.
@@ -86,7 +86,7 @@ impl Lines {
         self.of(direction).push_batch(|state| state.line.request(edge, credit));
     }
 
-    /// See [`Line::report`].
+    /// Charges bytes that were transferred on the wire to one direction. See [`Line::report`].
     pub(crate) fn report(&self, direction: Direction, wire_bytes: u64, now: Time) {
         self.of(direction).with(|state| {
             state.line.report(wire_bytes, now);
@@ -94,7 +94,7 @@ impl Lines {
         });
     }
 
-    /// Forgets the requests of an edge whose bridge has ended.
+    /// Discards the requests of an edge whose bridge has closed.
     pub(crate) fn forget_edge(&self, edge: EdgeKey) {
         for line in &self.0 {
             line.with(|state| state.line.forget_edge(edge));

@@ -63,7 +63,7 @@ impl Link {
         }
     }
 
-    /// Returns true while the bridge is up, but its peer does not answer.
+    /// Returns true while the bridge is up, but its peer does not respond.
     pub(crate) fn is_silent(&self) -> bool {
         self.is_silent.load(Ordering::Acquire)
     }
@@ -153,7 +153,7 @@ impl Announced {
         self.brokers.get(&handle).is_some_and(|known| incarnation == 0 || *known == incarnation)
     }
 
-    /// Appends the announcements of those `handles` that are not known yet.
+    /// Appends announcements for the `handles` that this lane has not announced yet.
     fn write_missing(&self, handles: &Handles, brokers: &Brokers, frames: &mut BytesMut) {
         for &(broker, incarnation) in &handles.brokers {
             if !self.knows_broker(broker.0, incarnation)
@@ -191,7 +191,7 @@ pub struct EdgeLanes {
     /// Memory in bytes that all announced handles take at the receiver.
     announced_bytes: usize,
     drops: Drops,
-    /// Frames that were dropped to make room for announcements.
+    /// Frames that were dropped to free space for announcements.
     displaced: Vec<DropRecord>,
     /// Number of frames lost at this edge since the start, by tenant, class and reason.
     lost: Lost,
@@ -242,7 +242,7 @@ impl EdgeLanes {
         &mut self.sched
     }
 
-    /// Queues a frame, after the announcement of its new handles. If the announcement finds no room, neither is queued.
+    /// Queues a frame after the announcement of its new handles. If the announcement does not fit, neither is queued.
     pub(crate) fn push(
         &mut self,
         tenant: TenantKey,
@@ -275,8 +275,8 @@ impl EdgeLanes {
             return Pushed::Queued;
         }
 
-        // If the lane's handles take more memory than the edge has left, they are all forgotten first. This makes room
-        // for new ones.
+        // If the lane has too many handles, or they take more memory than the edge has left, both ends first discard
+        // all handles of the lane.
         let bytes_before = lane.held_bytes();
         let free_bytes = EDGE_HANDLES_BYTES_MAX.saturating_sub(self.announced_bytes);
         let is_full = lane.len() + handles.brokers.len() + 1 > LANE_HANDLES_MAX || bytes_before > free_bytes;
@@ -305,7 +305,7 @@ impl EdgeLanes {
         pushed
     }
 
-    /// Forgets the handles announced in a lane that is being reset. Only an empty lane may be reset.
+    /// Discards the handles announced in a lane that is being reset. Only an empty lane may be reset.
     pub(crate) fn forget_lane(&mut self, tenant: TenantKey, class: Class) {
         if let Some(lane) = self.announced.remove(&(tenant, class)) {
             self.announced_bytes -= lane.held_bytes();
@@ -366,8 +366,8 @@ impl EdgeLanes {
         self.count_drops(tenants);
     }
 
-    /// Notes whether frames wait, and samples the rates. Must be called about once a second. Returns true if frames
-    /// have waited at earlier samples, too.
+    /// Samples the backlog and the rates. Must be called about once a second. Returns true if earlier samples also
+    /// found a backlog.
     pub(crate) fn sample_queue(&mut self, now: Time) -> bool {
         self.saturation.sample(self.sched.backlog_bytes() > 0, now);
         self.meter.sample(now);
@@ -379,20 +379,23 @@ impl EdgeLanes {
         self.saturation.since()
     }
 
-    /// Returns the time that the first frame of a lane has waited, or that a new one will wait, whichever is longer.
-    /// The second shows a burst at once.
+    /// Returns the queueing delay of a lane: the age of its first frame, or the predicted wait of a new frame,
+    /// whichever is longer. The prediction reveals a burst immediately.
     pub(crate) fn lane_delay_ms(&self, tenant: TenantKey, class: Class, now: Time) -> u64 {
-        let waited_ms = self.sched.lane_since(tenant, class).map_or(0, |since| now.micros_since(since) / 1000);
+        let waited_ms = match self.sched.lane_since(tenant, class) {
+            Some(since) => now.micros_since(since) / 1000,
+            None => 0,
+        };
         waited_ms.max(self.sched.lane_delay_ms_min(tenant, class))
     }
 
-    /// Returns true if a frame that was queued until the time `until` still waits.
+    /// Returns true if a frame that was queued at or before `until` has not been sent yet.
     pub(crate) fn holds_back(&self, until: Time) -> bool {
         self.sched.waiting_since().any(|(_, since)| since <= until)
     }
 
-    /// Returns the one of `tenants` with the most waiting bytes. If the queue is empty, returns the last one that has
-    /// sent.
+    /// Returns the tenant among `tenants` with the largest backlog. If the queue is empty, returns the tenant that sent
+    /// last.
     pub fn busiest(&self, tenants: impl Iterator<Item = TenantKey>) -> Option<TenantKey> {
         if self.sched.backlog_bytes() == 0 {
             return self.last_served.map(TenantKey::own);
@@ -415,7 +418,7 @@ impl EdgeLanes {
         self.meter.take_sent()
     }
 
-    /// Counts payload that this broker sends again as its origin.
+    /// Counts payload bytes that this broker retransmits as their origin.
     pub(crate) fn count_retransmitted(&mut self, tenant: TenantKey, bytes: u64) {
         self.meter.count_retransmitted(tenant, bytes);
     }
@@ -473,8 +476,8 @@ fn count(tenants: &Tenants, lost: &mut Lost, record: &DropRecord, reason: DropRe
     note(lost, key, record.class, reason, record.frames);
 }
 
-/// Counts lost frames for the tenant, unless they have ended with their bridge. Those are like frames in flight: their
-/// origin sends them again, or counts them itself.
+/// Counts lost frames for the tenant, unless they were lost when their bridge closed. Such frames are treated like
+/// frames in flight: their origin retransmits them, or counts them itself.
 fn count_for_tenant(tenant: &Tenant, class: Class, reason: DropReason, frames: u64) {
     if reason != DropReason::Gone {
         tenant.counters().class(class).dropped(reason, frames);

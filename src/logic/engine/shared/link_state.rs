@@ -1,5 +1,5 @@
-//! Encodes, decodes and queues the link-state messages with which brokers tell their neighbours which connections
-//! between brokers are up.
+//! Encodes, decodes and queues the link-state messages with which a broker advertises to its neighbours which edges are
+//! up.
 
 use std::collections::VecDeque;
 
@@ -57,7 +57,7 @@ impl Outbox {
         self.take_for(u64::MAX)
     }
 
-    /// Does the same for a peer with these features, and drops the frames that it cannot read.
+    /// Takes all frames for a peer with these features, and drops the frames that the peer does not support.
     pub fn take_for(&mut self, features: u64) -> Vec<Bytes> {
         self.0.drain(..).filter(|queued| queued.features & !features == 0).map(|queued| queued.frame).collect()
     }
@@ -88,7 +88,8 @@ pub fn to_wire(message: LinkMessage) -> Control {
                 Load::Nearby => 1,
                 Load::Saturated => 2,
             };
-            // Bridges have no other use for this frame, and only one kind of control frame is still free.
+            // The load is sent as a `Pong`, because bridges have no other use for that frame, and only one control
+            // frame type is still unassigned.
             wire::Pong { token }.into()
         }
         LinkMessage::Neighbour(NeighbourMessage::Presence { root }) => wire::PresenceRoot { root }.into(),

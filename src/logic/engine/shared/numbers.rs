@@ -1,8 +1,8 @@
 //! Allocates the numeric ids of sessions and senders, and the unguessable tickets of requests to other tenants.
 //!
-//! Clients see the numbers of sessions, so these must not depend on other tenants. Each tenant counts in a block of its
-//! own, at a place that a secret chooses: 48392000001, 48392000002, and so on. Numbers are unique in one run of a
-//! broker. They stay below 2⁵³, so JavaScript reads them exactly.
+//! Clients see session numbers, so a number must not reveal the activity of other tenants. Each tenant counts in its
+//! own block, whose index is derived from a secret: 48392000001, 48392000002, and so on. Numbers are unique within one
+//! run of a broker. They stay below 2⁵³, so JavaScript represents them exactly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,11 +13,12 @@ use glocal_core::call::Ticket;
 use glocal_core::name::TenantId;
 use parking_lot::Mutex;
 
-/// Size of a block.
+/// Number of session numbers in a block.
 const BLOCK: u64 = 100_000;
-/// Places of a tenant's first block. They keep numbers short, and far outnumber the tenants of a broker.
+/// Possible indexes of a tenant's first block. The range keeps numbers short, and is far larger than the number of
+/// tenants on a broker.
 const FIRST_PLACES: Range<u64> = 100_000..1_000_000;
-/// Places of further blocks.
+/// Possible indexes of a tenant's further blocks.
 const LATER_PLACES: Range<u64> = 1_000_000..10_000_000_000;
 
 /// Source of the numbers of one node.
@@ -34,13 +35,13 @@ struct Sessions {
     tickets: u64,
     /// Last number of each tenant.
     last: BTreeMap<TenantId, u64>,
-    /// Places of all blocks so far.
+    /// Indexes of all allocated blocks.
     taken: BTreeSet<u64>,
 }
 
 impl Numbers {
-    /// Sets the secret that places the blocks. Without one, a tenant could tell that another tenant has taken its
-    /// place.
+    /// Sets the secret from which block indexes are derived. Without a secret, a tenant could detect that another
+    /// tenant has taken its predictable index.
     pub fn set_secret(&self, secret: u64) {
         self.sessions.lock().secret = secret;
     }
@@ -57,7 +58,8 @@ impl Numbers {
         number
     }
 
-    /// Returns the ticket of a new call. Without the secret it cannot be guessed, and tells nothing about other calls.
+    /// Returns the ticket of a new call. Without the secret, a ticket cannot be guessed and reveals nothing about other
+    /// calls.
     pub(crate) fn ticket(&self, incarnation: u64) -> Ticket {
         let mut hasher = DefaultHasher::new();
         let mut sessions = self.sessions.lock();
@@ -69,15 +71,15 @@ impl Numbers {
         Ticket(u128::from(high) << u64::BITS | u128::from(hasher.finish()))
     }
 
-    /// Returns a new sender handle, which only brokers see. Handles repeat after 2³² senders, and a lane that still
-    /// knows the old one would take the new sender for it.
+    /// Returns a new sender handle, which only brokers see. Handles wrap around after 2³² senders. A lane that still
+    /// has the old handle would then mistake the new sender for the old one.
     pub(crate) fn sender(&self) -> u32 {
         self.sender.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 }
 
 impl Sessions {
-    /// Takes a free block for the numbers after `last`. Returns its first number.
+    /// Allocates a free block for the numbers after `last`. Returns its first number.
     fn take_block(&mut self, tenant: &TenantId, last: u64, places: &Range<u64>) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.secret, tenant.as_str(), last).hash(&mut hasher);

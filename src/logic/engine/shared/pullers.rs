@@ -21,7 +21,7 @@ impl Pullers {
         self.0.lock().remove(&(tenant, session.id()));
     }
 
-    /// Wakes the sessions of tenants whose routes have changed, so that they look for their home.
+    /// Wakes the sessions of tenants whose routes have changed, so that they resolve their home again.
     pub(crate) fn wake(&self, tenants: &[TenantKey]) {
         let sessions = self.0.lock();
         for tenant in tenants {

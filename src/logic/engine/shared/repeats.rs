@@ -2,9 +2,10 @@
 //! it.
 //!
 //! MQTT 3.1.1 has no negative acknowledgement, so the broker rejects a publish by closing the connection. The client
-//! library Paho then retransmits its unacknowledged publishes with the DUP flag, although it asks for a clean session.
-//! So the broker remembers for a while who already has each of these messages: subscribers, a stream, the store of
-//! retained messages, or the queues of persistent sessions. The retransmission (*repeat*) skips those receivers.
+//! library Paho then retransmits its unacknowledged publishes with the DUP flag, even though it requests a clean
+//! session. The broker therefore remembers for a while which receivers already have each message: subscribers, a
+//! stream, the store of retained messages, or the queues of persistent sessions. The retransmission (*repeat*) skips
+//! those receivers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,16 +30,16 @@ pub(crate) const PUBLISH_BYTES: usize = 64;
 /// Receivers that already have the message of a publish. Its retransmission skips them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ServedReceivers {
-    /// True if the subscribers in reach have the message.
+    /// True if the reachable subscribers have the message.
     pub(crate) subscribers: bool,
-    /// True if its stream has it.
+    /// True if the stream has stored the message.
     pub(crate) store: bool,
-    /// True if the home has retained it.
+    /// True if the home has retained the message.
     pub(crate) retaining: bool,
-    /// True if the session store has queued it.
+    /// True if the session store has queued the message.
     pub(crate) queues: bool,
-    /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must draw the
-    /// same line between both ways. Otherwise a session gets the message on both, or on neither.
+    /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must use the
+    /// same set. Otherwise a session would get the message on both paths, or on neither.
     pub(crate) takers: Queued,
 }
 
@@ -81,7 +82,7 @@ impl Client {
 }
 
 impl Repeats {
-    /// Returns true if publishes of a client are known. Forgets the tenant's clients that have not returned in time.
+    /// Returns true if a client has recorded publishes. Also removes the expired records of the tenant's clients.
     pub(crate) fn knows(&self, tenant: &Tenant, key: &SessionKey, now: Time) -> bool {
         let mut tenants = self.0.lock();
         let Some(clients) = tenants.get_mut(&tenant.key()) else { return false };
@@ -111,7 +112,8 @@ impl Repeats {
         done
     }
 
-    /// Adds the publishes of a session that ends, as far as there is room, and renews the client's earlier ones.
+    /// Records the publishes of a closing session, up to the memory limit, and extends the lifetime of the client's
+    /// earlier records.
     pub(crate) fn leave(
         &self,
         tenant: &Tenant,
@@ -122,14 +124,15 @@ impl Repeats {
         let mut tenants = self.0.lock();
         let clients = tenants.entry(tenant.key()).or_default();
         let known = clients.remove(key);
-        let room = MQTT_REPEATS_BYTES_MAX.saturating_sub(clients.values().map(Client::bytes).sum());
+        let free_bytes = MQTT_REPEATS_BYTES_MAX.saturating_sub(clients.values().map(Client::bytes).sum());
         let mut client = known.unwrap_or_else(|| Client {
             publishes: BTreeMap::new(),
             until: now,
             memory: Reserved::new(Arc::clone(tenant.memory())),
         });
         client.until = now.plus_millis(MQTT_REPEAT_MS_MAX);
-        client.publishes.extend(publishes.into_iter().take(room.saturating_sub(client.bytes()) / PUBLISH_BYTES));
+        let publishes_max = free_bytes.saturating_sub(client.bytes()) / PUBLISH_BYTES;
+        client.publishes.extend(publishes.into_iter().take(publishes_max));
         if !client.publishes.is_empty() && client.memory.resize(client.bytes()) {
             clients.insert(key.clone(), client);
         }

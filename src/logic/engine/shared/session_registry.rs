@@ -1,7 +1,7 @@
 //! Sessions of this broker's clients, by tenant, and samples of their counters.
 //!
-//! Counters are read only when somebody asks. A rate is the difference between two readings, so the first asker must
-//! wait for the second one. All askers within [`USAGE_READING_MS`] share one sample. A tenant without sessions has no
+//! Counters are read only on request. A rate is the difference between two readings, so the first request must wait for
+//! the second reading. All requests within [`USAGE_READING_MS`] share one sample. A tenant without sessions has no
 //! entry.
 
 use std::collections::BTreeMap;
@@ -52,8 +52,8 @@ impl Counts {
         }
     }
 
-    /// Returns the rates per second of counts that took `millis`. They are rounded up, so that no activity is shown as
-    /// none.
+    /// Converts counts over `millis` to rates per second. Rates are rounded up, so that low activity is not shown as
+    /// zero.
     fn per_second(self, millis: u64) -> Self {
         self.zip(self, |count, _| count.saturating_mul(1_000).div_ceil(millis.max(1)))
     }
@@ -112,7 +112,7 @@ pub struct Sample {
 pub struct Samples {
     /// Samples of the tenants that have current rates.
     pub ready: Vec<Arc<Sample>>,
-    /// Time at which the other tenants have rates, too. `None` if there are no others.
+    /// Time at which the remaining tenants will have rates, or `None` if all tenants are ready.
     pub complete_at: Option<Time>,
 }
 
@@ -121,7 +121,7 @@ pub struct Samples {
 pub struct SessionRegistry {
     /// Locked before the members of a tenant, and never while waiting for them.
     tenants: Mutex<BTreeMap<TenantKey, Arc<Mutex<Members>>>>,
-    /// Time of the last question about one tenant, or about all (`None`).
+    /// Time of the last request for the samples of one tenant, or of all tenants (`None`).
     asked: Mutex<BTreeMap<Option<TenantKey>, Time>>,
 }
 
@@ -152,13 +152,14 @@ impl SessionRegistry {
         // A new tenant's first interval begins at the last request for samples, so that the tenant is in the next
         // report.
         let read_at = self.asked_at(Some(tenant), now).unwrap_or(now);
-        let new = || Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None };
-        let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| Arc::new(Mutex::new(new()))));
+        let members = Arc::clone(self.tenants.lock().entry(tenant).or_insert_with(|| {
+            Arc::new(Mutex::new(Members { open: BTreeMap::new(), ended: Vec::new(), read_at, sample: None }))
+        }));
         let entry = Entry { handle: Arc::clone(handle), since: now, last: Counts::default(), holders: 0 };
         members.lock().open.entry(handle.id()).or_insert(entry).holders += 1;
     }
 
-    /// Removes a session, if it was added. It stays until it was removed as often as it was added.
+    /// Releases one registration of a session. The session is removed when each [`Self::enter`] has been released.
     pub fn leave(&self, tenant: TenantKey, session: u64, now: Time) {
         if let Some(members) = self.members(tenant) {
             let is_watched = self.asked_at(Some(tenant), now).is_some();
@@ -200,7 +201,7 @@ impl SessionRegistry {
         principals.filter(|principal| is_wanted(principal)).collect()
     }
 
-    /// Returns the principals of a tenant's sessions that have lost messages for lack of room.
+    /// Returns the principals of a tenant's sessions that have lost messages because their queues were full.
     #[must_use]
     pub fn losing(&self, tenant: TenantKey) -> Vec<Arc<Principal>> {
         let Some(members) = self.members(tenant) else { return Vec::new() };
@@ -212,14 +213,18 @@ impl SessionRegistry {
     /// Returns `one` tenant, or all that have sessions.
     #[must_use]
     pub fn tenants(&self, one: Option<TenantKey>) -> Vec<TenantKey> {
-        one.map_or_else(|| self.tenants.lock().keys().copied().collect(), |one| vec![one])
+        match one {
+            Some(tenant) => vec![tenant],
+            None => self.tenants.lock().keys().copied().collect(),
+        }
     }
 
-    /// Returns the samples of `one` tenant, or of all. Reads the counters where that is due.
+    /// Returns the samples of `one` tenant, or of all tenants. Reads the counters if a reading is due.
     #[must_use]
     pub fn sample(&self, one: Option<TenantKey>, now: Time) -> Samples {
-        // The first asker waits even if no session is open, because short ones may come.
-        let complete_at = self.asked_at(one, now).is_none().then(|| now.plus_millis(USAGE_READING_MS));
+        // The first request waits even if no session is open, because short-lived sessions may appear in the interval.
+        let is_first_request = self.asked_at(one, now).is_none();
+        let complete_at = if is_first_request { Some(now.plus_millis(USAGE_READING_MS)) } else { None };
         let mut samples = Samples { ready: Vec::new(), complete_at };
         let mut asked = self.asked.lock();
         asked.retain(|_, time| is_recent(*time, now));
@@ -239,7 +244,7 @@ impl SessionRegistry {
         samples
     }
 
-    /// Returns the time of the last question that has covered `one` tenant, or all, if that is recent.
+    /// Returns the time of the last request that covered `one` tenant (or all tenants), unless that request is stale.
     fn asked_at(&self, one: Option<TenantKey>, now: Time) -> Option<Time> {
         let asked = self.asked.lock();
         asked.get(&one).max(asked.get(&None)).copied().filter(|time| is_recent(*time, now))
@@ -260,7 +265,7 @@ impl SessionRegistry {
 }
 
 impl Samples {
-    /// Keeps only the agents and sessions for which `keep` returns true. The sums of their tenants stay whole.
+    /// Keeps only the agents and sessions for which `keep` returns true. The totals of their tenants are not changed.
     #[must_use]
     pub fn of_agents(self, keep: impl Fn(&Principal) -> bool) -> Self {
         let kept = |lines: &[UsageRow]| lines.iter().filter(|line| keep(&line.principal)).cloned().collect();
@@ -284,7 +289,9 @@ impl Members {
     }
 
     fn remove(&mut self, session: u64, is_watched: bool) {
-        if let Some(entry) = self.open.get_mut(&session).filter(|entry| entry.holders > 1) {
+        if let Some(entry) = self.open.get_mut(&session)
+            && entry.holders > 1
+        {
             entry.holders -= 1;
             return;
         }
@@ -298,7 +305,8 @@ impl Members {
         }
     }
 
-    /// Returns the current sample, or `None` without sessions. The error is the time at which there will be one.
+    /// Returns the current sample, or `None` if the tenant has no sessions. The error is the time at which the sample
+    /// will be ready.
     fn sample(&mut self, key: TenantKey, now: Time) -> Result<Option<Arc<Sample>>, Time> {
         if self.is_stale(now) {
             self.read(key, now);
@@ -319,7 +327,8 @@ impl Members {
         let millis = now.micros_since(self.read_at) / 1_000;
         self.read_at = now;
 
-        // Until the end of this function, `per_s` has differences. Sums of rounded rates would be too high.
+        // `per_s` holds raw differences until the end of this function, because sums of rounded rates would be too
+        // high.
         let mut sessions = Vec::with_capacity(self.open.len() + self.ended.len());
         for (session, entry) in &mut self.open {
             let mut figures = read(&entry.handle);
@@ -378,8 +387,8 @@ fn read(handle: &SessionHandle) -> Figures {
     }
 }
 
-/// Returns the sums for each agent, in the order of their first sessions. All sessions without a name count as one
-/// agent.
+/// Returns the totals for each agent, in the order of their first sessions. All sessions without a client identity
+/// count as one agent.
 fn by_agent(sessions: &[UsageRow]) -> Vec<UsageRow> {
     let mut agents = Vec::new();
     let mut places = HashMap::new();

@@ -12,7 +12,8 @@ pub(crate) const REPEAT_MS: u64 = 2_000;
 /// Lifetime of the record of an outbound delay, in milliseconds. It outlasts the delay, so that the response can
 /// return.
 const OUTBOUND_MS: u64 = 2 * REPEAT_MS;
-/// Lifetime of another broker's notice, in milliseconds. The next one may wait behind the slices of other lanes.
+/// Lifetime of another broker's notice, in milliseconds. It is long because the next notice may wait behind the slices
+/// of other lanes.
 pub(crate) const INBOUND_MS: u64 = 5 * REPEAT_MS;
 
 /// Times of the latest delays. Each map has at most one entry for each tenant and broker of the bundle.

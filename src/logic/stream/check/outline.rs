@@ -23,13 +23,13 @@ impl Outline {
         self.0.extend(written.iter().map(|row| row.key).filter(|key| is_outlined(key.kind)));
     }
 
-    /// Returns a row that another one needs, and that is missing.
+    /// Returns the key of a missing row on which another row depends, if any.
     pub fn missing(&self) -> Option<Key> {
         self.0.iter().flat_map(|key| needed_by(*key)).find(|needed| !self.0.contains(needed))
     }
 }
 
-/// Returns true if rows of this kind need others, or are needed.
+/// Returns true if rows of this kind take part in dependencies between rows.
 pub(super) const fn is_outlined(kind: Kind) -> bool {
     matches!(
         kind,
@@ -37,7 +37,7 @@ pub(super) const fn is_outlined(kind: Kind) -> bool {
     )
 }
 
-/// Returns the rows that exist whenever this one does.
+/// Returns the keys of the rows that must exist whenever the row with `key` exists.
 pub(super) fn needed_by(key: Key) -> Vec<Key> {
     let of_stream = |kind| Key::new(kind, key.stream, 0, 0);
     let of_consumer = |kind| Key::new(kind, key.stream, key.a, 0);

@@ -1,9 +1,9 @@
 //! Detects missing rows of a tenant's stored streams, by comparing the rows that list or count each other.
 //!
-//! A missing row has no value that could fail to decrypt. But the rows of a stream name each other: the index lists the
-//! messages, and the state counts messages and subjects. The tenant counts the messages of all its streams. The broker
-//! keeps running while the rows are read, so a difference is only a [`Discrepancy`]. A second look at its few rows, all
-//! at one moment, settles it.
+//! Decryption cannot reveal a missing row, but the rows of a stream refer to each other: the index lists the messages,
+//! and the state counts messages and subjects. The tenant's row counts the messages of all its streams. The broker
+//! keeps running during the scan, so a mismatch is only a [`Discrepancy`]. The caller confirms it by rereading the few
+//! affected rows in one snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use crate::store::KeyRange;
 pub enum Gap {
     /// The row with this key.
     Row(Key),
-    /// Rows that only the state of their stream, or their tenant, has counted.
+    /// Rows whose keys are unknown, and whose loss shows only in a count of their stream's state or of their tenant.
     Count {
         /// Kind of the rows.
         kind: Kind,
@@ -40,13 +40,13 @@ impl Gap {
     }
 }
 
-/// Reader of all rows of one tenant, in the order of their keys.
+/// Counts all rows of one tenant, which must be passed in key order.
 #[derive(Debug, Default)]
 pub struct RowCounter {
-    /// Keys of the rows that come in pairs.
+    /// Keys of the catalog rows, which depend on each other.
     catalog: BTreeSet<Key>,
     streams: BTreeMap<u32, StreamCounts>,
-    /// True if the row of the tenant is sound.
+    /// True if the tenant's row is readable.
     has_usage: bool,
 }
 
@@ -63,7 +63,7 @@ struct StreamCounts {
 }
 
 impl RowCounter {
-    /// Returns true if [`Self::note`] and [`Discrepancy::settle`] look at the values of this kind.
+    /// Returns true if [`Self::note`] and [`Discrepancy::settle`] read the values of this kind.
     pub const fn reads(kind: Kind) -> bool {
         matches!(kind, Kind::Tenant | Kind::State | Kind::Index)
     }
@@ -98,7 +98,7 @@ impl RowCounter {
 
     /// Returns the discrepancies after the last row.
     pub fn discrepancies(self) -> Vec<Discrepancy> {
-        // One witness is enough for each missing row.
+        // Maps each required row to one existing row that depends on it.
         let mut witnesses = BTreeMap::new();
         for present in &self.catalog {
             witnesses.extend(needed_by(*present).into_iter().map(|wanted| (wanted, *present)));
@@ -114,9 +114,11 @@ impl RowCounter {
         for (stream, counts) in &self.streams {
             discrepancies.extend(counts.questions(*stream));
         }
-        // Publishes between the reads of the tenant and of the states can hide a difference, so the second look is
-        // always taken.
-        discrepancies.extend(self.has_usage.then_some(Question::Usage));
+        // Publishes between the reads of the tenant's row and of the states can hide a mismatch, so the usage is always
+        // rechecked.
+        if self.has_usage {
+            discrepancies.push(Question::Usage);
+        }
         discrepancies.into_iter().map(Discrepancy).collect()
     }
 }
@@ -136,7 +138,7 @@ impl StreamCounts {
                 questions.push(Question::Block { stream, block, mask: listed ^ stored });
             }
         }
-        // The rows of subjects of a deleted stream go without a change of its state.
+        // The subject rows of a deleted stream are removed without an update of its state.
         let subjects = if state.messages == 0 { 0 } else { state.subjects };
         for (kind, counted, found) in
             [(Kind::Message, state.messages, messages), (Kind::Subject, subjects, self.subjects)]
@@ -159,24 +161,24 @@ fn live_mask(state: &StateRow, block: u64) -> u64 {
     below(state.last.saturating_add(1)) & !below(state.first)
 }
 
-/// Sign that rows may be missing.
+/// Mismatch that suggests missing rows, and that must be confirmed by a second read.
 #[derive(Debug)]
 pub struct Discrepancy(Question);
 
 #[derive(Debug)]
 enum Question {
-    /// A row lacks the one that belongs to it.
+    /// The row `present` depends on the row `wanted`, which was not found.
     Pair { present: Key, wanted: Key },
-    /// Index and messages differ in these sequences of a block.
+    /// The index and the message rows differ in the sequences `mask` of a block.
     Block { stream: u32, block: u64, mask: u64 },
-    /// A count is too high. That is certain only if the stream has not changed meanwhile.
+    /// A count in the state is too high. The gap is confirmed only if the stream has not changed since.
     Count { stream: u32, state: Box<StateRow>, gap: Gap },
     /// The tenant may count more messages than its streams.
     Usage,
 }
 
 impl Discrepancy {
-    /// Returns the ranges of the rows that settle it, in their order.
+    /// Returns the key ranges that must be reread for [`Self::settle`], in ascending order.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let keys = match self.0 {
             Question::Usage => return [Kind::Tenant, Kind::Stream, Kind::State].map(all_of).into(),
@@ -190,8 +192,8 @@ impl Discrepancy {
         keys.into_iter().map(|key| KeyRange::new(key, key.next())).collect()
     }
 
-    /// Returns the gaps. `rows` has those of [`Self::ranges`] that exist, with `None` for a value that does not
-    /// decrypt.
+    /// Returns the confirmed gaps. `rows` holds the existing rows in [`Self::ranges`], with `None` for a value that
+    /// does not decrypt.
     pub fn settle(&self, rows: &BTreeMap<Key, Option<Bytes>>) -> Vec<Gap> {
         let state_of = |stream| StateRow::decode(rows.get(&state_key(stream))?.as_ref()?);
         match &self.0 {
@@ -209,15 +211,15 @@ impl Discrepancy {
     }
 }
 
-/// Returns the messages that the tenant counts, and that no stream has. A damaged or missing state is a finding of its
-/// own.
+/// Returns a gap for the messages that the tenant's row counts, but that no stream has. Returns `None` if a state is
+/// damaged or missing, because that is reported separately.
 fn lost_streams(rows: &BTreeMap<Key, Option<Bytes>>) -> Option<Gap> {
     let mut lost = TenantRow::decode(rows.get(&TENANT_KEY)?.as_ref()?)?.messages;
     let streams: BTreeSet<_> = rows.keys().filter(|key| key.kind != Kind::Tenant).map(|key| key.stream).collect();
     for stream in streams {
         lost = lost.saturating_sub(StateRow::decode(rows.get(&state_key(stream))?.as_ref()?)?.messages);
     }
-    (lost > 0).then_some(Gap::Count { kind: Kind::Message, stream: 0, rows: lost })
+    if lost > 0 { Some(Gap::Count { kind: Kind::Message, stream: 0, rows: lost }) } else { None }
 }
 
 const fn all_of(kind: Kind) -> KeyRange {
@@ -225,14 +227,15 @@ const fn all_of(kind: Kind) -> KeyRange {
 }
 
 fn gaps_in_block(rows: &BTreeMap<Key, Option<Bytes>>, index: Key, mask: u64) -> Vec<Gap> {
-    let mut doubted = messages(index.stream, index.a, mask);
+    let mut suspects = messages(index.stream, index.a, mask);
     let Some(value) = rows.get(&index) else {
-        return Vec::from_iter(doubted.any(|key| rows.contains_key(&key)).then_some(Gap::Row(index)));
+        let has_message = suspects.any(|key| rows.contains_key(&key));
+        return if has_message { vec![Gap::Row(index)] } else { Vec::new() };
     };
-    // A damaged row of the index is a finding of its own.
+    // A damaged index row is reported separately.
     let entries = value.as_ref().and_then(|value| decode_block_at(index, value)).unwrap_or_default();
     let is_missing = |key: &Key| !rows.contains_key(key) && entries.iter().any(|entry| entry.seq == key.a);
-    doubted.filter(is_missing).map(Gap::Row).collect()
+    suspects.filter(is_missing).map(Gap::Row).collect()
 }
 
 const fn state_key(stream: u32) -> Key {
@@ -261,7 +264,9 @@ impl Sequences {
     fn push(&mut self, seq: u64) {
         let block = seq / INDEX_BLOCK;
         let bit = 1 << (seq % INDEX_BLOCK);
-        if let Some(last) = self.0.last_mut().filter(|last| last.first_block == block) {
+        if let Some(last) = self.0.last_mut()
+            && last.first_block == block
+        {
             last.mask |= bit;
             return;
         }
@@ -277,7 +282,10 @@ impl Sequences {
 
     fn mask(&self, block: u64) -> u64 {
         let run = self.0.get(self.0.partition_point(|run| run.last_block < block));
-        run.filter(|run| run.first_block <= block).map_or(0, |run| run.mask)
+        match run {
+            Some(run) if run.first_block <= block => run.mask,
+            _ => 0,
+        }
     }
 
     fn blocks(&self) -> impl Iterator<Item = u64> {

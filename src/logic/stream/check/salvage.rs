@@ -1,8 +1,8 @@
 //! Adjusts the export of a tenant's streams for rows that were lost with damaged database pages.
 //!
-//! After an import, nothing would show that these rows have existed. A stream would lack the messages of a lost block
-//! of its index, and a bucket would deny the keys of lost subjects. So the export tells the importing broker to build
-//! both again.
+//! After a plain import, nothing would show that these rows existed. A stream would lack the messages of a lost index
+//! block, and a bucket would report the keys of lost subject rows as missing. The export therefore makes the importing
+//! broker rebuild both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::key::{Key, Kind};
 use crate::rows::{INDEX_BLOCK, StateRow};
 use crate::store::{KeyRange, Row};
 
-/// Reader of all rows and changes of an export, in their order.
+/// Tracks the damage in an export. It must be given all rows and changes of the export, in order.
 #[derive(Debug, Default)]
 pub struct Salvage {
     /// Keys of the damaged pages, in order.
@@ -22,14 +22,15 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Notes the keys of a damaged page. Returns false if no home could open the tenant without them.
+    /// Records the key range of a damaged page. Returns false if it includes catalog rows, without which a home cannot
+    /// open the tenant.
     pub fn can_spare(&mut self, lost: KeyRange) -> bool {
         self.lost.push(lost);
         !Kind::ALL.iter().any(|kind| kind.is_catalog() && (lost.start.kind..=lost.end.kind).contains(kind))
     }
 
-    /// Returns an unreadable row for each lost block of the index that has one of these messages. A home rebuilds such
-    /// a row.
+    /// Returns an unreadable placeholder for each lost index block that covers a message in `rows`. A home rebuilds an
+    /// unreadable index row.
     pub fn stand_ins(&self, rows: &[Row]) -> Vec<Row> {
         let messages = rows.iter().map(|row| row.key).filter(|key| key.kind == Kind::Message);
         let blocks = messages.map(|key| Key::new(Kind::Index, key.stream, key.a / INDEX_BLOCK, 0));
@@ -48,17 +49,23 @@ impl Salvage {
         self.states.extend(states.map(|row| (row.key, Bytes::copy_from_slice(&row.value))));
     }
 
-    /// Returns the last deletions and rows of the export. After them, each stream that has lost rows of subjects counts
-    /// them all again.
+    /// Returns the final deletions and rows of the export. They make each stream that has lost subject rows recount all
+    /// its subjects.
     pub fn recount(&self) -> (Vec<KeyRange>, Vec<Row>) {
-        let recount = |(key, value): (&Key, &Bytes)| {
-            let subject = |hash| Key::new(Kind::Subject, key.stream, hash, hash);
-            let subjects = KeyRange::new(subject(0), subject(u64::MAX));
-            let state = StateRow::decode(value).filter(|state| state.unrecorded != 0 && self.overlaps(subjects))?;
-            let state = StateRow { unrecorded: state.first.max(1), subjects: 0, ..state };
-            Some((subjects, Row { key: *key, value: state.encode().into() }))
-        };
-        self.states.iter().filter_map(recount).unzip()
+        let mut deleted = Vec::new();
+        let mut written = Vec::new();
+        for (key, value) in &self.states {
+            let first_subject = Key::new(Kind::Subject, key.stream, 0, 0);
+            let last_subject = Key::new(Kind::Subject, key.stream, u64::MAX, u64::MAX);
+            let subjects = KeyRange::new(first_subject, last_subject);
+            let Some(state) = StateRow::decode(value) else { continue };
+            if state.unrecorded != 0 && self.overlaps(subjects) {
+                let state = StateRow { unrecorded: state.first.max(1), subjects: 0, ..state };
+                deleted.push(subjects);
+                written.push(Row { key: *key, value: state.encode().into() });
+            }
+        }
+        (deleted, written)
     }
 
     fn overlaps(&self, keys: KeyRange) -> bool {

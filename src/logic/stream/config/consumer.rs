@@ -24,7 +24,7 @@ const PULLS_WAITING_DEFAULT: i64 = 512;
 /// Maximum number of pulls that can wait at one consumer.
 const PULLS_WAITING_MAX: i64 = 4096;
 
-/// First message of a new consumer.
+/// Position in the stream at which a new consumer starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeliverPolicy {
@@ -47,10 +47,10 @@ pub enum DeliverPolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AckPolicy {
-    /// None: a message is done when it is sent.
+    /// No acknowledgements: a message counts as processed when it is sent.
     #[default]
     None,
-    /// An acknowledgement is valid for all lower sequences, too.
+    /// An acknowledgement also covers all lower sequences.
     All,
     /// Every message is acknowledged.
     Explicit,
@@ -77,7 +77,7 @@ pub struct ConsumerConfig {
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
     description: String,
-    /// First message.
+    /// Position at which delivery starts.
     pub deliver_policy: DeliverPolicy,
     /// First sequence, for [`DeliverPolicy::ByStartSequence`].
     #[serde(skip_serializing_if = "is_default")]
@@ -85,15 +85,15 @@ pub struct ConsumerConfig {
     /// First time, for [`DeliverPolicy::ByStartTime`].
     #[serde(skip_serializing_if = "is_default")]
     pub opt_start_time: Option<String>,
-    /// Acknowledgements.
+    /// Acknowledgements that the consumer expects.
     pub ack_policy: AckPolicy,
-    /// Time of a lease.
+    /// Duration of a lease.
     #[serde(skip_serializing_if = "is_default")]
     pub ack_wait: u64,
     /// Maximum number of deliveries of a message.
     #[serde(skip_serializing_if = "is_default")]
     pub max_deliver: i64,
-    /// Times of the first leases. The last one is used for all others.
+    /// Durations of the leases for successive deliveries. The last one applies to all further deliveries.
     #[serde(skip_serializing_if = "is_default")]
     pub backoff: Vec<u64>,
     #[serde(skip_serializing_if = "is_default")]
@@ -111,31 +111,31 @@ pub struct ConsumerConfig {
     /// Maximum number of messages that are delivered and not acknowledged.
     #[serde(skip_serializing_if = "is_default")]
     pub max_ack_pending: i64,
-    /// Maximum number of such messages of one subject.
+    /// Maximum number of unacknowledged messages for each subject.
     #[serde(skip_serializing_if = "is_default")]
     pub max_ack_pending_per_subject: i64,
     /// Subject whose subscribers get the messages, or empty for a pull consumer.
     #[serde(skip_serializing_if = "is_default")]
     pub deliver_subject: String,
-    /// Queue group of these subscribers, or empty.
+    /// Queue group of a push consumer's subscribers, or empty.
     #[serde(skip_serializing_if = "is_default")]
     pub deliver_group: String,
-    /// Time without a delivery after which they get a heartbeat, or 0.
+    /// Idle time after which a push consumer sends a heartbeat, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub idle_heartbeat: i64,
-    /// True if they must confirm from time to time that they keep up.
+    /// True if a push consumer's subscribers must respond to periodic flow control requests.
     #[serde(skip_serializing_if = "is_default")]
     pub flow_control: bool,
     /// True if messages are delivered without their payload.
     #[serde(skip_serializing_if = "is_default")]
     pub headers_only: bool,
-    /// Maximum number of messages that one pull may ask for, or 0.
+    /// Maximum number of messages that one pull may request, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub max_batch: i64,
     /// Longest time that one pull may wait, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub max_expires: i64,
-    /// Maximum size that one pull may ask for, or 0.
+    /// Maximum number of bytes that one pull may request, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub max_bytes: i64,
     /// Time without a pull or listener after which the consumer is deleted, or 0.
@@ -149,27 +149,27 @@ pub struct ConsumerConfig {
     /// Time until which nothing is delivered.
     #[serde(skip_serializing_if = "is_default")]
     pub pause_until: Option<String>,
-    /// Names of which each pull must have one, if there is a priority policy.
+    /// Names of the priority groups. With a priority policy, each pull must name one of them.
     #[serde(skip_serializing_if = "is_default")]
     pub priority_groups: Vec<String>,
     /// Rule that chooses among the waiting pulls.
     #[serde(skip_serializing_if = "is_default")]
     pub priority_policy: PriorityPolicy,
-    /// Time without a pull after which a pinned worker loses its place.
+    /// Time without a pull after which a pinned worker is unpinned.
     #[serde(skip_serializing_if = "is_default")]
     pub priority_timeout: i64,
 }
 
-/// Key of the metadata with which only the latest delivery of a message can acknowledge it.
+/// Metadata key that enables fencing: only the latest delivery of a message can acknowledge it.
 const FENCED_KEY: &str = "glocal.fenced";
 
-/// Answers of a consumer that wait until their changes are on stable storage. The other changes are stored a moment
-/// after their answers.
+/// Selects which responses of a consumer wait until their changes are on stable storage. All other changes are stored
+/// shortly after the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Synced {
-    /// Deliveries, and the answers to acknowledgements.
+    /// Deliveries, and the responses to acknowledgements.
     All,
-    /// Only the answers to acknowledgements.
+    /// Only the responses to acknowledgements.
     Acknowledgements,
     Nothing,
 }
@@ -189,8 +189,8 @@ impl ConsumerConfig {
     /// Keys of the metadata that are settings.
     pub(crate) const METADATA: [&str; 4] = [DEAD_LETTER_KEY, ORDER_KEY, FENCED_KEY, SYNC_KEY];
 
-    /// Removes `ORDER_KEY` from the metadata of an update that changes `max_ack_pending_per_subject` to `written`, but
-    /// keeps the old value of that key. The key sets the same limit, and would otherwise override the change.
+    /// Removes `ORDER_KEY` from an update's metadata, if the update changes `max_ack_pending_per_subject` to `written`
+    /// while leaving that key unchanged. The key sets the same limit, and would otherwise override the change.
     pub(crate) fn yield_order(&self, written: Option<&Value>, update: &mut Map<String, Value>) {
         let is_changed = written.is_some_and(|max| max.as_i64().unwrap_or(0) != self.max_ack_pending_per_subject);
         if let Some(metadata) = update.get_mut("metadata").and_then(Value::as_object_mut)
@@ -227,7 +227,7 @@ impl ConsumerConfig {
         self.check_push(stream)?;
         self.complete_priority()?;
 
-        // The limits of the stream are defaults, too, and come before the general ones.
+        // The stream's limits also act as defaults, and take precedence over the general defaults.
         let limits = stream.consumer_limits();
         let refuses_max_ack_pending = self.is_push() && self.ack_policy == AckPolicy::None;
         if self.max_ack_pending == 0 && !refuses_max_ack_pending {
@@ -244,7 +244,9 @@ impl ConsumerConfig {
     }
 
     fn fill(&mut self) -> Result<(), ApiError> {
+        /// Default of `ack_wait`, as in nats-server.
         const ACK_WAIT_NS: u64 = 30_000_000_000;
+        /// Default of `inactive_threshold` for a consumer that is not durable, as in nats-server.
         const EPHEMERAL_NS: u64 = 5_000_000_000;
         // With a backoff, `ack_wait` only reports the length of the first lease.
         if let Some(first) = self.backoff.first() {
@@ -263,24 +265,26 @@ impl ConsumerConfig {
         self.idle_heartbeat = self.idle_heartbeat.max(0);
         self.max_waiting = self.max_waiting.min(PULLS_WAITING_MAX);
         if acknowledges {
+            /// Default of `max_ack_pending`, as in nats-server.
             const PENDING: i64 = 1000;
             self.max_ack_pending = match self.max_ack_pending {
                 0 => PENDING,
                 pending if (1..=ACK_PENDING_MAX).contains(&pending) => pending,
-                // Open messages are in memory, so even "no limit" has one.
+                // Unacknowledged messages are tracked in memory, so even "no limit" is capped.
                 _ => ACK_PENDING_MAX,
             };
         }
         if let Some(text) = self.metadata.get(ORDER_KEY) {
-            let reason = || ApiError::consumer_config(format!("the metadata '{ORDER_KEY}' is not a number"));
-            self.max_ack_pending_per_subject = text.parse().map_err(|_| reason())?;
+            self.max_ack_pending_per_subject = text
+                .parse()
+                .map_err(|_| ApiError::consumer_config(format!("the metadata '{ORDER_KEY}' is not a number")))?;
         }
         self.max_ack_pending_per_subject = self.max_ack_pending_per_subject.max(0);
-        // Nobody comes back for a consumer that is not durable, so it must end by itself.
+        // No client resumes a consumer that is not durable, so it must expire.
         if self.durable_name.is_empty() && self.inactive_threshold == 0 {
             self.inactive_threshold = EPHEMERAL_NS;
         }
-        // A client that sends back an answer must get an equal configuration.
+        // A client that sends back the configuration from a response must get an equal configuration.
         self.metadata.retain(|key, _| !is_from_server(key));
         Ok(())
     }
@@ -372,7 +376,7 @@ impl ConsumerConfig {
     pub(crate) fn replaced(&self, settings: &Map<String, Value>) -> Vec<&'static str> {
         let keys = ["max_ack_pending", "max_waiting", "ack_wait", "max_ack_pending_per_subject", "inactive_threshold"];
         let mut names = replaced(settings, self, &keys);
-        // For the other settings, a negative number asks for the default.
+        // For the other settings, a negative number selects the default.
         names.retain(|name| *name == "max_ack_pending" || settings.get(*name).is_some_and(Value::is_u64));
         names
     }
@@ -402,7 +406,7 @@ impl ConsumerConfig {
             return Err(ApiError::two_filters());
         }
         let texts = match self.filter_subject.as_str() {
-            // `>` matches the whole stream, as no filter does.
+            // `>` matches the whole stream, which is the same as having no filter.
             "" | ">" => self.filter_subjects.clone(),
             one => vec![one.to_owned()],
         };
@@ -437,7 +441,7 @@ impl ConsumerConfig {
 
     /// Returns the length of the lease after `deliveries` deliveries, in nanoseconds.
     pub(crate) fn lease_ns(&self, deliveries: u32) -> u64 {
-        // The last entry of the backoff holds for all later deliveries.
+        // The last entry of the backoff applies to all later deliveries.
         let index = (deliveries.saturating_sub(1) as usize).min(self.backoff.len().saturating_sub(1));
         self.backoff.get(index).copied().unwrap_or(self.ack_wait)
     }
@@ -447,7 +451,7 @@ impl ConsumerConfig {
         self.max_deliver > 0 && i64::from(deliveries) >= self.max_deliver
     }
 
-    /// Returns the subject for messages that are given up.
+    /// Returns the subject for dead letters, if one is configured.
     pub(crate) fn dead_letter(&self) -> Option<&str> {
         self.metadata.get(DEAD_LETTER_KEY).map(String::as_str)
     }
@@ -460,8 +464,9 @@ impl ConsumerConfig {
         u32::try_from(self.max_ack_pending_per_subject).ok().filter(|max| *max > 0)
     }
 
-    /// Returns true if only the latest delivery of a message can acknowledge it. Order by subject needs that: a late
-    /// acknowledgement would release the next message while another worker still has this one.
+    /// Returns true if only the latest delivery of a message can acknowledge it. Ordering by subject requires this,
+    /// because a late acknowledgement would release the next message while another worker is still processing the
+    /// previous one.
     pub(crate) fn is_fenced(&self) -> bool {
         let is_on = |value: &String| !["false", "0"].contains(&value.as_str());
         self.per_subject().is_some() || self.metadata.get(FENCED_KEY).is_some_and(is_on)
@@ -476,17 +481,17 @@ impl ConsumerConfig {
         self.inactive_threshold > 0
     }
 
-    /// Returns true if the consumer has a name to which its workers come back.
+    /// Returns true if the consumer has a durable name, under which its workers can resume it.
     pub(crate) const fn is_durable(&self) -> bool {
         !self.durable_name.is_empty()
     }
 
-    /// Returns the name in a request, in which the durable one comes first.
+    /// Returns the name that a request gave. The durable name takes precedence.
     pub(crate) fn given_name(&self) -> &str {
         if self.durable_name.is_empty() { &self.name } else { &self.durable_name }
     }
 
-    /// Sets the name that the home has invented.
+    /// Sets a name that the home has generated, unless the configuration already has one.
     pub(crate) fn named(self, name: &str) -> Self {
         if self.name.is_empty() && self.durable_name.is_empty() { Self { name: name.to_owned(), ..self } } else { self }
     }

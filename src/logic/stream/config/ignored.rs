@@ -1,13 +1,13 @@
-//! Finds the settings of a stream or consumer that have no effect in Glocal. Each one is refused if results would be
-//! wrong without it, and otherwise named in the response.
+//! Finds the settings of a stream or consumer that have no effect in Glocal. Such a setting is refused if ignoring it
+//! would give wrong results. Otherwise it is listed in the response.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// Maximum number of unknown settings that one answer names: the answer must fit into a message.
+/// Maximum number of unknown settings that one response lists, so that the response fits into a message.
 const UNKNOWN_SETTINGS_MAX: usize = 32;
-/// Longest name of an unknown setting in an answer, in characters: the client chooses it.
+/// Maximum length of an unknown setting's name in a response, in characters. The client controls the name.
 const UNKNOWN_SETTING_CHARS_MAX: usize = 32;
 
 /// Key of the metadata that names the settings without effect. It is never stored.
@@ -18,7 +18,7 @@ pub(super) fn is_from_server(key: &str) -> bool {
     key == IGNORED || key.starts_with("_nats.")
 }
 
-/// Returns true if a value asks for something. Clients send many settings with their defaults.
+/// Returns true if a value differs from the usual defaults. Clients send many settings with their default values.
 fn is_used(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -35,8 +35,7 @@ pub(super) fn first_used<'k>(settings: &Map<String, Value>, keys: &[&'k str]) ->
     keys.iter().copied().find(|key| settings.get(*key).is_some_and(is_used))
 }
 
-/// Returns those of `keys` for which the settings of a request ask for another value than the completed configuration
-/// has.
+/// Returns the `keys` whose values in a request's settings differ from those in the completed configuration.
 pub(super) fn replaced<'k>(settings: &Map<String, Value>, config: &impl Serialize, keys: &[&'k str]) -> Vec<&'k str> {
     let config = serde_json::to_value(config).unwrap_or_default();
     let differs =
@@ -46,7 +45,7 @@ pub(super) fn replaced<'k>(settings: &Map<String, Value>, config: &impl Serializ
 
 /// Returns the used settings that the configuration `T` does not have.
 pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Vec<String> {
-    // A setting is known if it survives reading and writing, so no list of keys has to be kept.
+    // A setting is known if it survives deserialisation and serialisation, so no list of keys has to be maintained.
     let known = T::deserialize(settings).and_then(serde_json::to_value).unwrap_or_default();
     let mut unknown = Vec::new();
     for (key, value) in settings {
@@ -54,7 +53,8 @@ pub(crate) fn unknown_settings<T: Serialize + DeserializeOwned>(settings: &Map<S
             break;
         }
         let is_empty = value.as_object().is_some_and(Map::is_empty);
-        // These words are defaults only of known settings, which refuse other words.
+        // "default" and "none" count as defaults only for known settings. A known setting refuses an arbitrary word
+        // such as "?", while an unknown one ignores it.
         let is_choice = matches!(value.as_str(), Some("default" | "none"))
             && T::deserialize(&Map::from_iter([(key.clone(), "?".into())])).is_ok();
         if (is_used(value) || is_choice) && !is_empty && known.get(key).is_none() {
@@ -72,12 +72,13 @@ pub(crate) fn unknown_metadata(settings: &Map<String, Value>, known: &[&str]) ->
     unknown.take(UNKNOWN_SETTINGS_MAX).map(|key| shortened(key)).collect()
 }
 
-/// The names of unknown settings go back in the answer, so their number and length are limited.
+/// Truncates the name of an unknown setting for use in a response.
 fn shortened(key: &str) -> String {
     key.chars().take(UNKNOWN_SETTING_CHARS_MAX).collect()
 }
 
-/// Returns a text about the first setting that the configuration `T` does not have, or whose value it cannot read.
+/// Returns an error text for the first setting that the configuration `T` does not have, or whose value it cannot
+/// parse.
 #[must_use]
 pub fn find_mistake<T: Serialize + DeserializeOwned>(settings: &Map<String, Value>) -> Option<String> {
     let Value::Object(settings) = super::without_nulls(settings.clone().into()) else { return None };
@@ -91,7 +92,7 @@ pub fn find_mistake<T: Serialize + DeserializeOwned>(settings: &Map<String, Valu
     Some(format!("the setting '{unknown}' is unknown or not supported"))
 }
 
-/// Adds names to the metadata of the configuration in the information about a stream or consumer.
+/// Lists `names` under the metadata key [`IGNORED`] in the information about a stream or consumer.
 pub(crate) fn name_ignored(mut info: Value, names: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
     for name in names {
         let Some(config) = info.get_mut("config").and_then(Value::as_object_mut) else { break };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Transform, is_default};
 
-/// Value of one of the two settings.
+/// Value of `subject_transform` or `republish`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Mapping {
@@ -41,8 +41,10 @@ impl Mapping {
 
     /// Parses the value of `republish`.
     pub(super) fn as_output(&self) -> Result<Transform, ApiError> {
-        let parse = |from| Transform::parse(from, &self.dest).map_err(|reason| format!("'dest' {reason}"));
-        self.source().and_then(parse).map_err(|reason| {
+        let transform = self
+            .source()
+            .and_then(|from| Transform::parse(from, &self.dest).map_err(|reason| format!("'dest' {reason}")));
+        transform.map_err(|reason| {
             ApiError::stream_config(format!("stream configuration for republish is not valid: {reason}"))
         })
     }

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::limits::{CONFIG_FILTERS_MAX, STREAM_FILTER_TOKENS_MAX};
 use crate::protocol::Start;
 
-/// Stream that another one copies. The fields are those of nats-server.
+/// Stream that a source or mirror replicates. The fields are those of nats-server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Origin {
@@ -29,7 +29,7 @@ pub(crate) struct Origin {
     pub(crate) subject_transforms: Vec<SubjectTransform>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) external: Option<External>,
-    /// Short form of `external`, which replaces it.
+    /// Short form of `external`. [`Self::fill`] converts it to `external`.
     #[serde(skip_serializing_if = "is_default")]
     domain: String,
 }
@@ -46,11 +46,11 @@ pub(crate) struct SubjectTransform {
 #[serde(default)]
 pub(crate) struct External {
     pub(crate) api: String,
-    /// Accepted without effect: batches need no subject.
+    /// Accepted without effect, because replication needs no deliver subject.
     pub(crate) deliver: String,
 }
 
-/// Kinds of the errors in an entry. nats-server has other numbers for a mirror than for a source.
+/// Error kinds for an entry. nats-server uses different error codes for mirrors and for sources.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Errors {
     name: ErrorKind,
@@ -81,8 +81,7 @@ impl Errors {
 }
 
 impl Origin {
-    /// Refuses the settings of a request if one of its origins has an unknown key. Without it, other messages could be
-    /// copied.
+    /// Refuses a request if one of its origins has an unknown key. Ignoring the key could replicate the wrong messages.
     pub(super) fn check_keys(settings: &Map<String, Value>) -> Result<(), ApiError> {
         let sources = settings.get("sources").and_then(Value::as_array).into_iter().flatten();
         let mut entries = sources.chain(settings.get("mirror")).filter_map(Value::as_object);
@@ -94,7 +93,7 @@ impl Origin {
         }
     }
 
-    /// Gives equal entries one form.
+    /// Normalises the entry, so that equivalent entries compare equal.
     pub(super) fn fill(&mut self) {
         self.external.take_if(|external| is_default(external));
         if self.external.is_none() && !self.domain.is_empty() {
@@ -102,7 +101,7 @@ impl Origin {
             self.external = Some(External { api, deliver: String::new() });
         }
         if let Some(ns) = self.opt_start_time.as_deref().and_then(clock::parse) {
-            self.opt_start_time = (ns != 0).then(|| clock::text_of(ns));
+            self.opt_start_time = if ns == 0 { None } else { Some(clock::text_of(ns)) };
         }
     }
 
@@ -113,7 +112,9 @@ impl Origin {
         if !self.domain.is_empty() {
             return Err(ApiError::stream_config("an origin has either 'domain' or 'external'"));
         }
-        if let Some(external) = self.external.as_ref().filter(|external| store_of_api(&external.api).is_none()) {
+        if let Some(external) = &self.external
+            && store_of_api(&external.api).is_none()
+        {
             return Err(ApiError::stream_config(format!(
                 "'{}' names no site: 'external.api' is '$JS.<site>.API', '$JS.home.API' or '$JS.*.API'",
                 external.api.escape_debug()
@@ -139,16 +140,17 @@ impl Origin {
         Ok(())
     }
 
-    /// Returns the rules of a checked entry. One without a filter has the rule `>`.
+    /// Returns the transforms of a validated entry. An entry without a filter has the single rule `>`.
     pub(crate) fn transforms(&self) -> Result<Vec<Transform>, ApiError> {
         self.parse_transforms(Errors::SOURCE)
     }
 
     fn parse_transforms(&self, errors: Errors) -> Result<Vec<Transform>, ApiError> {
-        let parse = |(source, destination): (&str, &str)| {
-            let refusal = |kind: ErrorKind, text: &str, reason: &str| {
-                ApiError::new(kind, format!("{}: '{}' {reason}", kind.description(), text.escape_debug()))
-            };
+        let refusal = |kind: ErrorKind, text: &str, reason: &str| {
+            ApiError::new(kind, format!("{}: '{}' {reason}", kind.description(), text.escape_debug()))
+        };
+        let mut transforms = Vec::new();
+        for (source, destination) in self.rules() {
             if source.split('.').count() > STREAM_FILTER_TOKENS_MAX {
                 return Err(refusal(
                     errors.filter,
@@ -158,15 +160,16 @@ impl Origin {
             }
             let from = RawFilter::parse(source.as_bytes());
             let from = from.map_err(|error| refusal(errors.filter, source, &error.to_string()))?;
-            Transform::parse(from, destination).map_err(|reason| refusal(errors.transform, destination, &reason))
-        };
-        self.rules().map(parse).collect()
+            let transform = Transform::parse(from, destination);
+            transforms.push(transform.map_err(|reason| refusal(errors.transform, destination, &reason))?);
+        }
+        Ok(transforms)
     }
 
     /// Returns the filter and the destination of each rule.
     pub(crate) fn rules(&self) -> impl Iterator<Item = (&str, &str)> {
         let listed = self.subject_transforms.iter().map(|transform| (&*transform.src, &*transform.dest));
-        let single = self.subject_transforms.is_empty().then_some((&*self.filter_subject, ""));
+        let single = if self.subject_transforms.is_empty() { Some((&*self.filter_subject, "")) } else { None };
         listed.chain(single).map(|(source, destination)| (if source.is_empty() { ">" } else { source }, destination))
     }
 
@@ -178,13 +181,14 @@ impl Origin {
         Err(ApiError::stream_config(format!("the origins of a stream have at most {CONFIG_FILTERS_MAX} filters")))
     }
 
-    /// Returns a number that tells the rules from those of another entry. The origin knows the copy by it.
+    /// Returns a hash of the entry's rules. The origin uses it to distinguish this replica from others.
     pub(crate) fn selection(&self) -> u64 {
         let lines: Vec<_> = self.rules().map(|rule| <[&str; 2]>::from(rule).join(" ")).collect();
         SipHasher13::new().hash(lines.join("\n").as_bytes())
     }
 
-    /// Returns the name of the store: a site, `home` or [`ALL_SITES`]. Returns `None` for the store of the copy.
+    /// Returns the name of the origin's store: a site, `home` or [`ALL_SITES`]. Returns `None` if the origin is in the
+    /// same store as the replicating stream.
     pub(crate) fn store(&self) -> Option<&str> {
         store_of_api(&self.external.as_ref()?.api)
     }
@@ -196,8 +200,8 @@ impl Origin {
     /// Returns true if two entries of a stream in the store `own` can read the same stream.
     pub(crate) fn shares_stream(&self, other: &Self, own: &str) -> bool {
         let stores = [self, other].map(|entry| entry.store().unwrap_or(own));
-        let meet = stores.contains(&ALL_SITES) && !stores.contains(&SiteName::HOME);
-        self.name == other.name && (meet || stores.first() == stores.last())
+        let overlap_at_site = stores.contains(&ALL_SITES) && !stores.contains(&SiteName::HOME);
+        self.name == other.name && (overlap_at_site || stores.first() == stores.last())
     }
 
     /// Returns the subjects of the origin, if its name is that of a bucket or an object store.
@@ -218,7 +222,7 @@ impl Origin {
         }
     }
 
-    /// Returns true if two entries copy the same messages of the same stream, apart from their starts.
+    /// Returns true if two entries replicate the same messages of the same stream, ignoring their start positions.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         self.name == other.name && self.store() == other.store() && self.rules().eq(other.rules())
     }

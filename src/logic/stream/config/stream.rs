@@ -1,4 +1,5 @@
-//! Configuration of a stream.
+//! Defines and validates the configuration of a JetStream stream, fills in its defaults, and checks which updates are
+//! allowed.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,7 @@ pub enum Retention {
     WorkQueue,
 }
 
-/// Messages that a full stream gives up.
+/// Policy that selects the messages that a full stream discards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Discard {
@@ -73,7 +74,7 @@ enum PersistMode {
     #[default]
     #[serde(alias = "")]
     Default,
-    /// Accepted without effect: every message is synced before its answer.
+    /// Accepted without effect: every message is synced before it is acknowledged.
     Async,
 }
 
@@ -84,7 +85,7 @@ struct Rare<T: Default + PartialEq>(Option<Box<T>>);
 
 impl<T: Default + PartialEq> From<T> for Rare<T> {
     fn from(value: T) -> Self {
-        Self((!is_default(&value)).then(|| Box::new(value)))
+        if is_default(&value) { Self(None) } else { Self(Some(Box::new(value))) }
     }
 }
 
@@ -102,7 +103,7 @@ pub struct StreamConfig {
     pub name: String,
     #[serde(skip_serializing_if = "is_default")]
     description: Rare<String>,
-    /// Subjects whose messages are stored. A stream that only copies has none.
+    /// Subjects whose messages are stored. A stream that only replicates others has none.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     pub subjects: Box<[String]>,
     /// Rule for deleting messages.
@@ -119,14 +120,14 @@ pub struct StreamConfig {
     pub max_msgs_per_subject: i64,
     /// Maximum size of a message in bytes.
     pub max_msg_size: i64,
-    /// Messages that a full stream gives up.
+    /// Policy for discarding messages when the stream is full.
     pub discard: Discard,
     storage: Storage,
     num_replicas: u32,
-    /// True if publishes get no answer.
+    /// True if publishes are not acknowledged.
     #[serde(skip_serializing_if = "is_default")]
     pub no_ack: bool,
-    /// Time in nanoseconds in which a repeated `Nats-Msg-Id` is recognised.
+    /// Time in nanoseconds within which a duplicate `Nats-Msg-Id` is recognised.
     #[serde(skip_serializing_if = "is_default")]
     pub duplicate_window: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -145,9 +146,9 @@ pub struct StreamConfig {
     pub(crate) republish: Option<Box<Mapping>>,
     /// True if messages can be read without a consumer.
     pub allow_direct: bool,
-    /// True if a mirror answers the direct gets for its origin, where that stream does not exist.
+    /// True if a mirror serves the direct gets for its origin, in stores where the origin does not exist.
     pub(crate) mirror_direct: bool,
-    /// True if nothing changes any more.
+    /// True if the stream is read-only.
     pub sealed: bool,
     /// True if single messages cannot be deleted.
     pub deny_delete: bool,
@@ -185,7 +186,7 @@ pub struct StreamConfig {
 /// Settings that this version cannot honour. A configuration that uses one is refused.
 const UNSUPPORTED: [&str; 1] = ["template_owner"];
 
-/// Defaults and upper bounds that a stream sets for its consumers.
+/// Defaults and upper limits that a stream sets for its consumers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConsumerLimits {
     pub(super) max_ack_pending: Option<i64>,
@@ -264,7 +265,7 @@ impl StreamConfig {
         self.metadata.0.as_ref()?.get(SENDER_KEY).map(String::as_str)
     }
 
-    /// Returns the number of replicas that the client has asked for.
+    /// Returns the number of replicas that the client has requested.
     pub(crate) const fn replicas(&self) -> u32 {
         self.num_replicas
     }
@@ -294,12 +295,12 @@ impl StreamConfig {
         if self.allow_msg_schedules {
             self.allow_rollup_hdrs = true;
         }
-        // A marker is a roll-up with a time to live.
+        // A delete marker is a roll-up with a time to live.
         if self.subject_delete_marker_ttl > 0 {
             self.allow_msg_ttl = true;
             self.allow_rollup_hdrs = true;
         }
-        // Nothing may remove a message from a sealed stream, so every way to do so is turned off.
+        // No message may be removed from a sealed stream, so every mechanism for that is disabled.
         if self.sealed {
             self.max_age = 0;
             self.discard = Discard::New;
@@ -311,7 +312,7 @@ impl StreamConfig {
         if self.duplicate_window == 0 {
             self.duplicate_window = self.default_window();
         }
-        // A client that sends back an answer must get an equal configuration.
+        // A client that sends back the configuration from a response must get an equal configuration.
         let mut metadata = self.metadata.0.take().unwrap_or_default();
         metadata.retain(|key, _| !is_from_server(key));
         self.metadata = Rare::from(*metadata);
@@ -322,7 +323,7 @@ impl StreamConfig {
         if republish.src.is_empty() {
             ">".clone_into(&mut republish.src);
         }
-        // nats-server takes this for "publish each message under the subject that the transform has given it".
+        // nats-server interprets `>` to `>` as "republish each message under its transformed subject".
         if let Some(transform) = &self.subject_transform
             && [&republish.src, &republish.dest] == [">", ">"]
             && *self.subjects == [transform.src.as_str()]
@@ -334,6 +335,7 @@ impl StreamConfig {
     }
 
     fn check(&self) -> Result<(), ApiError> {
+        /// Smallest `max_age`, as in nats-server.
         const SHORTEST_NS: u64 = 100_000_000;
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
         if !is_name(&self.name) {
@@ -375,7 +377,8 @@ impl StreamConfig {
             return refuse("discard new per subject requires max msgs per subject > 0");
         }
 
-        // Such a stream would also store requests of the API, or the answers to its own publishers.
+        // A stream with a reserved subject would also store API requests, or the acknowledgements to its own
+        // publishers.
         let is_reserved = |subject: &&String| {
             let first = subject.split('.').next().unwrap_or_default();
             [">", "$JS", REPLY_TOKEN, INBOX_TOKEN].contains(&first) && !subject.starts_with(EVENT_PREFIX)
@@ -390,15 +393,18 @@ impl StreamConfig {
         parse_filters(&self.subjects, || ApiError::stream_config("duplicate subjects detected")).map(drop)
     }
 
-    /// Refuses the settings that would store other messages than sums, or lose the last sum.
+    /// For a counter stream, refuses the settings that would store messages other than sums, or lose the latest sum.
     fn check_counters(&self) -> Result<(), ApiError> {
+        if !self.allow_msg_counter {
+            return Ok(());
+        }
         let conflicts = [
             (self.discard == Discard::New && !self.sealed, "discard new"),
             (self.allow_msg_ttl, "message TTLs"),
             (self.allow_msg_schedules, "message schedules"),
             (self.retention != Retention::Limits, "another retention than limits"),
         ];
-        match conflicts.into_iter().find(|(is_used, _)| *is_used && self.allow_msg_counter) {
+        match conflicts.into_iter().find(|(is_used, _)| *is_used) {
             Some((_, setting)) => Err(ApiError::stream_config(format!("counter stream cannot use {setting}"))),
             None => Ok(()),
         }
@@ -416,7 +422,9 @@ impl StreamConfig {
             return refuse("'subject_transform' can not be combined with 'allow_msg_schedules'");
         }
         let mut subjects = self.subjects.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok());
-        if output.is_some_and(|output| subjects.any(|subject| subject.overlaps(&output.to))) {
+        if let Some(output) = output
+            && subjects.any(|subject| subject.overlaps(&output.to))
+        {
             return refuse("stream configuration for republish destination forms a cycle");
         }
         Ok(())
@@ -492,7 +500,7 @@ impl StreamConfig {
     }
 
     fn default_window(&self) -> u64 {
-        // Copied messages are never duplicates, so a stream without subjects needs no window.
+        // Replicated messages are never duplicates, so a stream without subjects needs no window.
         if self.subjects.is_empty() {
             return 0;
         }
@@ -509,7 +517,7 @@ impl StreamConfig {
             ("persist_mode", self.persist_mode == PersistMode::Async),
             ("placement", self.placement.0.is_some()),
             ("mirror_direct", self.mirror_direct && self.mirror.is_none()),
-            // Copied messages are never duplicates.
+            // Replicated messages are never duplicates.
             ("duplicate_window", !self.sources.is_empty() && self.has_own_window() && !self.is_at_sites()),
             ("deliver", self.origins().any(|origin| origin.external.as_ref().is_some_and(|to| !to.deliver.is_empty()))),
             ("consumer_limits", self.consumer_limits().max_ack_pending.is_some_and(|max| max > ACK_PENDING_MAX)),
@@ -522,10 +530,11 @@ impl StreamConfig {
     /// Checks that the stream may change to `new`.
     ///
     /// # Errors
-    /// The first setting that is fixed.
+    /// The first setting that cannot be changed.
     pub(crate) fn check_update(&self, new: &Self) -> Result<(), ApiError> {
         let refuse = |reason: &str| Err(ApiError::stream_config(reason));
-        // Without its mirror, the stream takes publishes and continues its sequence, as after the loss of the origin.
+        // Removing the mirror is allowed, for example after the origin is lost. The stream then accepts publishes and
+        // continues its sequence.
         if new.mirror.is_some() && self.mirror != new.mirror {
             return Err(ApiError::mirror_fixed());
         }

@@ -28,19 +28,19 @@ enum Token {
     },
 }
 
-/// Rule that selects messages, and perhaps renames them.
+/// Rule that selects messages, and optionally rewrites their subjects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Transform {
-    /// Subjects at the origin.
+    /// Filter for the subjects that the rule selects.
     pub(crate) from: RawFilter,
-    /// Subjects in the copy.
+    /// Filter for the subjects that the rule produces.
     pub(crate) to: RawFilter,
-    /// Tokens of the new subject. There are none if the subject stays.
+    /// Tokens of the new subject. Empty if the subject is unchanged.
     tokens: Vec<Token>,
 }
 
 impl Transform {
-    /// Parses the destination of a filter. An empty one keeps the subjects.
+    /// Parses the destination for the filter `from`. An empty destination leaves subjects unchanged.
     ///
     /// # Errors
     /// The reason why the destination cannot be used.
@@ -80,16 +80,18 @@ impl Transform {
         RawName::parse(subject.as_bytes()).is_ok_and(|name| self.from.matches(name))
     }
 
-    /// Returns the subject in the copy for one that the rule matches. Returns `None` if no stream can store the result.
+    /// Returns the new subject for a subject that the rule matches. Returns `None` if no stream can store the result.
     pub(crate) fn apply(&self, subject: &Arc<str>) -> Option<Arc<str>> {
         let new = if self.renames() { self.rename(subject)?.into() } else { Arc::clone(subject) };
-        literal(&new).is_some_and(may_be_stored).then_some(new)
+        if literal(&new).is_some_and(may_be_stored) { Some(new) } else { None }
     }
 
     /// Returns a filter, without `>`, for all subjects that the rule turns into `renamed`. A hash cannot be reversed,
-    /// so the filter can match further ones.
+    /// so the filter may match other subjects too.
     pub(crate) fn origins(&self, renamed: &str) -> Option<RawFilter> {
-        literal(renamed).filter(|name| self.to.matches(*name))?;
+        if !self.to.matches(literal(renamed)?) {
+            return None;
+        }
         if !self.renames() {
             return RawFilter::parse(renamed.as_bytes()).ok();
         }
@@ -100,8 +102,11 @@ impl Transform {
             }
         }
         let origins = origins.join(".");
-        let is_possible = literal(&origins).is_none() || self.rename(&origins)? == renamed;
-        RawFilter::parse(origins.as_bytes()).ok().filter(|_| is_possible)
+        // A filter without wildcards is a single subject, which can be verified by applying the rule.
+        if literal(&origins).is_some() && self.rename(&origins)? != renamed {
+            return None;
+        }
+        RawFilter::parse(origins.as_bytes()).ok()
     }
 
     fn rename(&self, subject: &str) -> Option<String> {
@@ -115,6 +120,7 @@ impl Transform {
     }
 }
 
+/// Parses one token of a destination. Wildcard references are resolved against the filter `from`.
 fn token(text: &str, from: &RawFilter) -> Result<Token, String> {
     if text == ">" {
         let index = from.tokens().position(|token| token == ">");
@@ -154,13 +160,16 @@ fn call(text: &str) -> Option<(String, Vec<u32>)> {
     Some((function.trim().to_ascii_lowercase(), numbers))
 }
 
-/// Returns FNV-1a with 32 bits. nats-server uses it, and a key must keep its partition after a migration.
+/// Returns the 32-bit FNV-1a hash of the partition key. nats-server uses the same hash, so a key keeps its partition
+/// after a migration.
 fn hash(subject: &str, indexes: &[usize]) -> u32 {
     let key: String = match indexes {
         [] => subject.to_owned(),
         _ => indexes.iter().filter_map(|index| subject.split('.').nth(*index)).collect(),
     };
-    key.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_PRIME: u32 = 0x0100_0193;
+    key.bytes().fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME))
 }
 
 #[cfg(test)]

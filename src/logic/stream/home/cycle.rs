@@ -1,12 +1,12 @@
 //! Group commit: collects the changes of many tenants for one write to the store.
 //!
-//! A home has two *tracks*, each with one running commit and one cycle that collects the next. A tenant with little
-//! work takes the sparse track, as a new flow does in fq_codel (RFC 8290). So it does not wait while the store encrypts
-//! and writes a flood.
+//! A home has two *tracks*, each with one running commit and one cycle that collects the next commit. A tenant with
+//! little work takes the sparse track, as a new flow does in fq_codel (RFC 8290). It therefore does not wait while the
+//! store encrypts and writes another tenant's flood.
 //!
-//! A tenant is on one track at a time, so it leaves the track of backlogs only when all its changes are stored. A
-//! steady trickle would never get there, because each operation would join the next cycle. So a tenant with a small
-//! share of the running commit *rests*: it makes no step until that commit has ended.
+//! A tenant is on one track at a time, so it leaves the backlog track only when all its changes are stored. A tenant
+//! with a steady trickle would never leave, because each operation would join the next cycle. A tenant with a small
+//! share of the running commit therefore *rests*: it makes no step until that commit has completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,18 +23,18 @@ use crate::limits::{
 
 /// Multiple of the usual size that a [long](Cycle::is_long) cycle of large messages may have: about 4 MiB.
 const LONG_CYCLE_FACTOR: u64 = 4;
-/// Duration of a commit from which cycles are not long, in microseconds. A long one must stay far below
-/// [`COMMIT_SLOW_MS`].
+/// Commit duration at or above which long cycles are disabled, in microseconds. The commit of a long cycle must stay
+/// far below [`COMMIT_SLOW_MS`].
 const LONG_COMMIT_US_MAX: u64 = 50_000;
-/// Time without long cycles after a small tenant has met a backlog, in milliseconds.
+/// Time for which long cycles are disabled after a sparse commit has overlapped a backlog, in milliseconds.
 const LONG_CYCLE_REST_MS: u64 = 10_000;
 
 /// One of the two commits that can run at once. They have no tenant in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Track {
-    /// For the tenants with little work.
+    /// Track for the tenants with little work.
     Sparse,
-    /// For those that have waited for their turn.
+    /// Track for the tenants that have queued for a turn.
     Backlog,
 }
 
@@ -42,7 +42,7 @@ pub enum Track {
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     pub(super) next: Cycle,
-    /// Operations and answers of the running commit. It is empty if no commit runs.
+    /// Operations and responses of the running commit. Empty if no commit is running.
     pub(super) running: BTreeMap<TenantKey, Unconfirmed>,
     /// Start of the last commit.
     pub(super) began: Time,
@@ -108,7 +108,7 @@ impl Tracks {
     pub(super) fn rest_end(&self, tenant: TenantKey) -> Option<Time> {
         let Commits { next, running, began } = &self.backlog;
         let may_leave = running.get(&tenant)?.is_small && !next.tenants.contains(&tenant);
-        may_leave.then(|| began.plus_millis(COMMIT_DELAY_MS_MAX))
+        if may_leave { Some(began.plus_millis(COMMIT_DELAY_MS_MAX)) } else { None }
     }
 
     /// Adds a tenant to the next commit of a track.
@@ -128,7 +128,7 @@ impl Tracks {
         if cycle.is_short { self.short_pace } else { self.pace }
     }
 
-    /// Delays the next commit that has the same pace as this cycle, whose commit begins.
+    /// Records that the commit of `cycle` begins, which delays the next commit with the same pace.
     pub(super) fn move_pace(&mut self, cycle: &Cycle, now: Time) {
         if cycle.is_short {
             self.short_pace.begin(cycle.operations, self.cost, now);
@@ -147,7 +147,7 @@ impl Tracks {
         }
     }
 
-    /// Notes that a tenant with little work commits beside a backlog.
+    /// Records that a tenant with little work commits concurrently with a backlog.
     pub(super) const fn note_sharing(&mut self, now: Time) {
         self.long_from = now.plus_millis(LONG_CYCLE_REST_MS);
     }
@@ -157,12 +157,12 @@ impl Tracks {
         self.is_disk_fast && now >= self.long_from && self.backlog.running.len() <= 1
     }
 
-    /// Returns the time until which a ready commit of the backlog track waits for a running sparse one. Both would
-    /// compete for the processor and the log. The backlog collects more meanwhile, so it needs fewer commits. The
-    /// sparse track never waits.
+    /// Returns the time until which a ready commit of the backlog track yields to a running sparse commit. The two
+    /// would compete for the processor and the log. The backlog collects more changes in the meantime, so it needs
+    /// fewer commits. The sparse track never waits.
     ///
-    /// Sparse commits can follow each other without a gap, so the backlog gives way to no new one after it has waited
-    /// [`GIVE_WAY_TIMEOUT_US`].
+    /// Sparse commits can follow each other without a gap. To avoid starvation, the backlog does not yield to a new
+    /// sparse commit once it has waited for [`GIVE_WAY_TIMEOUT_US`].
     pub(super) fn gives_way_until(&self, track: Track) -> Time {
         let next = &self.backlog.next;
         let is_patient =
@@ -183,11 +183,11 @@ impl Tracks {
 pub(super) struct Unconfirmed {
     /// Operations that are refused or decided again if the commit fails.
     pub(super) operations: Vec<Operation>,
-    /// Answers that leave if it succeeds.
+    /// Responses that are sent if the commit succeeds.
     pub(super) answers: Vec<Answer>,
-    /// True if later answers must wait for it, too.
+    /// True if later responses must also wait for this commit.
     pub(super) is_awaited: bool,
-    /// True if it would have fitted the sparse track.
+    /// True if this share would have fitted the sparse track.
     pub(super) is_small: bool,
     /// Time of the oldest change.
     pub(super) changed_at: Time,
@@ -196,24 +196,25 @@ pub(super) struct Unconfirmed {
 /// Work that was done for the next commit.
 #[derive(Debug, Default)]
 pub(super) struct Cycle {
-    /// Tenants with changes, or with operations or answers that wait for a commit.
+    /// Tenants with changes, or with operations or responses that wait for a commit.
     pub(super) tenants: BTreeSet<TenantKey>,
     pub(super) operations: usize,
     pub(super) cost: u64,
-    /// True if the other track is in use. Its answers wait less for the processor if this cycle has half the size.
+    /// True if the other track is in use. This cycle then has half the size, so that the other track's responses wait
+    /// less for the processor.
     pub(super) is_short: bool,
     /// True if one tenant has the store to itself. More of its large messages then share the two syncs of a commit.
     pub(super) is_long: bool,
-    /// Part of `cost` for such messages.
+    /// Part of `cost` that is due to large messages.
     pub(super) large_cost: u64,
-    /// Size of the operations for a cell. Large messages cost little processor time, but its database takes one commit
-    /// at a time.
+    /// Size of the operations for a cell. It has its own limit, because large messages cost little processor time, but
+    /// a cell's database processes one commit at a time.
     pub(super) cell_bytes: u64,
     /// Cost of each tenant, on the sparse track.
     pub(super) costs: BTreeMap<TenantKey, u64>,
     /// Time at which the most urgent change should be stored.
     pub(super) due: Option<Time>,
-    /// Time at which its commit became ready. From then on, it only gives way to the other track.
+    /// Time at which the cycle's commit became ready. From then on, it waits only to yield to the other track.
     pub(super) ready_since: Option<Time>,
 }
 

@@ -20,14 +20,15 @@ use crate::limits::{
 use crate::load::LARGE_VALUE_BYTES;
 use crate::store::{CommitError, KeyRange, Row, Term};
 
-/// Shortest time between two lines in the log about the lost messages of a tenant, in milliseconds.
+/// Minimum interval between two log lines about a tenant's lost messages, in milliseconds.
 const LOST_LOG_MS: u64 = 60_000;
 
 /// Access to the stored rows of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// The home must become the writer, not before this time.
+    /// The home must acquire ownership of the rows, but not before this time.
     Wanted(Time),
+    /// The home has requested ownership, and waits for the result.
     Asked,
     Owned(Term),
     /// The keeper waits for these rows.
@@ -54,13 +55,13 @@ pub(super) struct Member {
     queue_bytes: u64,
     /// Arrival of the oldest request or acknowledgement that the caller has not passed on yet.
     pub(super) backlog_since: Option<Time>,
-    /// Time since which operations wait, and none was decided.
+    /// Time since which operations have been waiting without any being decided.
     waits_since: Option<Time>,
     /// Operations that were decided, and are in no commit yet.
     pub(super) decided: Vec<Operation>,
     /// Time of the oldest change that needs a commit, and is in none yet.
     pub(super) changed_at: Option<Time>,
-    /// Cost of the steps that have made those changes.
+    /// Cost of the steps that made the uncommitted changes.
     pub(super) changes_cost: u64,
     /// Time at which deferred changes get a commit of their own.
     deferred_until: Option<Time>,
@@ -73,7 +74,7 @@ pub(super) struct Member {
     pub(super) unsent: Unsent,
     /// Number of lost operations that the log has reported.
     lost_logged: u64,
-    /// Earliest time for the next such line.
+    /// Earliest time for the next log line about lost operations.
     logs_lost_at: Time,
     /// Damaged rows that the log has reported.
     damaged: BTreeSet<Key>,
@@ -81,7 +82,7 @@ pub(super) struct Member {
     pub(super) audited: Option<Box<Audited>>,
 }
 
-/// See [`super::Home::audit_from`].
+/// Copy of a tenant's rows, against which tests audit its keeper. See [`super::Home::audit_from`].
 #[derive(Debug)]
 pub(super) struct Audited {
     rows: BTreeMap<Key, Bytes>,
@@ -93,7 +94,7 @@ impl Audited {
         Self { rows, pace: AuditPace::default() }
     }
 
-    /// Takes the changes that a keeper has just returned, and panics if they leave a wrong count.
+    /// Applies the changes that a keeper has just returned, and panics if they leave a wrong count.
     pub(super) fn check(&mut self, keeper: &Keeper, deleted: &[KeyRange], written: &[Row]) {
         apply_changes(&mut self.rows, deleted, written);
         if self.pace.is_due(keeper, &self.rows) {
@@ -142,8 +143,8 @@ impl Member {
     /// Returns true if the next operation is a publish that a [long cycle](super::Cycle::is_long) can take: its payload
     /// goes to a segment of an embedded store, and its tenant has ample memory.
     pub(super) fn begins_with_large_publish(&self) -> bool {
-        /// Least memory for a tenant's streams, in bytes. Two long cycles and the ciphertext of one take about a fifth
-        /// of it.
+        /// Minimum memory limit of a tenant's streams, in bytes. Two long cycles and the ciphertext of one take about a
+        /// fifth of it.
         const MEMORY_BYTES_MIN: u64 = 64 * 1024 * 1024;
         let Some(Queued { operation, .. }) = self.queue.front() else { return false };
         let is_large = operation.payload.len() >= LARGE_VALUE_BYTES && operation.is_publish();
@@ -155,7 +156,7 @@ impl Member {
         self.queue.len() < 2 || (self.queue.len() < 2 * COMMIT_OPERATIONS_MAX && self.queue_bytes < UNDECIDED_BYTES_MAX)
     }
 
-    /// Returns true if the tenant must make no step before more of its messages have left.
+    /// Returns true if the tenant must pause until more of its outgoing messages have been sent.
     pub(super) fn is_held(&self) -> bool {
         self.unsent.bytes() > HOME_UNSENT_BYTES_MAX.min(self.keeper.memory_bytes_max / 4)
     }
@@ -196,7 +197,7 @@ impl Member {
         self.deferred_until
     }
 
-    /// Reserves the keeper's memory in the tenant's account, and tells the keeper its present limit.
+    /// Reserves the keeper's memory in the tenant's account, and updates the keeper's memory limit.
     pub(super) fn account(&mut self) {
         self.memory.force(usize::try_from(self.keeper.reserved_bytes()).unwrap_or(usize::MAX));
         self.keeper.memory_bytes_max = self.memory.half_of_limit() as u64;
@@ -205,15 +206,15 @@ impl Member {
     pub(super) fn step(&mut self, now: Now) -> Step {
         let first = self.queue.front();
         self.keeper.undecided_since = first.map(|queued| queued.arrival).or(self.backlog_since);
-        let known = self.keeper.output.answers.len();
+        let earlier_answers = self.keeper.output.answers.len();
         let step = self.keeper.step(first.map(|queued| &queued.operation), now);
-        self.unsent.add(self.keeper.output.answers.get(known..).unwrap_or_default());
+        self.unsent.add(self.keeper.output.answers.get(earlier_answers..).unwrap_or_default());
         self.decided.append(&mut self.keeper.output.completed);
         match step {
             Step::Decided | Step::SetAside => {
                 if let Some(Queued { operation, .. }) = self.queue.pop_front() {
                     self.queue_bytes -= operation.bytes();
-                    // An operation that was set aside comes back among the completed ones.
+                    // An operation that was set aside is returned later, in `output.completed`.
                     if step == Step::Decided {
                         if self.decided.is_empty() {
                             self.decided.reserve(COMMIT_OPERATIONS_MAX.min(1 + self.queue.len()));
@@ -266,8 +267,8 @@ impl Member {
         refusals
     }
 
-    /// Refuses or drops the waiting operations for which `sheds` returns true, and those above the size of the queue.
-    /// So a tenant whose rows cannot be used does not stop its plain subscribers. Returns the refusals.
+    /// Refuses or drops the waiting operations for which `sheds` returns true, and those beyond the queue's capacity.
+    /// This keeps a tenant with unusable rows from blocking its plain subscribers. Returns the refusals.
     pub(super) fn shed(&mut self, sheds: impl Fn(&Operation) -> bool) -> Vec<Answer> {
         let mut refusals = Vec::new();
         for Queued { arrival, operation } in self.take_unbegun() {
@@ -295,7 +296,7 @@ impl Member {
         taken
     }
 
-    /// Returns the refusal of an operation. Counts a publish or an acknowledgement that gets none.
+    /// Returns the refusal of an operation. Counts a publish or an acknowledgement as lost if no refusal can be sent.
     fn give_up(&mut self, operation: &Operation, error: &ApiError) -> Option<Answer> {
         self.keeper.note_unqueued(operation);
         let refusal = self.keeper.refusal(operation, error);
@@ -307,10 +308,10 @@ impl Member {
 
     /// Returns the time from which [`Self::report_lost`] has a line.
     pub(super) fn reports_lost_at(&self) -> Option<Time> {
-        (self.keeper.lost.total() > self.lost_logged).then_some(self.logs_lost_at)
+        if self.keeper.lost.total() > self.lost_logged { Some(self.logs_lost_at) } else { None }
     }
 
-    /// Returns a line for the log about operations that were lost since the last one.
+    /// Returns a log line about the operations that were lost since the previous line, if one is due.
     pub(super) fn report_lost(&mut self, now: Time) -> Option<String> {
         if self.reports_lost_at()? > now {
             return None;
@@ -323,14 +324,14 @@ impl Member {
         ))
     }
 
-    /// Returns the damaged rows that the keeper has met for the first time.
+    /// Returns the damaged rows that have not been reported yet.
     pub(super) fn take_damaged(&mut self) -> Vec<Key> {
         let mut keys = std::mem::take(&mut self.keeper.output.damaged);
         keys.retain(|key| self.damaged.len() < DAMAGED_ROWS_MAX && self.damaged.insert(*key));
         keys
     }
 
-    /// Handles a failed commit with its operations and its lost answers. Returns the answers to send instead.
+    /// Handles a failed commit with its operations and its unsent responses. Returns the responses to send instead.
     pub(super) fn fail(
         &mut self,
         error: &CommitError,
@@ -339,13 +340,13 @@ impl Member {
         now: Time,
     ) -> Vec<Answer> {
         let mut answers = Vec::new();
-        // One deposed tenant fails the commit for all. `own` tells them apart, so all decide their operations once
-        // more.
+        // One deposed tenant fails the commit for all tenants. Only `own` shows which tenant it was, so every tenant
+        // retries its operations once.
         let is_deposed = matches!(error, CommitError::Deposed(_));
         let repeats = is_deposed && !self.was_deposed;
         self.was_deposed |= is_deposed;
         if !repeats {
-            // After an unknown outcome, a refusal could be wrong. The senders get no answer.
+            // After an unknown outcome, a refusal could be wrong, so the senders get no response.
             if !matches!(error, CommitError::Unknown(_)) {
                 let reason = match error {
                     CommitError::Full => ApiError::no_storage(),
@@ -357,23 +358,24 @@ impl Member {
                     }
                 }
             }
-            // A repeated acknowledgement is harmless, and it frees space.
+            // Acknowledgements are retried, because repeating one is harmless and frees space.
             operations.retain(|operation| !operation.can_be_refused());
         }
         answers.extend(self.restart(operations, lost, now.plus_millis(COMMIT_DELAY_MS_MAX)));
         answers
     }
 
-    /// Begins again with the stored rows, not before `from`. Decides `repeated` again, and all operations that are in
-    /// no commit. Returns the statuses of the pulls that end.
+    /// Restarts from the stored rows, not before `from`. Requeues `repeated` and all operations that are in no commit.
+    /// Returns the status messages of the cancelled pulls.
     pub(super) fn restart(&mut self, mut repeated: Vec<Operation>, lost: Vec<Answer>, from: Time) -> Vec<Answer> {
         repeated.append(&mut self.decided);
         repeated.extend(self.keeper.take_aside());
-        // The keeper still has the pulls, or ends them.
+        // Pulls are not requeued, because the keeper either still has them or cancels them.
         repeated.retain(|operation| !operation.is_pull() && !operation.is_flow());
         for operation in repeated.into_iter().rev() {
             self.queue_bytes += operation.bytes();
-            // The time of arrival is not known any more. With the earliest one, no lease ends before the repetition.
+            // The arrival time is no longer known. The earliest possible time ensures that no lease expires before the
+            // retry.
             self.queue.push_front(Queued { arrival: Time::default(), operation });
         }
         self.access = Access::Wanted(from);

@@ -1,26 +1,26 @@
 //! Paces the commits to the stream store, so that many clients share each disk sync, while a lone client waits only for
 //! the disk.
 //!
-//! Each operation in a commit moves the earliest start of the next one a little, like a token bucket. A client that
-//! awaits each answer is slower than that, so it never waits. Under heavy load the commits would follow each other
-//! without a pause, and their syncs would take the processor. There the pause grows with the commits, up to
+//! Each operation in a commit delays the earliest start of the next commit a little, like a token bucket. A client that
+//! awaits each response is slower than that rate, so it never waits. Under heavy load, commits would otherwise run back
+//! to back, and their syncs would occupy the processor. The pause then grows with the size of the commits, up to
 //! [`COMMIT_PAUSE_US_MAX`].
 //!
-//! The pause for one operation is the measured fixed cost of a commit: the duration of the fastest recent one. A mean
-//! would grow with the commits, which grow with the pause.
+//! The pause for one operation is the measured fixed cost of a commit: the duration of the fastest recent commit. A
+//! mean would cause a feedback loop, because longer pauses make larger and slower commits.
 
 use glocal_core::time::Time;
 
 use crate::limits::COMMIT_PAUSE_US_MAX;
 
-/// Largest fixed cost of a commit, in microseconds. A slower commit waits for the disk, which collects operations
-/// without a pause.
+/// Upper limit for the fixed cost of a commit, in microseconds. A slower commit is limited by the disk, so operations
+/// accumulate even without a pause.
 const COMMIT_COST_US_MAX: u64 = 150;
-/// Time after which a slower commit replaces the fastest one, in milliseconds.
+/// Lifetime of a measurement of the fastest commit, in milliseconds. Afterwards, a slower commit may replace it.
 const COMMIT_COST_MS: u64 = 1000;
 /// Number of operations in a commit above which the pause grows no more.
 const PACED_OPERATIONS_MAX: u64 = COMMIT_PAUSE_US_MAX.div_ceil(COMMIT_COST_US_MAX);
-/// Pauses that an idle home saves up, in microseconds, so that a short burst waits only for the disk.
+/// Credit that an idle home accumulates, in microseconds of pause, so that a short burst waits only for the disk.
 const COMMIT_BURST_US: u64 = 20_000;
 
 /// Fixed cost of a commit on this machine. It is zero until the first commit has ended.
@@ -31,7 +31,7 @@ pub(super) struct CommitCost {
 }
 
 impl CommitCost {
-    /// Notes the duration of a successful commit.
+    /// Records the duration of a successful commit.
     pub(super) fn measure(&mut self, micros: u64, now: Time) {
         if micros <= self.micros || now >= self.expires {
             self.micros = micros.min(COMMIT_COST_US_MAX);
@@ -51,12 +51,12 @@ impl CommitPace {
         self.next
     }
 
-    /// Notes the start of a commit.
+    /// Records the start of a commit, and computes the earliest start of the next one.
     pub(super) fn begin(&mut self, operations: usize, cost: CommitCost, now: Time) {
         // Timed work has no operations, but its commits need a pace, too.
         let paced = (operations as u64).clamp(1, PACED_OPERATIONS_MAX);
         let pause = (cost.micros * paced).min(COMMIT_PAUSE_US_MAX);
-        // Commits of both tracks can begin at once. They leave one pause.
+        // Commits of both tracks can begin at the same time. Their pauses do not add up.
         let from = self.next.clamp(Time(now.0.saturating_sub(COMMIT_BURST_US)), now);
         self.next = from.plus_micros(pause);
     }

@@ -22,23 +22,23 @@ pub struct Survey {
     pub tenants: Vec<(TenantKey, Storage)>,
     /// The [`SURVEY_QUEUES_MAX`] most urgent consumers. They are sorted when the survey is complete.
     pub queues: Vec<(TenantKey, Queue)>,
-    /// The [`SURVEY_COPIES_MAX`] most urgent sources and mirrors, sorted likewise.
+    /// The [`SURVEY_COPIES_MAX`] most urgent sources and mirrors, sorted by urgency.
     pub copies: Vec<(TenantKey, CopyReport)>,
     /// Figures of all sources and mirrors, by tenant and by the store of their origins.
     pub copy_sums: Vec<(TenantKey, Option<SiteName>, CopySums)>,
-    /// Streams that have set messages aside: at most [`SURVEY_GAPS_MAX`] of each tenant.
+    /// Streams with quarantined messages: at most [`SURVEY_GAPS_MAX`] of each tenant.
     pub quarantines: Vec<(TenantKey, QuarantineReport)>,
     /// Differences between homes and sites: at most [`SURVEY_GAPS_MAX`] of each tenant.
     pub gaps: Vec<(TenantKey, Gap)>,
-    /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted likewise.
+    /// The [`SURVEY_STREAMS_MAX`] largest streams, sorted by size.
     pub streams: Vec<(TenantKey, StreamReport)>,
     /// Tenants whose store keeps MQTT sessions. Each lists at most [`SURVEY_TENANT_QUEUES_MAX`] clients.
     pub mqtt: Vec<(TenantKey, SessionsReport)>,
-    /// Work that was lately refused for lack of room, sorted by tenant.
+    /// Work that was recently refused for lack of capacity, sorted by tenant.
     pub refusals: Vec<(TenantKey, RefusalReport)>,
-    /// Damaged rows that the home has met since its start.
+    /// Number of damaged rows that the home has found since it started.
     pub damaged: u64,
-    /// Publishes and acknowledgements that it has dropped without an answer since then.
+    /// Number of publishes and acknowledgements that the home has dropped without a response since it started.
     pub lost: u64,
     /// Number of the first tenant that was not visited.
     next: u32,
@@ -57,6 +57,7 @@ impl Survey {
         self.tenants.get(index).map(|(_, storage)| storage)
     }
 
+    /// Sorts the ranked lists, and truncates each to its limit.
     fn cut(&mut self) {
         self.queues.sort_by_key(|(_, queue)| queue.backlog.urgency());
         self.queues.truncate(SURVEY_QUEUES_MAX);
@@ -81,8 +82,8 @@ impl Home {
         self.members.get(&tenant)?.keeper.survey_sessions(limit, is_by_drops, now)
     }
 
-    /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants, streams, consumers and
-    /// copies.
+    /// Adds the next tenants to a survey, until it has visited [`SURVEY_STEP_ITEMS`] tenants, streams, consumers,
+    /// sources and mirrors.
     pub fn survey(&mut self, survey: &mut Survey, now: Now) {
         let mut items = 0;
         for (tenant, member) in self.members.range_mut(TenantKey(survey.next)..) {
@@ -101,10 +102,10 @@ impl Home {
                 items += report.persistent;
                 survey.mqtt.push((*tenant, report));
             }
-            survey
-                .gaps
-                .extend(member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time).into_iter().map(|gap| (*tenant, gap)));
-            survey.refusals.extend(member.keeper.survey_refusals(now.time).into_iter().map(|one| (*tenant, one)));
+            let gaps = member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time);
+            survey.gaps.extend(gaps.into_iter().map(|gap| (*tenant, gap)));
+            let refusals = member.keeper.survey_refusals(now.time);
+            survey.refusals.extend(refusals.into_iter().map(|refusal| (*tenant, refusal)));
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));

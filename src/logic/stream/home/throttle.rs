@@ -1,12 +1,12 @@
 //! Write throttle for the tenants that fill the store faster than its checkpoints empty it.
 //!
-//! While the checkpoints lag behind, the store has a fixed capacity (*room*) left. A tenant is paused (*held*) when it
-//! has taken a fixed fraction of the room that is still free, as with dynamic thresholds in the buffers of switches
+//! While the checkpoints lag behind, the store has a fixed capacity left. A tenant is paused (*held*) when it has used
+//! a fixed fraction of the capacity that is still free, as with dynamic thresholds in the buffers of switches
 //! (Choudhury and Hahne, 1998).
 //!
-//! That fraction is known to be exceeded only after a commit, and one atomic batch can be far larger. So the track of
-//! backlogs stops as a whole when it has taken half of the room. Any number of floods thus leaves room for small
-//! tenants.
+//! A tenant's usage is known only after a commit, and one atomic batch can be far larger than its fraction. The backlog
+//! track therefore stops entirely when it has used half of the capacity. However many tenants flood, capacity remains
+//! for small tenants.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +16,11 @@ use super::{Changes, Track};
 use crate::key::Kind;
 use crate::load::{LARGE_VALUE_BYTES, Load, SEPARATED_BYTES};
 
-/// Room that a store has left when it falls behind, in bytes: about one memtable.
+/// Capacity that a store has left when it falls behind, in bytes: about one memtable.
 const BACKLOG_CAPACITY_BYTES: u64 = 1024 * 1024;
-/// Divisor of the part of this room that is still free. A tenant that has written as much waits for the checkpoint.
+/// A tenant waits for the checkpoint once it has written the free capacity divided by this number.
 const BACKLOG_CAPACITY_PARTS: u64 = 4;
-/// Room that a row of weight 1 takes, in bytes: a memtable also has a limit of rows.
+/// Minimum capacity that a row of weight 1 uses, in bytes, because a memtable also limits its number of rows.
 const BEHIND_ROW_BYTES_MIN: u64 = 256;
 
 /// Rows of the commit of one publish: usage, state, index and message. Only the last one is new.
@@ -29,9 +29,9 @@ const SPARSE_COMMIT_ROWS: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     is_on: bool,
-    /// Room that each tenant has taken since the store fell behind.
+    /// Capacity that each tenant has used since the store fell behind.
     written: BTreeMap<TenantKey, u64>,
-    /// Room that the sparse track has taken.
+    /// Capacity that the sparse track has used.
     sparse_total: u64,
     backlog_total: u64,
     /// `backlog_total` without the values that went straight to a segment.
@@ -44,7 +44,7 @@ impl Throttle {
         self.is_on = true;
     }
 
-    /// Returns the tenants that were held.
+    /// Ends throttling, and returns the tenants that were paused.
     pub(super) fn release(&mut self) -> BTreeSet<TenantKey> {
         std::mem::take(self).held
     }
@@ -53,7 +53,7 @@ impl Throttle {
         self.held.contains(&tenant)
     }
 
-    /// Returns true if a track must begin no commit.
+    /// Returns true if a track must not begin a commit.
     pub(super) fn stops(&self, track: Track) -> bool {
         track == Track::Backlog && self.backlog_logged >= BACKLOG_CAPACITY_BYTES / 2
     }
@@ -74,8 +74,8 @@ impl Throttle {
         let written = self.written.entry(changes.tenant).or_default();
         *written += bytes;
         *total += bytes;
-        // One commit of large messages can exceed the room, but it goes to a segment. It must not hold the other
-        // tenants.
+        // One commit of large messages can exceed the capacity, but it goes to a segment. The lower limit keeps such a
+        // commit from pausing the other tenants.
         let free = BACKLOG_CAPACITY_BYTES.saturating_sub(*total).max(BACKLOG_CAPACITY_BYTES / BACKLOG_CAPACITY_PARTS);
         if *written >= free / BACKLOG_CAPACITY_PARTS {
             self.held.insert(changes.tenant);
@@ -83,14 +83,14 @@ impl Throttle {
     }
 }
 
-/// Returns the room that changes take in a memtable, in bytes. It is full by the size of its values, or by the weight
-/// of its rows.
+/// Returns the capacity that changes use in a memtable, in bytes. A memtable is limited both by the size of its values
+/// and by the weight of its rows.
 fn capacity_for(load: Load) -> u64 {
     load.bytes.max(load.rows * BEHIND_ROW_BYTES_MIN)
 }
 
-/// The same for a commit on the sparse track. Most of its rows replace those of the last one, but it takes a block of
-/// the log.
+/// Like [`capacity_for`], for a commit on the sparse track. Most of its rows overwrite those of the previous commit,
+/// but it uses at least one block of the log.
 fn sparse_capacity_for(load: Load) -> u64 {
     capacity_for(Load { rows: (load.rows / SPARSE_COMMIT_ROWS).max(SPARSE_COMMIT_ROWS), ..load })
 }

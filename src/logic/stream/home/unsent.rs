@@ -1,8 +1,8 @@
 //! Counts a tenant's outgoing bytes that are not sent yet, for backpressure.
 //!
-//! A republished message or an advisory is cheap for the keeper, but can go to thousands of subscribers. It counts from
-//! the step that makes it, and not only after its commit. So each message that leaves makes room for one step, and a
-//! tenant that waits still makes steady progress.
+//! A republished message or an advisory is cheap for the keeper, but can go to thousands of subscribers. It is counted
+//! from the step that creates it, rather than from its commit. Each message that is sent therefore frees capacity for
+//! one more step, and a throttled tenant still makes steady progress.
 
 use glocal_core::limits::HOME_MESSAGE_OVERHEAD_BYTES;
 
@@ -10,9 +10,9 @@ use crate::keeper::{Answer, Target};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Unsent {
-    /// Messages for all subscribers that wait for a commit, in bytes.
+    /// Bytes of the published messages that wait for a commit.
     inside: u64,
-    /// Messages that wait at the caller, in bytes.
+    /// Bytes of the messages that the home's caller has not sent yet.
     outside: u64,
 }
 
@@ -21,24 +21,24 @@ impl Unsent {
         self.inside + self.outside
     }
 
-    /// Counts the answers of a step.
+    /// Counts the messages that a step has produced.
     pub(super) fn add(&mut self, answers: &[Answer]) {
         self.inside += published_bytes(answers);
     }
 
-    /// Notes that answers go to the caller.
+    /// Subtracts messages that are passed to the caller.
     pub(super) fn remove(&mut self, answers: &[Answer]) {
         if self.inside > 0 {
             self.inside = self.inside.saturating_sub(published_bytes(answers));
         }
     }
 
-    /// Notes that the keeper has forgotten its answers.
+    /// Resets the count after the keeper has discarded its pending messages.
     pub(super) const fn forget(&mut self) {
         self.inside = 0;
     }
 
-    /// Takes the caller's count. Returns true if it has fallen.
+    /// Updates the caller's count. Returns true if it has decreased.
     pub(super) const fn set_outside(&mut self, bytes: u64) -> bool {
         std::mem::replace(&mut self.outside, bytes) > bytes
     }

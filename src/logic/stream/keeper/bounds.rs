@@ -1,4 +1,4 @@
-//! Keeps a tenant within its limits of size, age, memory and rate, and reports what it uses.
+//! Enforces a tenant's limits on size, age, memory and rate, and reports its usage.
 
 pub(super) mod backlog;
 pub(super) mod budget;

@@ -1,4 +1,4 @@
-//! Delivers stored messages to consumers, and takes their acknowledgements.
+//! Delivers stored messages to consumers, and handles their acknowledgements.
 //!
 //! The work is done by the methods of [`host::Consumers`]. They reach only those parts of the keeper that [`host`]
 //! lists.

@@ -1,5 +1,5 @@
-//! Copies streams between stores: sources and mirrors at the receiver, their origins at the sender, and streams at
-//! every site.
+//! Replicates streams between stores: sources and mirrors at the receiver, their origins at the sender, and streams at
+//! every site. In this code, a *copy* is a source or a mirror.
 //!
 //! The work is done by the methods of [`host::Copies`]. They reach only those parts of the keeper that [`host`] lists.
 

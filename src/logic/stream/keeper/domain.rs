@@ -1,8 +1,8 @@
 //! Handles the name of a *site*, a tenant's further stream store on one broker, in subjects and responses. NATS clients
 //! know this name as a JetStream domain.
 //!
-//! The keeper gets all subjects in the form that they have at the home. The subjects that it gives to clients must lead
-//! back to it.
+//! The keeper receives all subjects in the form that they have at the home. The subjects that it gives to clients must
+//! route back to this store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use glocal_core::site::{Addressed, BucketOrigins, is_of_bucket, site_form};
 
 use crate::keeper::{Answer, Keeper, Operation, SiteBroker};
 
-/// Place of a store among those of its tenant.
+/// Identity of this store, and the other stores of its tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sites {
     /// Name of this store, or `None` for the home.
     pub own: Option<SiteName>,
     /// Names of all sites of the tenant.
     pub all: Vec<SiteName>,
-    /// Rights of the confined ones among them.
+    /// Permissions of the confined sites.
     pub confinement: Option<Arc<Confinement>>,
     /// Broker of each site, by the name of the site.
     pub brokers: BTreeMap<String, SiteBroker>,
-    /// Time before which no certificate of a broker begins, in seconds since 1970.
+    /// Earliest start of validity of any broker's certificate, in seconds since 1970.
     pub certified_from: Option<i64>,
 }
 
@@ -36,14 +36,17 @@ impl Sites {
         SiteName::store_name(self.own.as_ref())
     }
 
-    /// Returns the region of another store, if that is confined and not this store's own.
+    /// Returns the region of another store, if that region is confined and differs from this store's region.
     pub(in crate::keeper) fn confined(&self, store: &str) -> Option<Region<'_>> {
-        let confinement = self.confinement.as_ref().filter(|_| !off(Guard::ConfinedStore))?;
+        if off(Guard::ConfinedStore) {
+            return None;
+        }
+        let confinement = self.confinement.as_ref()?;
         let own = self.own_region().map(Region::name);
         confinement.of_site(store).filter(|region| Some(region.name()) != own)
     }
 
-    /// Returns the region of this store, if that is confined.
+    /// Returns the region of this store, if the store is confined.
     pub(in crate::keeper) fn own_region(&self) -> Option<Region<'_>> {
         self.confinement.as_ref()?.of_site(self.own_name())
     }
@@ -53,7 +56,7 @@ impl Sites {
         store == SiteName::HOME || store == self.own_name() || self.all.iter().any(|site| site.as_str() == store)
     }
 
-    /// Returns the form in which an acknowledgement or an answer to flow control reaches this store.
+    /// Converts the subject of an acknowledgement or a flow control response to the form that routes to this store.
     pub(in crate::keeper) fn own_form(&self, home_form: String) -> String {
         match &self.own {
             Some(site) => site_form(site.as_str(), &home_form),
@@ -73,9 +76,13 @@ impl Keeper {
         self.sites.own_name()
     }
 
-    /// Returns true if a subject that a client has got from some store leads to this one.
+    /// Returns true if a subject that a client has received from any store routes to this store.
     pub(in crate::keeper) fn is_own_form(&self, subject: &str) -> bool {
-        Addressed::parse(subject).map_or(SiteName::HOME, |addressed| addressed.store) == self.store_name()
+        let store = match Addressed::parse(subject) {
+            Some(addressed) => addressed.store,
+            None => SiteName::HOME,
+        };
+        store == self.store_name()
     }
 
     /// Returns the origins of a site's mirrored key-value buckets. A mirror that renames its bucket or its keys is left
@@ -91,13 +98,13 @@ impl Keeper {
             let bucket = config.name.strip_prefix("KV_")?;
             let store = origin.store()?;
             let keeps_keys = origin.rules().all(|(_, renamed)| renamed.is_empty());
-            keeps_keys.then(|| (bucket.to_owned(), store.to_owned()))
+            if keeps_keys { Some((bucket.to_owned(), store.to_owned())) } else { None }
         });
         origins.collect()
     }
 
-    /// Answers a publish to a bucket that this store lacks. With sites, such a publish can name its store, and then has
-    /// no other responder.
+    /// Responds to a publish to a bucket that this store lacks. With sites, such a publish can address one store, and
+    /// then has no other responder.
     pub(in crate::keeper) fn answer_without_bucket(&mut self, operation: &Operation) {
         if self.sites.all.is_empty() || !is_of_bucket(&operation.subject) {
             return;
@@ -106,14 +113,16 @@ impl Keeper {
             self.lost.refused += 1;
             return;
         };
-        let of_mirror =
-            self.copies_view().refusal_of_mirror(&operation.subject).filter(|_| operation.permissions.is_own());
+        let of_mirror = match self.copies_view().refusal_of_mirror(&operation.subject) {
+            Some(refusal) if operation.permissions.is_own() => Some(refusal),
+            _ => None,
+        };
         let refusal = of_mirror.and_then(|(mirror, error)| operation.refusal(&error, &mirror));
         self.output.answers.push(refusal.unwrap_or_else(|| Answer::no_responders(to, &operation.subject)));
     }
 
-    /// Refuses an operation that still names a site: its broker knows no such site. Returns false for any other
-    /// operation.
+    /// Refuses an operation whose subject still names a site, which means that the sender's broker did not recognise
+    /// the site. Returns false for any other operation.
     pub(in crate::keeper) fn refuse_unknown_site(&mut self, operation: &Operation) -> bool {
         let Some(addressed) = Addressed::parse(&operation.subject) else { return false };
         let error = if operation.permissions.is_own() {

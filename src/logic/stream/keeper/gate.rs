@@ -3,12 +3,12 @@
 //! submodule has one kind of operation.
 //!
 //! A stream appends only an [`Admission`], and a stored message is read only as [`Locked`], without access to its
-//! payload. Only this module makes the one and opens the other. The table says whose rights count, which are checked,
-//! and when the rate is charged:
+//! payload. Only this module can create an `Admission` or open a `Locked`. The table shows whose permissions apply,
+//! which of them are checked, and when the rate limit is charged:
 //!
 //! - *At its broker:* when the client sends the message.
 //! - *In turns:* before the work, which waits until the rate allows it.
-//! - *Afterwards:* the tenant goes into debt. The table says what stops until the debt is paid.
+//! - *Afterwards:* the tenant goes into debt. The table shows which work pauses until the debt is repaid.
 //!
 //! | operation | on behalf of | checks that this agent may | rate is charged |
 //! | --- | --- | --- | --- |
@@ -27,12 +27,13 @@
 //! | marker | the store | | with the message that it replaces |
 //! | stored advisory | the store | | afterwards; the consumer pauses |
 //!
-//! The rules in force count, not those of the time at which a setting was made. A message that moves loses the headers
-//! that would act in its new place. All work also counts for the tenant's turns, see [`Keeper::take_cost`].
+//! The current rules apply, not those of the time at which a setting was made. A message that is moved loses the
+//! headers that would take effect at its destination. All work is also charged to the tenant's turns, see
+//! [`Keeper::take_cost`].
 //!
-//! `claims` guards the other way to get at messages: it decides which subjects a stream may take. `joins` guards the
-//! subjects under which a transform stores the messages of several names. `own` keeps a reader from the consumers of
-//! others.
+//! `claims` guards the other path to messages: it decides which subjects a stream may capture. `joins` guards the
+//! subjects under which a transform stores the messages of several subjects. `own` keeps a reader from using the
+//! consumers of other clients.
 
 mod claims;
 mod headers;
@@ -75,7 +76,7 @@ pub(super) struct Admission {
     stream: StreamId,
     message: Stored,
     payment: Payment,
-    /// Client that has published it here. The store's own work has none.
+    /// Client that has published the message at this store, or `NOBODY` for the store's own work.
     writer: AccountId,
 }
 
@@ -83,33 +84,33 @@ pub(super) struct Admission {
 #[derive(Debug)]
 pub(super) struct Locked(Stored);
 
-/// Reason why a message does not pass now.
+/// Reason why a message cannot pass the gate now.
 #[derive(Debug)]
 pub(super) enum Stop {
     Refused(ApiError),
-    /// The tenant's rate allows it at this time.
+    /// The tenant's rate limit delays the message until this time.
     Waits(Time),
 }
 
-/// Way in which the tenant pays for storing a message.
+/// Method by which storing a message is charged to the tenant's rate limits.
 #[derive(Clone, Copy, Debug)]
 enum Payment {
-    /// An operation has brought the message, and has paid at its broker.
+    /// The message came with an operation, and was charged at the sender's broker.
     ByOperation,
-    /// The message takes the place of one that was paid for.
+    /// The message replaces one that was already charged.
     Included,
     /// The owner has waited for its turn, see [`super::bounds::budget::Budget::await_turn`].
     InTurn(Work, Owner),
-    /// The message cannot wait. The consumer that has caused it pauses until the debt is gone.
+    /// The message cannot wait. The consumer that has caused it pauses until the debt is repaid.
     Afterwards(Work, Option<ConsumerId>),
 }
 
-/// Source of the rights of agents that have sent no operation.
+/// Looks up the permissions of agents on whose behalf the store works without an operation.
 #[derive(Default)]
 pub(super) struct Gate {
-    /// Rights of the store itself. Without them, it does nothing on behalf of an agent.
+    /// Permissions of the store itself. Without them, the store does nothing on behalf of an agent.
     store: Option<Arc<dyn Permissions>>,
-    /// Agent that was needed last, with its name.
+    /// Cache of the most recently used agent: its name and permissions.
     last_agent: Option<(Box<str>, Arc<dyn Permissions>)>,
 }
 
@@ -130,7 +131,7 @@ impl Admission {
         &self.message
     }
 
-    /// Gives a message that has waited the time of its storing.
+    /// Sets the timestamp of a message that has waited to the time at which it is stored.
     pub(super) const fn set_time(&mut self, ns: u64) {
         self.message.ns = ns;
     }
@@ -143,9 +144,11 @@ impl From<ApiError> for Stop {
 }
 
 impl Gate {
-    /// Returns the present rights of an agent of the tenant.
+    /// Returns the current permissions of an agent of the tenant.
     fn agent(&mut self, name: &str) -> Result<Arc<dyn Permissions>, ApiError> {
-        if let Some((_, permissions)) = self.last_agent.as_ref().filter(|(last, _)| **last == *name) {
+        if let Some((last, permissions)) = &self.last_agent
+            && **last == *name
+        {
             return Ok(Arc::clone(permissions));
         }
         let permissions =
@@ -166,7 +169,7 @@ impl fmt::Debug for Gate {
 }
 
 impl Keeper {
-    /// Gives the keeper the rights of its store, through which it finds those of the tenant's agents.
+    /// Sets the permissions of the keeper's store, through which it looks up those of the tenant's agents.
     pub(crate) fn set_permissions(&mut self, store: Arc<dyn Permissions>) {
         self.gate = Gate { store: Some(store), last_agent: None };
     }
@@ -176,13 +179,13 @@ impl Keeper {
         self.gate.store.as_ref().map_or("", |store| store.author().name())
     }
 
-    /// Returns the subjects of the home's streams, as far as this broker remembers them.
+    /// Returns the last known subjects of the home's streams.
     pub(super) fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         self.gate.store.as_ref().map(|store| store.subjects_of_home()).unwrap_or_default()
     }
 
-    /// Names the writer in a message that has not come by MQTT, if it is a retained one. The client's own claim is
-    /// removed.
+    /// Adds the writer header to a retained message that was not published over MQTT. It replaces any writer header
+    /// that the client has set.
     fn with_writer(
         &self,
         stream: StreamId,
@@ -221,7 +224,7 @@ impl Keeper {
         }
     }
 
-    /// Lets the store's own work wait for the tenant's rate.
+    /// Makes the store's own work wait for the tenant's rate limit.
     fn await_turn(&mut self, work: Work, owner: Owner, stream: StreamId, bytes: u64) -> Result<Payment, Stop> {
         if self.lacks_outbox(stream) {
             return Err(Stop::Waits(self.now.plus_millis(OUTBOX_WAIT_MS)));
@@ -237,7 +240,7 @@ impl Keeper {
     }
 }
 
-/// Returns the name under which the store remembers an agent. That of a guest is empty, and names nobody.
+/// Returns the name under which the store records an agent. For a guest it is empty, and matches no agent.
 pub(super) fn name_of(permissions: &dyn Permissions) -> &str {
     match permissions.author() {
         Author::Agent(name) => name,
@@ -245,18 +248,18 @@ pub(super) fn name_of(permissions: &dyn Permissions) -> &str {
     }
 }
 
-/// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A lack of this right is not logged.
+/// Returns true if an agent may send `$JS.API.STREAM.<action>.<stream>`. A denial is not logged.
 pub(super) fn may_request(permissions: &dyn Permissions, action: &str, stream: &str) -> bool {
     matches!(permissions.author(), Author::Agent(_))
         && writes(permissions, &format!("$JS.API.STREAM.{action}.{stream}"))
 }
 
-/// Returns true if an agent may write all names of a filter. A lack of this right is not logged.
+/// Returns true if an agent may write all subjects of a filter. A denial is not logged.
 fn writes(permissions: &dyn Permissions, filter: &str) -> bool {
     RawFilter::parse(filter.as_bytes()).is_ok_and(|filter| permissions.writes_all(&filter))
 }
 
-/// Returns true if a sender may read the messages of a subject. A lack of this right is not logged.
+/// Returns true if a sender may read the messages of a subject. A denial is not logged.
 fn sees(permissions: &dyn Permissions, subject: &str) -> bool {
     RawFilter::parse(subject.as_bytes()).is_ok_and(|filter| permissions.readable(&filter) == Extent::All)
 }
@@ -281,7 +284,7 @@ fn check_move(permissions: &dyn Permissions, subject: &str, headers: &[u8]) -> R
 /// Checks a retained message of MQTT. A broker of an earlier release has checked only the name with its prefix.
 fn check_retained(permissions: &dyn Permissions, subject: &str, directives: &Directives<'_>) -> Result<(), ApiError> {
     check_write(permissions, subject)?;
-    // Readers of stored messages are not checked for the ownership of inboxes.
+    // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.
     let is_storable = literal(ruled_name(subject)).is_some_and(may_be_stored);
     let may_ask = |text: &str| RawName::parse(text.as_bytes()).is_ok_and(|name| permissions.may_deliver_to(name));
     if is_storable && directives.texts(Header::Response).all(may_ask) { Ok(()) } else { Err(ApiError::not_permitted()) }

@@ -1,5 +1,5 @@
-//! Defines the input and output of a *keeper*, the state machine of one tenant's streams: the operations that it gets,
-//! the rights of their senders, and the messages that it sends.
+//! Defines the input and output of a *keeper*, the state machine of one tenant's streams: the operations that it
+//! receives, the permissions of their senders, and the messages that it sends.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use glocal_core::name::{RawFilter, RawName, SiteName};
 use glocal_core::site::COPY_PREFIX;
 use glocal_core::time::UnixTime;
 
-/// Sender of a message, as far as the keeper tells senders apart.
+/// Sender of a message, at the granularity that the keeper distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author<'r> {
     /// Agent of the tenant, with its name.
@@ -31,21 +31,21 @@ impl<'r> Author<'r> {
     }
 }
 
-/// Rights of the agent that sent a message.
+/// Permissions of the agent that sent a message.
 ///
 /// If `is_own`, `is_store`, `is_administrator` or a method that begins with `may` returns false, that counts as a
-/// refusal, and is logged. The other methods only ask.
+/// refusal, and is logged. The other methods are queries without side effects.
 pub trait Permissions: Send + Sync {
     /// Returns true if the agent belongs to the tenant. Agents of other tenants can only publish.
     fn is_own(&self) -> bool;
 
-    /// Returns true if the agent may read all names that a filter matches.
+    /// Returns true if the agent may read all subjects that a filter matches.
     fn may_read(&self, filter: &RawFilter) -> bool;
 
-    /// Returns true if the agent may write a name.
+    /// Returns true if the agent may write a subject.
     fn may_write(&self, name: RawName<'_>) -> bool;
 
-    /// Returns true if the agent may have a consumer deliver to a name. The rules for reply subjects apply.
+    /// Returns true if the agent may have a consumer deliver to a subject. The rules for reply subjects apply.
     fn may_deliver_to(&self, name: RawName<'_>) -> bool {
         self.may_write(name)
     }
@@ -55,7 +55,7 @@ pub trait Permissions: Send + Sync {
         false
     }
 
-    /// Same as [`Self::is_store`], but only asks.
+    /// Same as [`Self::is_store`], but a negative result is neither counted nor logged.
     fn comes_from_store(&self) -> bool {
         false
     }
@@ -65,14 +65,14 @@ pub trait Permissions: Send + Sync {
         false
     }
 
-    /// Returns the site at whose broker the message has entered. Unlike a name in its payload, the sender cannot choose
-    /// it.
+    /// Returns the site at whose broker the message entered the mesh. Unlike a name in the payload, the sender cannot
+    /// forge it.
     fn site(&self) -> Option<glocal_core::name::SiteName> {
         None
     }
 
-    /// Returns true if the store that has got the message may have lost its streams, and the operator has not decided
-    /// about them.
+    /// Returns true if the receiving store may have lost its streams, and the operator has not yet confirmed or
+    /// imported them.
     fn store_awaits_import(&self) -> bool {
         false
     }
@@ -82,25 +82,26 @@ pub trait Permissions: Send + Sync {
         false
     }
 
-    /// Returns the rights of an agent on whose behalf the store works, or `None` if the tenant can have no such agent.
+    /// Returns the permissions of an agent on whose behalf the store works, or `None` if the tenant cannot have such an
+    /// agent.
     ///
-    /// The gate keeps the result, so it must follow later changes of the rules.
+    /// The gate caches the result, so the result must reflect later changes of the rules.
     fn of_agent(&self, _creator: &str) -> Option<Arc<dyn Permissions>> {
         None
     }
 
-    /// Returns the counts for the tenant's bill.
+    /// Returns the tenant's usage counters, for billing.
     fn usage(&self) -> Option<&glocal_core::usage::Tally> {
         None
     }
 
     /// Returns true if the author of a queued message is not revoked, and could publish it now. Only the store's own
-    /// rights know that.
+    /// permissions implement this.
     fn may_have_published(&self, _message: &Message<'_>, _published: UnixTime) -> bool {
         false
     }
 
-    /// Returns true if the client with this credential may read a name. A refusal is counted as a withheld message.
+    /// Returns true if the client with this credential may read a subject. A refusal is counted as a withheld message.
     fn may_receive(&self, _credential: &[u8], _name: &str) -> bool {
         false
     }
@@ -110,7 +111,7 @@ pub trait Permissions: Send + Sync {
         false
     }
 
-    /// Returns the subjects of the home's streams, as far as the broker of this store remembers them.
+    /// Returns the subjects of the home's streams, as last known to the broker of this store.
     fn subjects_of_home(&self) -> Arc<[RawFilter]> {
         Arc::default()
     }
@@ -125,17 +126,17 @@ pub trait Permissions: Send + Sync {
         None
     }
 
-    /// Returns the part of a filter's names to which the agent may subscribe, by the tenant's rules or under a grant.
+    /// Returns how much of a filter the agent may subscribe to, by the tenant's rules or under a grant.
     fn readable(&self, filter: &RawFilter) -> Extent {
         if self.may_read(filter) { Extent::All } else { Extent::Part }
     }
 
-    /// Returns true if a rule by purpose keeps the agent to its own consumers and streams.
+    /// Returns true if a rule by purpose restricts the agent to its own consumers and streams.
     fn keeps_to_own(&self) -> bool {
         false
     }
 
-    /// Returns true if the tenant's rules let the agent write all names that a filter matches.
+    /// Returns true if the tenant's rules let the agent write all subjects that a filter matches.
     fn writes_all(&self, filter: &RawFilter) -> bool {
         RawName::parse(filter.as_str().as_bytes()).is_ok_and(|name| self.may_write(name))
     }
@@ -152,7 +153,7 @@ pub struct Operation {
     pub payload: Bytes,
     /// Requester, if the message has a reply subject.
     pub reply: Option<Address>,
-    /// Rights of the sender.
+    /// Permissions of the sender.
     pub permissions: Arc<dyn Permissions>,
     /// Request of an MQTT session at this broker. It takes the place of headers and payload.
     pub mqtt: Option<Arc<Request>>,
@@ -161,6 +162,7 @@ pub struct Operation {
 impl Operation {
     /// Returns the size with which the operation counts in its tenant's queue, in bytes.
     pub fn bytes(&self) -> u64 {
+        /// Fixed size that each operation counts in addition to its contents, in bytes.
         const OVERHEAD: usize = 64;
         (self.subject.len() + self.headers.len() + self.payload.len() + self.mqtt_bytes() + OVERHEAD) as u64
     }
@@ -176,7 +178,7 @@ impl Operation {
 
     /// Returns the cost of deciding and storing the operation, see [`super::Keeper::take_cost`].
     pub(super) fn cost(&self) -> u64 {
-        // A batch of a migration and a set of changes are read and paid for once, although they take a step for each
+        // A migration batch and a set of changes are parsed and charged only once, although they take a step for each
         // item.
         let is_list = self.subject.starts_with("$JS.API.MIGRATE.STORE.") || self.is_change_set();
         let payload = if is_list { 0 } else { self.payload.len() as u64 };
@@ -190,7 +192,7 @@ impl Operation {
         !self.subject.starts_with("$JS.")
     }
 
-    /// Returns true if the operation asks for deliveries.
+    /// Returns true if the operation requests deliveries.
     pub fn is_pull(&self) -> bool {
         self.subject.starts_with(PULL_PREFIX)
             || (self.subject.starts_with(ACK_PREFIX) && self.payload.trim_ascii_start().starts_with(b"+NXT"))
@@ -206,17 +208,17 @@ impl Operation {
         *self.subject == *LISTEN_SUBJECT
     }
 
-    /// Returns true if the operation concerns the pulls or listeners of a session, or answers flow control.
+    /// Returns true if the operation concerns the pulls or listeners of a session, or is a flow control response.
     pub(crate) fn is_flow(&self) -> bool {
         self.subject.starts_with(FLOW_PREFIX)
     }
 
-    /// Returns true for a request of the API. Pulls and the requests of copies do not count.
+    /// Returns true for an API request. Pulls and replication requests do not count.
     pub(super) fn is_request(&self) -> bool {
         !self.is_publish() && !self.is_copy() && self.mqtt.is_none() && self.can_be_refused()
     }
 
-    /// Returns true if clients understand an error as the answer. They do not for acknowledgements and pulls.
+    /// Returns true if clients understand an error as the response. For acknowledgements and pulls, they do not.
     pub fn can_be_refused(&self) -> bool {
         self.is_publish() || (self.subject.starts_with("$JS.API.") && !self.is_pull())
     }
@@ -236,7 +238,7 @@ impl fmt::Debug for Operation {
     }
 }
 
-/// Target of an answer.
+/// Target of an outgoing message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// One requester, who sees the subject `shown` if there is one.
@@ -252,8 +254,8 @@ pub enum Target {
     Subject(String),
     /// All subscribers of the subject under which a stream republishes a message.
     Republished(Arc<str>),
-    /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`] takes
-    /// its answers.
+    /// The origin of a source or mirror. [`Answer::reply`] is the key under which [`crate::home::Home::copied`]
+    /// receives the origin's responses.
     Store {
         /// Store of the origin, or `None` for the home.
         site: Option<SiteName>,
@@ -271,7 +273,7 @@ pub enum Target {
 pub struct Answer {
     /// Target.
     pub target: Target,
-    /// Subject for the receiver's own answer, or empty.
+    /// Reply subject for the receiver's response, or empty.
     pub reply: String,
     /// Header block, or empty.
     pub headers: Bytes,
@@ -279,6 +281,6 @@ pub struct Answer {
     pub payload: Bytes,
     /// True for messages and statuses of a consumer, which must stay in order.
     pub is_delivery: bool,
-    /// True if other brokers must know the new subjects of the home first.
+    /// True if the message must wait until other brokers have learned the home's new subjects.
     pub awaits_interest: bool,
 }

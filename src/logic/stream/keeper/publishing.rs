@@ -1,4 +1,4 @@
-//! Takes messages into streams: singly, in batches, and by schedule.
+//! Stores published messages in streams: singly, in batches, and by schedule.
 
 pub(super) mod atomic;
 pub(super) mod confirmation;

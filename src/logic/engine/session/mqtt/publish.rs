@@ -24,10 +24,10 @@ use crate::message::asked::PendingRequest;
 use crate::message::{Body, Full};
 use crate::session::client::{Effects, Outgoing, Published, Unpublished};
 
-/// Number of the first messages of a connection that a slow link between stores never drops.
+/// Number of initial messages of a connection that are never dropped on a slow link between stores.
 const MQTT_GREETINGS_MAX: u8 = 16;
 
-/// Text for a client of MQTT 5 that retains although `CONNACK` has said that it cannot.
+/// Error text for an MQTT 5 client that sets the retain flag although `CONNACK` reported it as unsupported.
 pub(super) const NO_RETAINING: &str = "retained messages need a home for the tenant's streams, of a release with MQTT";
 
 /// Result of an attempt to publish.
@@ -43,8 +43,8 @@ pub(super) enum Attempt {
 }
 
 impl State {
-    /// Publishes a message of QoS 0 without retain flag and properties, if its copies are prepared. Returns false
-    /// otherwise.
+    /// Fast path for a QoS 0 message without the retain flag and without properties. Returns false if the message does
+    /// not qualify, or if its deliveries are not prepared.
     #[inline]
     pub(super) fn publish_plain(&mut self, publish: &Publish<'_>, now: Time, effects: &mut Effects) -> bool {
         let body = Body { payload: publish.payload, ..Body::default() };
@@ -63,7 +63,7 @@ impl State {
         self.store.state == StoreState::Off || (is_free && self.client.is_unqueued(&self.name))
     }
 
-    /// Returns false if the packet must be repeated later.
+    /// Handles a `PUBLISH` packet. Returns false if the caller must pass the same packet again later.
     pub(super) fn on_publish(
         &mut self,
         publish: Publish<'_>,
@@ -75,14 +75,16 @@ impl State {
         let mut number = None;
         if publish.qos != Qos::Zero {
             if self.answers.is_full() || self.answers.awaits_earlier(publish.id) {
-                // The answer that ends the wait wakes the session.
+                // The acknowledgement that unblocks this packet also wakes the session.
                 effects.wait(None);
                 return Ok(false);
             }
             self.check_window(&publish)?;
             let logged_topic = if self.terms.version == Version::V3 { publish.topic } else { "" };
-            number =
-                self.answers.open_number().or_else(|| self.answers.begin(self.sent(&publish, now), logged_topic, now));
+            number = self.answers.open_number();
+            if number.is_none() {
+                number = self.answers.begin(self.sent(&publish, now), logged_topic, now);
+            }
             if number.is_none() {
                 return self.write_answers(effects).map(|()| true);
             }
@@ -104,14 +106,15 @@ impl State {
             }
         }
         if number.is_some() {
-            // A note that the message has missed its stream may be there already, and must precede the answer.
+            // A note that the message was not stored in its stream may already be queued. It must be handled before the
+            // acknowledgement is written.
             self.take_notes(now, effects);
             self.write_answers(effects)?;
         }
         Ok(true)
     }
 
-    /// Returns the topic for which a packet has only an alias.
+    /// Returns the topic of a packet that carries only an alias. If the packet carries both, records the alias.
     fn resolve_alias(&mut self, publish: &Publish<'_>) -> Result<Option<Box<str>>, MqttEnd> {
         let Some(alias) = publish.properties.number(id::TOPIC_ALIAS) else { return Ok(None) };
         if !(1..=MQTT_TOPIC_ALIASES_MAX.into()).contains(&alias) || publish.topic.len() > RAW_BYTES_MAX {
@@ -174,7 +177,8 @@ impl State {
         self.identity.shared.devices.retains(self.client.tenant(), now)
     }
 
-    /// Publishes a message, and retains it if it asks for that. With a `number`, notes report the results.
+    /// Publishes a message, and retains it if its retain flag is set. If `number` is given, the session later receives
+    /// the results as notes with that number.
     pub(super) fn attempt(
         &mut self,
         message: &Message<'_>,
@@ -184,14 +188,14 @@ impl State {
     ) -> Attempt {
         let done = self.answers.done(number);
         let state = self.client.tenant().session_store();
-        let key = (state != StoreState::Off).then(|| self.key());
+        let key = if state == StoreState::Off { None } else { Some(self.key()) };
         let mqtt = key.as_ref().map(|key| self.facts(key, state, message, number, now));
         let is_stored_retained = mqtt.is_some_and(|mqtt| mqtt.writer.is_some());
         if self.store.via_store.is_full() && !is_stored_retained {
             return Attempt::Waits(self.store.via_store.ends_at());
         }
         let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
-        // The home gets its copy first. So a subscription that misses the live message finds the retained one.
+        // The message goes to the home first, so a subscription that misses the live message finds the retained one.
         if message.retain && !is_stored_retained && !self.is_retained && !done.is_retained() {
             if let Err(unpublished) = self.client.pay(&outgoing, now) {
                 return self.unpublished(unpublished, message.name, now, effects);
@@ -226,8 +230,8 @@ impl State {
         attempt
     }
 
-    /// Remembers a message that a site acknowledges although nobody wants it. Its device will believe that it is
-    /// stored.
+    /// Records a message that a site acknowledges although it has no receiver, because the device will assume that the
+    /// message is stored.
     fn note_unreceived(&self, message: &Message<'_>, now: Time) {
         // A retained message is kept, and the requester of a response may have left.
         if message.retain || is_reserved(message.name) {
@@ -240,7 +244,7 @@ impl State {
         }
     }
 
-    /// Returns what the session store must know about a message.
+    /// Returns the metadata that the session store needs about a message.
     fn facts<'k>(
         &self,
         key: &'k Arc<str>,
@@ -253,7 +257,8 @@ impl State {
         let is_working = state != StoreState::Degraded;
         // The store keeps a will until it works again.
         let is_taken = is_working || message.is_will;
-        let writer = (message.retain && is_taken && !is_reserved(message.name)).then(|| self.writer(now));
+        let is_retained = message.retain && is_taken && !is_reserved(message.name);
+        let writer = if is_retained { Some(self.writer(now)) } else { None };
         let is_for_all = is_working && (writer.is_some() || self.store.via_store.ends_at().is_some());
         let has_id = message.qos == Qos::Two && self.store.is_persistent;
         let done = self.answers.done(number);
@@ -266,9 +271,9 @@ impl State {
             writer,
             is_ordered: self.store.is_ordered || is_for_all,
             is_for_all,
-            packet_id: self.answers.open_id(number).filter(|_| has_id),
-            earlier_takers: done.subscribers.then_some(done.takers),
-            follows_since: number.and_then(|_| self.answers.unqueued_since()),
+            packet_id: if has_id { self.answers.open_id(number) } else { None },
+            earlier_takers: if done.subscribers { Some(done.takers) } else { None },
+            follows_since: if number.is_some() { self.answers.unqueued_since() } else { None },
         }
     }
 
@@ -296,7 +301,7 @@ impl State {
         stored::Will { message: message.encode().into(), delay_seconds: will.delay_seconds }
     }
 
-    /// Asks the home to retain a message. Without a home in reach, that is only counted.
+    /// Sends the home a request to retain a message. If no home is reachable, the message is counted as not retained.
     pub(super) fn retain(
         &mut self,
         message: &Message<'_>,

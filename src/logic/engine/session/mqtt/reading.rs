@@ -1,12 +1,13 @@
 //! Fetches the retained messages for new MQTT subscriptions, page by page, from the *home*, the broker that stores the
 //! tenant's streams.
 //!
-//! The session asks the home for one page of each subscription at a time, for many subscriptions at once. It cannot
-//! know the size of an answer, and expects that of the last ones. It discards a page for which it has no room, and asks
-//! for it again later.
+//! The session has at most one page request in flight for each subscription, and serves many subscriptions
+//! concurrently. It estimates the size of a response from recent responses. If a page exceeds the free capacity, the
+//! session discards the page and requests it again later.
 //!
-//! Live messages do not wait for all that, and other brokers may not know the subscription yet. So a job later reads
-//! the values that have changed since, and the session skips [those of which it has got a live copy](super::recent).
+//! Live messages are delivered in the meantime, but other brokers may not have learned of the subscription yet. A job
+//! therefore reads again later, to fetch the values that have changed. The session skips [the values that it has
+//! already received live](super::recent).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,19 +25,19 @@ use super::recent::RecentRetained;
 use crate::limits::MQTT_COMMIT_MS_MAX;
 use crate::message::record::Tag;
 
-/// Pauses before the further reads of a job, in milliseconds. The first one suits near brokers, and the second one slow
-/// links.
+/// Delays before the second and third read of a job, in milliseconds. The first delay suits nearby brokers, and the
+/// second suits slow links.
 const REREAD_PAUSES_MS: [u64; 2] = [500, 5_000];
 
-/// Subscription that gets retained messages.
+/// Progress of fetching the retained messages for one subscription.
 #[derive(Debug)]
 pub(super) struct Job {
     /// Filter of the client, and the number of its subscription.
     text: Box<str>,
     sid: u32,
-    /// Filters for the home, which takes [`PAGE_FILTERS`] at a time.
+    /// Filters to send to the home, which accepts [`PAGE_FILTERS`] per request.
     filters: Arc<[RawFilter]>,
-    /// Number of the filters whose messages the client has got.
+    /// Number of filters whose messages have been delivered to the client.
     done: usize,
     tag: Tag,
     began: Time,
@@ -69,7 +70,7 @@ impl Job {
         self.unread = Unread { first: last_read.saturating_add(1), ..Unread::ALL };
     }
 
-    /// Ends the read of the current filters, and goes on to the next ones.
+    /// Completes the read of the current batch of filters, and advances to the next batch.
     fn finish_filters(&mut self) {
         match self.read_until.get_mut(self.done / PAGE_FILTERS) {
             Some(last_read) => *last_read = self.unread.last,
@@ -91,46 +92,48 @@ impl Job {
         PageRequest { unread: self.unread, filters: &filters.join(" ") }.encode()
     }
 
-    /// Returns true if an earlier filter has brought the message of a name. The parts of a narrowed filter can overlap.
+    /// Returns true if an earlier filter has already delivered the message with this name. The parts of a narrowed
+    /// filter can overlap.
     fn has_sent(&self, name: &str) -> bool {
         let matches = |filter: &RawFilter| RawName::parse(name.as_bytes()).is_ok_and(|name| filter.matches(name));
         self.filters.iter().take(self.done).any(matches)
     }
 }
 
-/// Page of a job.
+/// Page that has been received for a job.
 #[derive(Debug)]
 struct Answered {
     job: Job,
-    /// Messages that the client has not got.
+    /// Messages that have not been delivered yet.
     messages: Bytes,
-    /// Size of the whole answer, which `messages` keeps in memory.
+    /// Size of the whole response, which `messages` keeps in memory.
     bytes: usize,
-    /// Time of its arrival.
+    /// Arrival time of the page.
     at: Time,
 }
 
-/// Jobs of one session. Each is in one of four places.
+/// Jobs of one session. Each job is in exactly one of `due`, `asked`, `pages` and `paused`.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    /// Jobs whose next page must be asked for.
+    /// Jobs whose next page must be requested.
     due: VecDeque<Job>,
     /// Jobs that wait for the home, by the numbers of their requests.
     asked: BTreeMap<u64, Job>,
     pages: VecDeque<Answered>,
-    /// Jobs that pause before their next read, by its time and the number of their subscription.
+    /// Jobs that wait for their next read, keyed by its start time and the subscription number.
     paused: BTreeMap<(Time, u32), Job>,
-    /// True if a job reads again. A broker without edges knows each subscription at once.
+    /// True if jobs read again after a delay. A broker without edges needs only one read, because a subscription takes
+    /// effect at once.
     rereads: bool,
     job_bytes: usize,
     page_bytes: usize,
     /// Size of the recent large pages.
     expected_bytes: usize,
-    /// Memory that the tenant grants one holder, as of the last look.
+    /// Memory limit for pages. It follows the tenant's limit for one holder, as last passed to `set_capacity`.
     room_bytes: usize,
-    /// Time of the next request, after the way to the home had no room.
+    /// Time of the next request, if the queue towards the home was full.
     resumes_at: Option<Time>,
-    /// Time by which the home must send its next answer.
+    /// Deadline for the home's next response.
     gives_up_at: Time,
     extension: Extension,
     /// Number of the last request.
@@ -140,7 +143,7 @@ pub(super) struct Reading {
 impl Reading {
     pub(super) fn add(&mut self, job: Job, subscriptions: &BTreeMap<Box<str>, u32>, rereads: bool) {
         self.rereads = rereads;
-        // A client that subscribes again and again leaves jobs behind.
+        // A client that subscribes repeatedly leaves obsolete jobs behind, so remove them once they are the majority.
         if self.due.len() > 2 * subscriptions.len() {
             let ended = self.due.iter().filter(|job| !job.is_wanted(subscriptions));
             self.job_bytes -= ended.map(Job::held_bytes).sum::<usize>();
@@ -169,8 +172,12 @@ impl Reading {
     }
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        let waits_until = self.resumes_at.or_else(|| (!self.asked.is_empty()).then_some(self.gives_up_at));
-        waits_until.into_iter().chain(self.paused.keys().next().map(|(time, _)| *time)).min()
+        let mut waits_until = self.resumes_at;
+        if waits_until.is_none() && !self.asked.is_empty() {
+            waits_until = Some(self.gives_up_at);
+        }
+        let next_reread = self.paused.keys().next().map(|(time, _)| *time);
+        waits_until.into_iter().chain(next_reread).min()
     }
 
     /// Returns true if no subscription reads, or will read again.
@@ -178,7 +185,7 @@ impl Reading {
         self.job_bytes == 0
     }
 
-    /// Ends the waits whose time has come. Returns the number of first reads that were given up.
+    /// Handles the timers that have expired. Returns the number of first reads that timed out.
     pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> usize {
         self.resumes_at.take_if(|time| *time <= now);
         while let Some(first) = self.paused.first_entry()
@@ -193,12 +200,14 @@ impl Reading {
             self.gives_up_at = self.extension.until;
             return 0;
         }
-        let silent = std::mem::take(&mut self.asked);
-        silent.values().for_each(|job| self.end(job));
-        silent.values().filter(|job| job.reads == 0).count()
+        let timed_out = std::mem::take(&mut self.asked);
+        for job in timed_out.values() {
+            self.end(job);
+        }
+        timed_out.values().filter(|job| job.reads == 0).count()
     }
 
-    /// Returns the number and payload of the next request that is due, and waits for its answer.
+    /// Returns the number and payload of the next request that is due, and records the request as pending.
     pub(super) fn request(&mut self, subscriptions: &BTreeMap<Box<str>, u32>, now: Time) -> Option<(u64, Vec<u8>)> {
         while self.is_due() {
             let job = self.due.pop_front()?;
@@ -217,7 +226,7 @@ impl Reading {
         None
     }
 
-    /// Records that a request has found no room.
+    /// Requeues the job of a request that could not be sent because a queue was full.
     pub(super) fn pause(&mut self, number: u64, now: Time) {
         if let Some(job) = self.asked.remove(&number) {
             self.due.push_front(job);
@@ -225,14 +234,14 @@ impl Reading {
         self.resumes_at = Some(now.plus_millis(RELIABLE_TICK_MS));
     }
 
-    /// Ends the job of a request. Returns true if that was its first read.
+    /// Cancels the job of a request. Returns true if the job was in its first read.
     pub(super) fn give_up(&mut self, number: u64) -> bool {
         let Some(job) = self.asked.remove(&number) else { return false };
         self.end(&job);
         job.reads == 0
     }
 
-    /// Ends a job that has left its place.
+    /// Releases the memory of a job that the caller has removed from its collection.
     fn end(&mut self, job: &Job) {
         self.job_bytes -= job.held_bytes();
         if self.job_bytes == 0 {
@@ -240,7 +249,8 @@ impl Reading {
         }
     }
 
-    /// Takes the answer to a request. Anything but a page ends the job. Returns false if a first read has failed.
+    /// Handles the response to a request. A response that is not a page cancels the job. Returns false if a first read
+    /// has failed.
     pub(super) fn on_answer(&mut self, number: u64, payload: &Bytes, now: Time) -> bool {
         if !self.pages.is_empty() && self.page_bytes >= self.room_bytes {
             self.on_discarded(number, payload.len(), now);
@@ -266,7 +276,7 @@ impl Reading {
         true
     }
 
-    /// Records that there was no room for the answer to a request.
+    /// Requeues the job of a request whose response was discarded for lack of memory.
     pub(super) fn on_discarded(&mut self, number: u64, bytes: usize, now: Time) {
         if let Some(job) = self.take_answered(number, bytes, now) {
             self.due.push_front(job);
@@ -275,13 +285,14 @@ impl Reading {
 
     fn take_answered(&mut self, number: u64, bytes: usize, now: Time) -> Option<Job> {
         let job = self.asked.remove(&number)?;
+        // The estimate rises at once with a large response, and decays by an eighth with each smaller one.
         self.expected_bytes = bytes.max(self.expected_bytes - self.expected_bytes / 8);
         self.extension.note_response();
         self.gives_up_at = now.plus_millis(MQTT_COMMIT_MS_MAX);
         Some(job)
     }
 
-    /// Goes on with a job whose client has its page.
+    /// Advances a job whose current page has been delivered.
     fn go_on(&mut self, mut job: Job, now: Time) {
         if job.unread.is_empty() {
             job.finish_filters();
@@ -303,14 +314,14 @@ impl Reading {
         !self.pages.is_empty()
     }
 
-    /// Returns the rest of the first page, the tag of its subscription, and the time of its arrival. The rest is empty
-    /// if the subscription has ended.
+    /// Returns the undelivered part of the first page, the tag of its subscription, and its arrival time. The part is
+    /// empty if the subscription no longer exists.
     pub(super) fn page(&self, subscriptions: &BTreeMap<Box<str>, u32>) -> Option<(Bytes, Tag, Time)> {
         let Answered { job, messages, at, .. } = self.pages.front()?;
         Some((if job.is_wanted(subscriptions) { messages.clone() } else { Bytes::new() }, job.tag, *at))
     }
 
-    /// Sets the messages of the first page that the client has not got.
+    /// Replaces the undelivered messages of the first page. If none remain, the page's job advances.
     pub(super) fn set_page(&mut self, messages: Bytes, now: Time) {
         let Some(page) = self.pages.pop_front() else { return };
         if messages.is_empty() {
@@ -321,8 +332,8 @@ impl Reading {
         }
     }
 
-    /// Returns true if a name has got a new retained message since the subscription of the first page began, or if that
-    /// subscription has its message already.
+    /// Returns true if the first page's message for `name` must be skipped: either a newer retained message has arrived
+    /// since the subscription began, or the subscription already has the message.
     pub(super) fn is_superseded(&self, name: &str, recent: &RecentRetained) -> bool {
         let Some(Answered { job, .. }) = self.pages.front() else { return false };
         let may_be_known = job.reads > 0 && !recent.lacks(name.as_bytes(), Time(0));

@@ -1,4 +1,4 @@
-//! Makes a new MQTT subscription end with the present retained value of each topic.
+//! Ensures that the last value that a new MQTT subscription receives for a topic is the current retained value.
 //!
 //! A retained message travels twice: to the store, and as a live copy to the subscribers. A new subscription has two
 //! races with it.
@@ -20,8 +20,8 @@ const MQTT_LIVE_TOPICS_MAX: usize = 16_384;
 /// Time that an offered value waits for its live copy, in milliseconds.
 const MQTT_LIVE_COPY_WAIT_MS: u64 = 500;
 
-/// Error of the age of a value that has come from another store, in milliseconds. It lacks the time on the link, which
-/// varies.
+/// Tolerance for the age of a value that was replicated from another store, in milliseconds. The age excludes the
+/// transit time, which varies.
 const MQTT_AGE_ERROR_MS: u64 = 100;
 
 /// Retained messages that have changed since a session's newest subscriptions began.
@@ -38,29 +38,29 @@ pub(super) struct RecentRetained {
     offered_bytes: usize,
 }
 
-/// Last new value of a topic that the client has got or published.
+/// Latest new value of a topic that the client has received or published.
 #[derive(Clone, Copy, Debug)]
 struct LastValue {
     at: Time,
-    /// Time of its publication if it has come from the store's table, and `None` for a live copy.
+    /// Publication time of a value from the store's table, or `None` for a live copy.
     published_at: Option<Time>,
 }
 
 impl RecentRetained {
-    /// Notes a subscription that gets retained values.
+    /// Records a new subscription that receives retained values.
     pub(super) const fn subscribe(&mut self, now: Time) {
         self.subscribed_at = now;
         // The store begins its period later, and its offers wait for a commit.
         self.ends_at = Some(now.plus_millis(2 * MQTT_NEW_SUBSCRIPTION_MS));
     }
 
-    /// Notes a live message with the retain flag.
+    /// Records a live message with the retain flag.
     pub(super) fn note_live(&mut self, name: &[u8], at: Time) {
         self.note(name, LastValue { at, published_at: None });
     }
 
-    /// Notes that the client has got a value from the store's table. It may be older than a live copy before it, so
-    /// offers that were published since `published_at` count again.
+    /// Records that the client has received a value from the store's table. The value may be older than an earlier live
+    /// copy, so offers that were published since `published_at` are accepted again.
     pub(super) fn note_stored(&mut self, name: &[u8], published_at: Time, at: Time) {
         self.note(name, LastValue { at, published_at: Some(published_at) });
     }
@@ -75,18 +75,18 @@ impl RecentRetained {
         self.topics.len() >= MQTT_LIVE_TOPICS_MAX
     }
 
-    /// Returns true if the client has got a new value of a topic after `since`.
+    /// Returns true if the client has received a new value of a topic after `since`.
     pub(super) fn has_changed(&self, name: &[u8], since: Time) -> bool {
         self.topics.get(&key(name)).is_some_and(|seen| seen.at > since)
     }
 
-    /// Returns true if the client has got a new value of a topic after its newest subscription.
+    /// Returns true if the client has received a new value of a topic after its newest subscription.
     pub(super) fn is_superseded(&self, name: &[u8]) -> bool {
         self.has_changed(name, self.subscribed_at)
     }
 
-    /// Returns true if the client is known to have neither a live copy of a topic, nor a later value than one from this
-    /// time.
+    /// Returns true if it is certain that the client has neither a live copy of a topic nor a value that is newer than
+    /// `published_at`.
     pub(super) fn lacks(&self, name: &[u8], published_at: Time) -> bool {
         let latest = published_at.plus_millis(MQTT_AGE_ERROR_MS);
         let is_older = |seen: &LastValue| seen.published_at.is_some_and(|at| at <= latest);
@@ -105,7 +105,10 @@ impl RecentRetained {
 
     /// Removes the first offered value that has waited long enough.
     pub(super) fn pop_due(&mut self, now: Time) -> Option<Delivery> {
-        self.offered.front().filter(|(due, _)| *due <= now)?;
+        let (due, _) = self.offered.front()?;
+        if *due > now {
+            return None;
+        }
         let (_, value) = self.offered.pop_front()?;
         self.offered_bytes -= held_bytes(&value);
         Some(value)
@@ -120,7 +123,7 @@ impl RecentRetained {
         }
     }
 
-    /// Returns true if no further value can be offered, and none waits.
+    /// Returns true if the period for offers has expired, and no offered value is pending.
     pub(super) fn has_ended(&mut self, now: Time) -> bool {
         self.ends_at.take_if(|time| *time <= now);
         self.ends_at.is_none() && self.offered.is_empty()

@@ -13,8 +13,8 @@ use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTI
 use crate::session::client::Effects;
 
 impl State {
-    /// Answers a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store must
-    /// answer first.
+    /// Acknowledges a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store's
+    /// response is pending.
     pub(super) fn answer_deferred(&mut self, now: Time, effects: &mut Effects) -> bool {
         let Some(answer) = &mut self.deferred else { return true };
         if !std::mem::replace(&mut answer.is_registered, true) {
@@ -27,15 +27,15 @@ impl State {
         self.deferred.is_none()
     }
 
-    /// Gives the store the changes of the current packet.
+    /// Sends the subscription changes of the current packet to the store.
     fn register_deferred(&mut self, now: Time) {
         let has_store = matches!(self.store.state, StoreState::Open | StoreState::Opening);
         let is_first = self.store.attached.is_none() && self.store.retries_at.is_none() && !self.terms.is_persistent();
         if has_store && is_first && !self.subscriptions.is_empty() {
             self.attach(true, now);
         } else if is_first && self.store.state == StoreState::Degraded {
-            // The store retains the wills that it owes as soon as it works again, without a live copy. A session that
-            // attaches only then must get its retained messages again.
+            // When the store recovers, it retains its pending wills without publishing a live copy. A session that
+            // attaches only then must fetch its retained messages again.
             self.store.retries_at = Some(now);
         }
         let (Some(answer), Some(attached)) = (&self.deferred, &self.store.attached) else { return };
@@ -55,12 +55,14 @@ impl State {
         self.change_stored(request, now);
     }
 
-    /// Gives a store that the session has just begun to use all subscriptions, except those of the current packet.
+    /// Registers all subscriptions, except those of the current packet, with a store to which the session has just
+    /// attached.
     pub(super) fn register_subscriptions(&mut self, needs_values: bool, now: Time) {
         let Some(attachment) = self.store.attached.as_ref().map(|attached| attached.attachment) else { return };
         let is_current = |sid| self.deferred.as_ref().is_some_and(|answer| answer.added.contains_key(sid));
         let known = self.subscriptions.iter().filter(|(_, sid)| !is_current(*sid));
         let known = known.filter_map(|(text, sid)| self.stored_subscription(text, *sid));
+        // Retain Handling 2 means that the client does not want retained messages when it subscribes.
         let known: Vec<_> = known
             .map(|sub| NewSubscription { needs_values: needs_values && sub.retain_handling() != 2, subscription: sub })
             .collect();
@@ -80,39 +82,40 @@ impl State {
     fn stored_subscription(&self, text: &str, sid: u32) -> Option<Subscription> {
         let (tag, filters) = self.tags.get(&sid)?;
         let is_shared = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?.group.is_some();
-        let filters = filters.iter().filter(|_| !is_shared).cloned();
+        // A shared subscription is stored without filters.
+        let filters: &[RawFilter] = if is_shared { &[] } else { &filters[..] };
         let wants_sender = text.starts_with(SENDER_LEVEL);
         Some(Subscription {
             text: text.into(),
-            filters: filters.collect(),
+            filters: filters.into(),
             options: tag.options.to_byte(),
             id: tag.id,
             wants_sender,
         })
     }
 
-    /// Handles the store's answer to a change. It has had no room for the subscriptions with these texts.
+    /// Handles the store's response to a change. `refused` lists the subscriptions for which the store had no capacity.
     pub(super) fn on_registered(&mut self, refused: &[Box<str>], effects: &mut Effects) {
         for sid in refused.iter().filter_map(|text| self.subscriptions.get(text).copied()).collect::<Vec<_>>() {
             self.on_refused(sid, true, effects);
         }
-        // The answer precedes the retained messages, which may be among the next events.
+        // The acknowledgement must precede the retained messages, which may be among the next events.
         let is_answered = self.store.attached.as_ref().is_some_and(|attached| attached.changes == 0);
         if is_answered && self.deferred.as_ref().is_some_and(|answer| answer.is_registered) {
             self.write_deferred(effects);
         }
     }
 
-    /// Adds some subscriptions of a resumed session to the routing table.
+    /// Adds the next batch of a resumed session's subscriptions to the routing table.
     ///
-    /// One that the rules no longer allow stays in the store, which checks each of its messages.
+    /// A subscription that the rules no longer allow stays in the store, which checks each of its messages.
     pub(super) fn restore_subscriptions(&mut self, now: Time, effects: &mut Effects) {
         self.narrowing_capacity = MQTT_NARROWED_PACKET_MAX;
         for _ in 0..MQTT_FILTERS_MAX {
-            let has_capacity = self.narrowing_capacity > 2 * MQTT_NARROWED_MAX;
-            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop_if(|_| has_capacity) else {
+            if self.narrowing_capacity <= 2 * MQTT_NARROWED_MAX {
                 return;
-            };
+            }
+            let Some(Subscription { text, options, id, .. }) = self.store.unrestored.pop() else { return };
             effects.batch.work.add(WORK_SUBSCRIPTION);
             let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(&text)).ok();
             if let Some((mapped, options)) = mapped.zip(Options::from_byte(options))

@@ -1,9 +1,9 @@
-//! Recognises *repeats*: MQTT publishes that a client retransmits because it has got no acknowledgement. A repeat does
-//! only the steps that the first attempt has not done.
+//! Recognises *repeats*: MQTT publishes that a client retransmits because it has received no acknowledgement. For a
+//! retransmission, the broker performs only the steps that the first attempt did not complete.
 //!
-//! A publish is a repeat if it has the packet id and the [fingerprint](Publish::fingerprint) of an unanswered or
-//! unreleased one, and the DUP flag. QoS 2 needs no flag while its session is in memory. In doubt a message is new,
-//! because a duplicate does less harm than a loss.
+//! A publish is a retransmission if it has the DUP flag, and the packet id and [fingerprint](Publish::fingerprint) of
+//! an unacknowledged or unreleased publish. QoS 2 needs no flag while its session is in memory. If in doubt, the broker
+//! treats a message as new, because a duplicate does less harm than a loss.
 
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Connect, Publish, Qos, Version};
@@ -13,34 +13,45 @@ use super::state::{Returning, State};
 use crate::shared::devices::SessionKey;
 
 impl State {
-    /// Looks for the publishes that an earlier session of the client has left.
+    /// Checks whether an earlier session of an MQTT 3.1.1 client has left unacknowledged publishes.
     pub(super) fn expect_repeats(&mut self, connect: &Connect<'_>, now: Time) {
-        self.returning = (connect.version == Version::V3).then(|| {
-            let own = self
-                .registration
-                .as_ref()
-                .filter(|_| !connect.client_id.is_empty())
-                .map(|registration| registration.key.clone());
-            let key = own.unwrap_or_else(|| SessionKey::new(&self.identity.principal, ""));
-            Returning { is_known: self.identity.shared.repeats.knows(self.client.tenant(), &key, now), key }
-        });
+        if connect.version != Version::V3 {
+            self.returning = None;
+            return;
+        }
+        let key = match &self.registration {
+            Some(registration) if !connect.client_id.is_empty() => registration.key.clone(),
+            _ => SessionKey::new(&self.identity.principal, ""),
+        };
+        let is_known = self.identity.shared.repeats.knows(self.client.tenant(), &key, now);
+        self.returning = Some(Returning { is_known, key });
     }
 
-    /// Returns the facts of a publish with QoS 1 or 2 by which its repeat is known.
+    /// Returns the fields of a QoS 1 or 2 publish by which a retransmission is recognised.
     pub(super) fn sent(&self, publish: &Publish<'_>, now: Time) -> Sent {
         let Publish { id, qos, is_duplicate, .. } = *publish;
         let may_repeat = self.terms.version == Version::V3 || self.terms.is_persistent() || is_duplicate;
         let fingerprint = if may_repeat || qos == Qos::Two { publish.fingerprint() } else { 0 };
-        // A new message ends the memory of an equal one, so that its own repeat is not taken for that of the old one.
-        let known = self.returning.as_ref().filter(|returning| returning.is_known);
-        let take = |key| self.identity.shared.repeats.take(self.client.tenant(), key, (id, fingerprint), now);
-        let done = known.and_then(|returning| take(&returning.key)).filter(|_| is_duplicate);
+        let mut done = None;
+        if let Some(returning) = &self.returning
+            && returning.is_known
+        {
+            // A new message also removes the record of an equal earlier one. Otherwise its retransmission would be
+            // mistaken for a retransmission of the earlier message.
+            let earlier =
+                self.identity.shared.repeats.take(self.client.tenant(), &returning.key, (id, fingerprint), now);
+            if is_duplicate {
+                done = earlier;
+            }
+        }
         Sent { id, qos, is_duplicate, fingerprint, done }
     }
 
-    /// Leaves the unanswered publishes for the client's next session, if a refusal has ended this one.
+    /// Saves the unacknowledged publishes for the client's next session, if this session was closed by a refusal.
     pub(super) fn leave_repeats(&mut self, now: Time) {
-        if let Some(Returning { key, .. }) = self.returning.as_ref().filter(|_| self.answers.has_refused()) {
+        if let Some(Returning { key, .. }) = &self.returning
+            && self.answers.has_refused()
+        {
             self.identity.shared.repeats.leave(self.client.tenant(), key, self.answers.take_unanswered(), now);
         }
     }

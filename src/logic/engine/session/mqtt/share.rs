@@ -1,9 +1,9 @@
 //! Maps MQTT shared subscriptions to queue groups, and passes a leaving member's undelivered messages on to another
 //! member.
 //!
-//! A member hands on what it holds at the end of its connection, and again at the end of its session. A persistent
-//! session keeps what no connected member takes. A delivery of QoS 2 that has begun is never handed on (MQTT 5, section
-//! 4.8.2).
+//! A member passes on its messages when its connection closes, and again when its session ends. A persistent session
+//! keeps the messages that no connected member accepts. A QoS 2 delivery that has begun is never passed on (MQTT 5,
+//! section 4.8.2).
 
 use glocal_core::access::identity::Principal;
 use glocal_core::count::Drop as DropReason;
@@ -25,7 +25,7 @@ use crate::message::sender::Sender;
 use crate::session::client::{Effects, Identity};
 
 /// Returns the queue group of a shared subscription: `<name>/<filter>` if the filter has wildcards. If that is too
-/// long, a hash replaces the filter, and the name is cut as far as needed.
+/// long, a hash replaces the filter, and the name is truncated as far as needed.
 ///
 /// Filters without wildcards never overlap, so their group is the share's name alone, with the prefix `%24` if the
 /// topic begins with `$`. Clients of other protocols, and members at brokers of earlier releases, know it by that name.
@@ -44,8 +44,8 @@ pub(super) fn group_of(name: &str, filter: &[u8]) -> String {
 }
 
 impl State {
-    /// Hands on the unanswered and the waiting messages of a session without a connection. Returns false if another
-    /// turn is needed.
+    /// Passes the unacknowledged and queued messages of a disconnected session to other members. Returns false if
+    /// another turn is needed.
     pub(super) fn hand_on_held(&mut self, since: Time, now: Time, effects: &mut Effects) -> bool {
         let Some(leaving) = &self.leaving else { return true };
         let is_last = !self.is_kept() || now >= since.plus_millis(u64::from(self.terms.expiry_seconds) * 1_000);
@@ -53,7 +53,9 @@ impl State {
         while position < self.outbox.len() && !effects.batch.work.is_spent() {
             effects.batch.work.add(WORK_SESSION_COPY);
             let held = self.outbox.movable(position).and_then(|held| Some((held.record()?, held.arrival)));
-            if held.is_some_and(|(record, arrival)| self.hand_on(&record, arrival, is_last, now, effects)) {
+            if let Some((record, arrival)) = held
+                && self.hand_on(&record, arrival, is_last, now, effects)
+            {
                 self.outbox.remove_moved(position);
             } else {
                 position += 1;
@@ -86,20 +88,20 @@ impl State {
         self.leaving.is_some() && oldest().into_iter().flatten().any(|at| self.was_for_connection(at))
     }
 
-    /// Returns true if a publisher may have taken the member for connected when it queued a message at this time.
+    /// Returns true if a publisher that queued a message at time `at` may have assumed that the member was connected.
     fn was_for_connection(&self, at: Time) -> bool {
         matches!(self.phase, Phase::Away { since, .. } if at <= since.plus_millis(PUBLISHER_WAIT_MS_MAX))
     }
 
-    /// Gives a message of a share to another member. Returns true if that has worked. For an expired message it returns
-    /// `is_last`: the message is dropped only if the session ends.
+    /// Passes a message of a shared subscription to another member. Returns true on success. For an expired message it
+    /// returns `is_last`, because the message is dropped only if the session ends.
     fn hand_on(&self, record: &Record<'_>, arrival: Arrival, is_last: bool, now: Time, effects: &mut Effects) -> bool {
         let (Some(share), Some(leaving)) = (record.share, &self.leaving) else { return false };
         let mut headers = if share.has_sender { None } else { sender::without(record.headers) };
         if let Some(seconds) = Facts::read(record.headers).expiry {
             let left = u32::try_from(renewed_seconds(seconds.into(), arrival.age_ms_at(now))).unwrap_or(seconds);
             if left == 0 {
-                // The client of a persistent session may have the message already, and answer it.
+                // The client of a persistent session may already have the message, and may still acknowledge it.
                 if is_last {
                     self.count_lost(arrival.class, DropReason::Aged, 1);
                 }
@@ -110,12 +112,12 @@ impl State {
             }
         }
         let record = Record { headers: headers.as_deref().unwrap_or(record.headers), ..*record };
-        // The publisher is not known any more, and must not seem to be this session. So the message has a nameless
-        // sender, like one that a stream republishes, and keeps the header with the true one.
+        // The publisher is no longer known, and this session must not appear as the sender. The message therefore gets
+        // an anonymous sender, as when a stream republishes it, and keeps the header that names the original sender.
         let sender = leaving.sender.get_or_init(|| {
             let Identity { shared, principal, id, .. } = &self.identity;
-            let nobody = Principal::announced(principal.tenant().clone(), None, None);
-            Sender::local(shared.numbers.sender(), shared.own, *id, &nobody)
+            let anonymous = Principal::announced(principal.tenant().clone(), None, None);
+            Sender::local(shared.numbers.sender(), shared.own, *id, &anonymous)
         });
         leaving.turn.add(1);
         let device = Device { sender, ..self.client.device(&self.identity) };

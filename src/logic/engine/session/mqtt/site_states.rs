@@ -14,7 +14,7 @@ use glocal_core::time::Time;
 
 use crate::shared::Shared;
 
-/// Beginning of the names of the states. Its last part keeps them apart from those of Mosquitto's bridges.
+/// Prefix of the state topics. Its last token distinguishes them from the topics of Mosquitto's bridges.
 const PREFIX: &str = "%24SYS.broker.connection.glocal-site-";
 /// Interval at which a subscribed session reads the routes, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -29,7 +29,7 @@ type Reachability = BTreeMap<SiteName, bool>;
 pub(super) struct SiteStates {
     /// Numbers of the subscriptions that may match a state.
     subscriptions: BTreeSet<u32>,
-    /// Those that still get retained messages, each with the last site that it has got.
+    /// Subscriptions that are still receiving the initial states, each with the last site that was sent to it.
     new_subscriptions: BTreeMap<u32, Option<SiteName>>,
     known: Reachability,
     /// Unsent changes. A slow client gets only the latest one of each site.
@@ -37,12 +37,12 @@ pub(super) struct SiteStates {
     looks_at: Time,
 }
 
-/// A state that is due.
+/// A site state that must be sent to the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Notification {
     pub(super) name: String,
     pub(super) payload: &'static [u8],
-    /// Subscriptions that get it if their filters match.
+    /// Subscriptions that receive the state if their filters match.
     pub(super) subscriptions: Vec<u32>,
     /// True for the first state of a new subscription, and false for a change.
     pub(super) is_retained: bool,
@@ -61,7 +61,7 @@ pub(super) fn may_match(filter: &RawFilter) -> bool {
     is_site_state(filter.as_str().as_bytes()) || (is_of_connections && has_wildcard)
 }
 
-/// Returns the present states of a tenant's sites.
+/// Returns the current states of a tenant's sites.
 pub(super) fn reachability(shared: &Shared, tenant: &Tenant) -> Reachability {
     let brokers = shared.brokers();
     let table = tenant.table();
@@ -106,7 +106,7 @@ impl SiteStates {
         self.looks_at
     }
 
-    /// Notes the present states. A site that was removed counts as unreachable once.
+    /// Records the current states. A site that was removed is reported as unreachable once.
     pub(super) fn update(&mut self, present: Reachability, now: Time) {
         for (site, is_reachable) in &present {
             if self.known.remove(site) != Some(*is_reachable) {

@@ -34,15 +34,15 @@ pub(super) struct State {
     pub(super) identity: Identity,
     pub(super) client: Client,
     pub(super) client_id: Box<str>,
-    /// Agent and client id, as a session store has them.
+    /// Agent and client id, in the form that a session store uses as its key.
     pub(super) key: Arc<str>,
     /// `None` when the session has ended.
     pub(super) registration: Option<Registration>,
     pub(super) terms: ConnectOptions,
     pub(super) phase: Phase,
-    /// Reason to end the connection at the next opportunity.
+    /// Reason to close the connection at the next opportunity.
     pub(super) end: Option<MqttEnd>,
-    /// True if the session ends with its connection, whatever the client has asked for.
+    /// True if the session ends with its connection, even if the client requested a persistent session.
     pub(super) is_discarded: bool,
     /// Broker of the session that has taken this one over, and waits for its end.
     pub(super) successor: Option<BrokerIndex>,
@@ -63,7 +63,7 @@ pub(super) struct State {
 
     /// Filters, each with the first of its subscription numbers.
     pub(super) subscriptions: BTreeMap<Box<str>, u32>,
-    /// Tags by these numbers, each with the filters of names that the rules have allowed.
+    /// For each subscription number, its tag and the filters that the rules have allowed.
     pub(super) tags: BTreeMap<u32, (Tag, Arc<[RawFilter]>)>,
     pub(super) last_sid: u32,
     /// Number of parts to which filters may still be narrowed in this turn.
@@ -72,7 +72,7 @@ pub(super) struct State {
     pub(super) leaving: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
     pub(super) paid_filters: usize,
-    /// Answer that waits until its commands have taken effect.
+    /// `SUBACK` or `UNSUBACK` that is held back until its commands have taken effect.
     pub(super) deferred: Option<Box<Deferred>>,
 
     pub(super) outbox: Outbox,
@@ -81,7 +81,7 @@ pub(super) struct State {
     pub(super) recent: Option<Box<RecentRetained>>,
     /// Present while a subscription may match the state of a site.
     pub(super) site_states: Option<Box<SiteStates>>,
-    /// Time of the next look at lanes that the client does not empty.
+    /// Time of the next check of the lanes, while the client is not draining them.
     pub(super) looks_at: Option<Time>,
     /// Memory of `outbox`, `reading`, `recent`, `answers`, `site_states` and `overlap`.
     charge: Charge,
@@ -95,8 +95,8 @@ pub(super) enum Phase {
     /// The session has no connection.
     Away {
         since: Time,
-        /// Time of the next attempt for work that waits, such as the will. With [`Time::IMMEDIATELY`], there is work
-        /// now.
+        /// Time of the next attempt for pending work, such as publishing the will. [`Time::IMMEDIATELY`] means that
+        /// work is due now.
         retries_at: Option<Time>,
     },
 }
@@ -107,7 +107,7 @@ pub(super) struct Greeting {
     pub(super) properties: PropertyWriter,
     pub(super) will: Option<Box<Will>>,
     pub(super) takeover: Takeover,
-    /// The flag Clean Start, until the session store has been told.
+    /// The Clean Start flag, until it has been sent to the session store.
     pub(super) opens_clean: Option<bool>,
 }
 
@@ -115,7 +115,7 @@ pub(super) struct Greeting {
 #[derive(Debug)]
 pub(super) enum Takeover {
     Unasked,
-    /// These brokers have not answered yet.
+    /// The takeover request has been sent, and `brokers` have not responded yet.
     Asked {
         brokers: Vec<BrokerIndex>,
         until: Time,
@@ -123,25 +123,25 @@ pub(super) enum Takeover {
     Done,
 }
 
-/// Client that may repeat the publishes of an earlier session.
+/// Client that may retransmit the publishes of an earlier session.
 #[derive(Debug)]
 pub(super) struct Returning {
-    /// Its agent, and the client id that it has sent, which may be empty.
+    /// The client's agent and the client id that it sent, which may be empty.
     pub(super) key: SessionKey,
-    /// True if the broker knew such publishes when the client connected.
+    /// True if the broker had records of unacknowledged publishes when the client connected.
     pub(super) is_known: bool,
 }
 
-/// Progress of a member that hands its messages on.
+/// Progress of a shared subscription's member that is passing its messages to other members.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// Position of the next message in the outbox.
     pub(super) position: usize,
     /// True if the session ends.
     pub(super) is_last: bool,
-    /// Sender of the messages, once there is one.
+    /// Anonymous sender of the messages, created on first use.
     pub(super) sender: OnceLock<Arc<Sender>>,
-    /// Number of messages so far, which spreads them over the members.
+    /// Number of messages passed on so far, used to distribute them over the members.
     pub(super) turn: Counter,
 }
 
@@ -155,13 +155,13 @@ pub(super) struct Deferred {
     pub(super) problem: String,
     /// New subscriptions by their first number, each with the position of its code and its filter.
     pub(super) added: BTreeMap<u32, (usize, Box<str>)>,
-    /// Reading of the retained messages for those that want them.
+    /// Jobs that fetch retained messages, for the new subscriptions that request them.
     pub(super) jobs: BTreeMap<u32, Job>,
     /// Filters of an `UNSUBSCRIBE`.
     pub(super) removed: Vec<Box<str>>,
     /// True once a session store has been given the change, or needs none.
     pub(super) is_registered: bool,
-    /// True if that store sends the retained messages.
+    /// True if the session store sends the retained messages.
     pub(super) has_values: bool,
 }
 
@@ -245,7 +245,7 @@ impl State {
     pub(super) fn count_lost(&self, class: Class, reason: DropReason, messages: u64) {
         self.client.tenant().counters().class(class).dropped(reason, messages);
         match reason {
-            // The tenant is told of these, like of messages that a full lane refuses.
+            // These drops are reported to the tenant, like the messages that a full lane refuses.
             DropReason::Memory | DropReason::ParkedFull => self.handle().lost.add(messages),
             _ => self.handle().meter().expired.add(messages),
         }
@@ -257,7 +257,7 @@ impl State {
         }
     }
 
-    /// Counts messages that were not retained, or subscriptions that have not got their retained messages.
+    /// Counts messages that were not retained, or subscriptions that did not receive their retained messages.
     pub(super) fn count_not_retained(&self, count: usize) {
         self.client.tenant().counters().class(Class::Ctrl).dropped(DropReason::NotRetained, count as u64);
     }

@@ -1,11 +1,11 @@
 //! Connects an MQTT session to the broker's *session store*, which keeps persistent sessions on disk. It opens the
 //! stored session, handles the store's events, and releases or ends the session.
 //!
-//! A persistent session belongs to the store. A connection borrows it, and keeps nothing of it afterwards. A clean
-//! session is known to the store from its first subscription on, and works without the store if that fails.
+//! A persistent session belongs to the store. A connection attaches to it, and keeps none of its state afterwards. A
+//! clean session is registered with the store at its first subscription, and continues without the store if that fails.
 //!
-//! A store that opens takes over the sessions that have begun in memory, also parked ones. Their earlier messages stay
-//! in memory.
+//! When a store opens, it takes over the sessions that began in memory, including parked ones. Their earlier messages
+//! stay in memory.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use crate::session::client::Effects;
 
 const NO_ACTIVE_BROKER: &str = "the tenant's cell is changing its active broker: connect again";
 
-/// Returns the message of a delivery in the form of the lanes. `headers` replace those of the message.
+/// Converts a delivery from the store to the record format of the lanes. `headers`, if given, replace the message's.
 pub(super) fn record_of<'d>(delivery: &'d Delivery, message: &Message<'d>, headers: Option<&'d [u8]>) -> Record<'d> {
     Record {
         qos: Qos::from_bits(delivery.qos).unwrap_or(Qos::One),
@@ -59,7 +59,8 @@ impl State {
     /// Prepares the session for a new connection. `random` is 64 random bits.
     ///
     /// # Errors
-    /// The tenant's sessions are in a cell without an active broker. Nothing that the client sends could be queued.
+    /// Fails if the tenant's sessions are in a cell without an active broker, because no message of the client could be
+    /// queued.
     pub(super) fn begin_connection(&mut self, random: u64, has_will: bool, now: Time) -> Result<(), MqttEnd> {
         let state = self.client.tenant().session_store();
         let Stored { attempt, via_store, is_persistent, .. } = self.store;
@@ -89,22 +90,32 @@ impl State {
         let shared = &self.identity.shared;
         let tenant = self.client.tenant();
         let section = tenant.section();
-        let cell = section.streams.as_ref().map(|terms| &terms.home).filter(|home| home.is_cell())?;
+        let cell = &section.streams.as_ref()?.home;
+        if !cell.is_cell() {
+            return None;
+        }
         let stands_by = self.store.state == StoreState::Off && section.mqtt().is_some() && cell.contains(&shared.node);
-        HomeBroker::find(cell, &shared.brokers(), tenant.table().routes()).filter(|_| stands_by)
+        if !stands_by {
+            return None;
+        }
+        HomeBroker::find(cell, &shared.brokers(), tenant.table().routes())
     }
 
     /// Opens the stored session of a new connection. Returns false until its subscriptions are in force.
     pub(super) fn open_stored(&mut self, now: Time, effects: &mut Effects) -> bool {
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
-        if let Some(is_clean) = greeting.opens_clean.take().filter(|_| self.store.state != StoreState::Off) {
+        if let Some(is_clean) = greeting.opens_clean.take()
+            && self.store.state != StoreState::Off
+        {
             if is_clean && !self.terms.is_persistent() {
                 self.tell_store(Request::Discard(self.key()), now);
             } else {
                 self.attach(is_clean, now);
             }
         }
-        if let Some(attached) = self.store.attached.as_ref().filter(|attached| !attached.is_open) {
+        if let Some(attached) = &self.store.attached
+            && !attached.is_open
+        {
             effects.wait(attached.gives_up_at());
             return false;
         }
@@ -119,10 +130,10 @@ impl State {
         let attachment = Attachment { session: self.identity.id, attempt: self.store.attempt };
         let expiry_seconds = self.terms.expiry_seconds;
         let will = if let Phase::Greeting(greeting) = &self.phase { &greeting.will } else { &self.will };
-        let will = will
-            .as_ref()
-            .filter(|_| self.terms.is_persistent())
-            .map(|will| self.stored_will(will, self.store.connected_at));
+        let will = match will {
+            Some(will) if self.terms.is_persistent() => Some(self.stored_will(will, self.store.connected_at)),
+            _ => None,
+        };
         self.store.has_will = will.is_some();
         let is_takeover = !self.store.is_persistent && self.deferred.is_none() && !self.subscriptions.is_empty();
         if is_takeover {
@@ -149,20 +160,20 @@ impl State {
         if self.terms.is_persistent() {
             self.outbox.leave_ids_to_store(self.store.connection);
         }
-        // A session that was stored so far counts as persistent until the store has answered.
+        // A session that was stored until now counts as persistent until the store responds.
         let is_persistent = self.terms.is_persistent() || self.store.is_persistent;
         self.register_subscriptions(has_missed_values, now);
         self.handle().set_taker(if is_persistent { StoredReceivers::Persistent } else { StoredReceivers::All });
     }
 
-    /// Gives the store a session from memory. If the client connected before the plan enabled stored sessions, its old
-    /// stored session ends, so that the old queue does not follow newer messages.
+    /// Moves an in-memory session to the store. If the client connected before the plan enabled stored sessions, its
+    /// old stored session is deleted, so that the old queue is not delivered after newer messages.
     fn hand_over(&mut self, now: Time) {
         let ends_old = std::mem::take(&mut self.store.began_without_key);
         self.attach(ends_old || !self.terms.is_persistent(), now);
     }
 
-    /// Follows the store's state and the time.
+    /// Handles expired timers and changes of the store's state, and attaches the session if it needs the store.
     pub(super) fn tend_store(&mut self, now: Time, effects: &mut Effects) {
         self.store.via_store.expire(now);
         self.tend_overlap(now);
@@ -176,7 +187,7 @@ impl State {
         let has_changed = std::mem::replace(&mut self.store.state, state) != state;
         if has_changed || self.store.active.is_some() {
             let active = self.active_elsewhere();
-            // The broker that was active may have lost messages that this one has not acknowledged yet.
+            // The previously active broker may have lost messages that this broker has not acknowledged yet.
             let has_moved = self.store.active.is_some() && self.store.active != active;
             if has_moved || active.is_some_and(HomeBroker::is_standby) {
                 self.answers.refuse_all(&Refusal { code: Code::Unspecified, text: NO_ACTIVE_BROKER.to_owned() });
@@ -208,7 +219,7 @@ impl State {
         }
     }
 
-    /// Makes one step towards storing a session that was parked in memory.
+    /// Performs the next step of moving a parked session from memory to the store.
     fn hand_over_parked(&mut self, state: StoreState, since: Time, now: Time, effects: &mut Effects) {
         self.detach_if_silent(now, effects);
         if let Some(mut attached) = self.store.attached.take_if(|attached| attached.gives_up_at().is_none()) {
@@ -228,17 +239,21 @@ impl State {
     }
 
     fn detach_if_silent(&mut self, now: Time, effects: &mut Effects) {
-        if self.store.attached.as_ref().and_then(|attached| attached.gives_up_at()).is_some_and(|time| time <= now) {
+        if let Some(attached) = &self.store.attached
+            && let Some(deadline) = attached.gives_up_at()
+            && deadline <= now
+        {
             self.detach("the store of sessions has not answered in time", now, effects);
         }
     }
 
     /// Handles an event of the store.
     pub(super) fn on_store_event(&mut self, attempt: u32, event: Event, now: Time, effects: &mut Effects) {
-        let Some(attached) = self.store.attached.as_mut().filter(|attached| attached.attachment.attempt == attempt)
-        else {
+        let Some(attached) = &mut self.store.attached else { return };
+        if attached.attachment.attempt != attempt {
+            // The event belongs to an earlier attachment.
             return;
-        };
+        }
         attached.note_answer(now);
         match event {
             Event::Opened(opened) => {
@@ -250,7 +265,8 @@ impl State {
                 self.give_store_up(effects);
             }
             Event::Detached => {
-                // The client learns the first reason, and an operator may have ended the stored session.
+                // Only the first reason is sent to the client, so check first whether an operator has removed the
+                // session.
                 self.follow_disconnect();
                 self.detach("the store of sessions has begun again: connect again", now, effects);
             }
@@ -293,7 +309,7 @@ impl State {
 
     /// Detaches the connection after a fault of the store. A client that may have a stored session must connect again.
     fn detach(&mut self, reason: &str, now: Time, effects: &mut Effects) {
-        // A parked session is attached only while it is handed over, which then begins again.
+        // A parked session is attached only while it moves to the store. The move is retried from the start.
         self.store.is_persistent &= !matches!(self.phase, Phase::Away { .. });
         if self.store.is_persistent || matches!(self.phase, Phase::Greeting(_)) {
             self.end.get_or_insert(MqttEnd::refused(Code::ServerUnavailable, reason));
@@ -306,7 +322,7 @@ impl State {
         self.give_store_up(effects);
     }
 
-    /// Goes on as a session in memory.
+    /// Stops using the store, and continues as an in-memory session.
     fn give_store_up(&mut self, effects: &mut Effects) {
         self.handle().set_taker(StoredReceivers::None);
         self.store.attached = None;
@@ -321,7 +337,7 @@ impl State {
         let qos = Qos::from_bits(delivery.qos).unwrap_or(Qos::One);
         let message = Message::decode(&delivery.message);
         let id = message.map_or(0, |message| message.id);
-        // A value from the table has no connection as its writer.
+        // A retained value from the store's table has the default writer, because no connection has just written it.
         let is_value = message.is_some_and(|message| message.writer == Some(Writer::default()));
         let kind = match is_value {
             true if delivery.is_initial && !is_repeat => EntryKind::InitialValue,
@@ -341,7 +357,7 @@ impl State {
         self.outbox.hold(&record, arrival);
     }
 
-    /// Keeps a retained value for a new subscription, until its live copy has had the time to arrive.
+    /// Holds back a retained value for a new subscription, so that its live copy has time to arrive.
     fn on_value(&mut self, value: Delivery, now: Time) {
         let room_bytes = self.client.tenant().memory().room();
         let Some(recent) = &mut self.recent else { return };
@@ -350,7 +366,8 @@ impl State {
         }
     }
 
-    /// Returns the headers of a message with its author. The agents of other tenants stay hidden.
+    /// Returns the headers of a message with the sender header added. For a sender of another tenant, the header names
+    /// only the tenant.
     fn with_sender(&self, message: &Message<'_>) -> Option<Vec<u8>> {
         let author = Credential::decode(message.author, UnixTime(0))?.principal(Role::Tenant);
         let is_own = author.tenant() == self.identity.principal.tenant();
@@ -362,13 +379,16 @@ impl State {
     /// the client may then use the id for a new message.
     pub(super) fn release_stored(&mut self, id: u16, now: Time) -> bool {
         let key = self.key();
-        let Some(attached) = self.store.attached.as_mut().filter(|_| self.store.is_persistent) else { return false };
+        if !self.store.is_persistent {
+            return false;
+        }
+        let Some(attached) = &mut self.store.attached else { return false };
         attached.ask(Request::Release { key, packet_id: id, attachment: Some(attached.attachment) }, now);
         attached.releases += 1;
         true
     }
 
-    /// Tells the store of the deliveries that are done, and of the packet ids that a refusal has freed.
+    /// Reports completed deliveries to the store, and the packet ids that a refusal has freed.
     pub(super) fn report_to_store(&mut self, now: Time) {
         for id in self.answers.take_freed() {
             if self.store.is_persistent {
@@ -376,18 +396,21 @@ impl State {
             }
         }
         let acknowledgements = self.outbox.take_acknowledgements();
-        if let Some(attached) = self.store.attached.as_ref().filter(|_| !acknowledgements.is_empty()) {
+        if let Some(attached) = &self.store.attached
+            && !acknowledgements.is_empty()
+        {
             self.tell_store(Request::Acknowledge(attached.attachment, acknowledgements), now);
         }
     }
 
-    /// Gives the session back at the end of its connection, and decides for how long its other parts stay in memory.
+    /// Detaches from the store when the connection closes, and decides how long the remaining state stays in memory.
     pub(super) fn leave_store(&mut self, now: Time) {
         self.report_to_store(now);
         let is_unknown = matches!(&self.phase, Phase::Greeting(greeting) if !greeting.is_present);
         let is_removed = self.handle().is_disconnected();
         if let Some(mut attached) = self.store.attached.take() {
-            // A client that was never accepted would not know that its session is new.
+            // A client that never received `CONNACK` has not learned that its session is new, so that session is
+            // deleted.
             let ends = is_removed || (is_unknown && attached.is_open);
             attached.expiry_seconds = if ends { 0 } else { self.terms.expiry_seconds };
         }
@@ -407,7 +430,7 @@ impl State {
         self.terms.expiry_seconds = self.terms.expiry_seconds.min(seconds);
     }
 
-    /// Deletes the store's copy of a will that is void, or that no stored session wants.
+    /// Deletes the store's copy of the will once the session no longer has a will.
     pub(super) fn end_stored_will(&mut self, now: Time) {
         if self.will.is_none() && std::mem::take(&mut self.store.has_will) {
             self.tell_store(Request::EndWill { key: self.key(), connection: self.store.connection }, now);

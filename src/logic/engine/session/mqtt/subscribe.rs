@@ -1,6 +1,7 @@
 //! Handles the MQTT packets `SUBSCRIBE` and `UNSUBSCRIBE`. Each is acknowledged when it has taken effect.
 //!
-//! A filter of MQTT becomes several filters of names, with consecutive subscription numbers, see [`SIDS_PER_FILTER`].
+//! One MQTT topic filter maps to several subject filters with consecutive subscription numbers, see
+//! [`SIDS_PER_FILTER`].
 
 use std::sync::Arc;
 
@@ -23,10 +24,10 @@ use crate::limits::{MQTT_NARROWED_PACKET_MAX, WORK_OPERATION, WORK_SUBSCRIPTION}
 use crate::message::record::{SIDS_PER_FILTER, Tag};
 use crate::session::client::Effects;
 
-/// Form of [`SENDER_PREFIX`] in a filter of MQTT.
+/// Form of [`SENDER_PREFIX`] in an MQTT topic filter.
 pub(super) const SENDER_LEVEL: &str = "$SENDER/";
 
-/// Subscription of a client whose filters of names are being added.
+/// MQTT subscription whose subject filters are being added.
 struct NewSubscription<'s> {
     /// Number of the first filter.
     sid: u32,
@@ -95,7 +96,8 @@ impl State {
         Ok(())
     }
 
-    /// Adds or replaces a subscription, and returns its first number, and the job for its retained messages.
+    /// Adds or replaces a subscription. Returns its first number, and the job that fetches its retained messages, if
+    /// any.
     pub(super) fn subscribe(
         &mut self,
         text: &str,
@@ -115,7 +117,7 @@ impl State {
         let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
         let sid = self.free_sid();
         let mut new = NewSubscription { sid, tag, group: group.as_deref(), prefix, filters: Vec::new() };
-        // A deny rule about `a.>` decides about `a/#`. The name `a` is added only if it is allowed, too.
+        // A deny rule for `a.>` refuses all of `a/#`. The parent subject `a` is added only if it is allowed as well.
         self.add_permitted(&mut new, filter, effects)?;
         if let Some(parent) = parent.first() {
             let _ = self.add_permitted(&mut new, parent, effects);
@@ -129,9 +131,10 @@ impl State {
         new.filters.sort_by_key(|filter| matches!(filter.tokens().next(), Some("*" | ">")));
         let filters: Arc<[RawFilter]> = new.filters.into();
 
-        // The old subscription ends last, so that no message is missed.
+        // The old subscription is removed last, so that no message is missed.
         self.tags.insert(sid, (tag, Arc::clone(&filters)));
         let old = self.subscriptions.insert(text.into(), sid);
+        // Retain Handling 0 always sends retained messages, and 1 sends them only for a new subscription.
         let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
         if group.is_none() && site_states::may_match(filter) {
             self.follow_sites(sid, wants_retained, now, effects);
@@ -140,10 +143,11 @@ impl State {
             self.end_subscription(old, effects);
         }
         let has_job = wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some();
-        Ok((sid, has_job.then(|| Job::new(text, sid, filters, tag, now))))
+        let job = if has_job { Some(Job::new(text, sid, filters, tag, now)) } else { None };
+        Ok((sid, job))
     }
 
-    /// Lets a subscription get the states of the tenant's sites.
+    /// Registers a subscription for the states of the tenant's sites.
     fn follow_sites(&mut self, sid: u32, wants_retained: bool, now: Time, effects: &mut Effects) {
         let states = self.site_states.get_or_insert_with(|| {
             let present = site_states::reachability(&self.identity.shared, self.client.tenant());
@@ -163,8 +167,7 @@ impl State {
         }
     }
 
-    /// Adds a filter of names. If the allow rules do not cover it, adds the parts that they do cover, which may be
-    /// none.
+    /// Adds a subject filter. If the allow rules do not cover it, adds the parts that they do cover, which may be none.
     fn add_permitted(
         &mut self,
         new: &mut NewSubscription<'_>,
@@ -217,7 +220,7 @@ impl State {
         effects.commands.extend(sids.map(|sid| Command::Unsubscribe { session, sid, max: None }));
     }
 
-    /// Handles a subscription that the control half has refused or ended.
+    /// Handles a subscription that the broker's control half has refused or revoked.
     pub(super) fn on_refused(&mut self, sid: u32, is_limit: bool, effects: &mut Effects) {
         let first = sid - sid % SIDS_PER_FILTER;
         let (code, text) = if is_limit {
@@ -226,8 +229,8 @@ impl State {
             (Code::NotAuthorized, "the tenant's rules no longer allow a subscription of this session")
         };
         let Some(answer) = self.deferred.as_mut().filter(|answer| answer.added.contains_key(&first)) else {
-            // MQTT cannot end one subscription. Without a session, the client subscribes again and learns of the
-            // refusal.
+            // An MQTT server cannot cancel a single subscription. Once its session is discarded, the client subscribes
+            // again and receives the refusal.
             return self.discard(MqttEnd::refused(code, text));
         };
         if let Some((position, filter)) = answer.added.get(&first) {
@@ -242,7 +245,7 @@ impl State {
         self.end_subscription(first, effects);
     }
 
-    /// Appends the answer whose commands have taken effect.
+    /// Writes the deferred `SUBACK` or `UNSUBACK`, whose commands have taken effect.
     pub(super) fn write_deferred(&mut self, effects: &mut Effects) {
         let Some(answer) = self.deferred.take() else { return };
         let Deferred { is_subscribe, id, codes, problem, jobs, has_values, .. } = *answer;

@@ -1,9 +1,9 @@
-//! Session takeover across brokers: a new MQTT connection ends the older sessions with its client id.
+//! Session takeover across brokers: a new MQTT connection closes the older sessions with its client id.
 //!
-//! Each session subscribes to a name below its agent's inbox, made from its client id. A new session sends a claim to
-//! each broker with such a subscription. The older session there publishes its will, ends, and answers. The new one
-//! gets its `CONNACK` after all answers, or after the round trip and [`MQTT_TAKEOVER_MS_MAX`]. During a cut, both
-//! sessions can live.
+//! Each session subscribes to a subject below its agent's inbox, derived from its client id. A new session sends a
+//! claim to each broker with such a subscription. The older session there publishes its will, closes, and confirms. The
+//! new session sends `CONNACK` after all confirmations, or after the round-trip time plus [`MQTT_TAKEOVER_MS_MAX`].
+//! During a partition, both sessions can exist.
 
 use glocal_core::deny::Deny;
 use glocal_core::mesh::routes::{BrokerIndex, Hop};
@@ -18,22 +18,24 @@ use super::state::{Phase, State, Takeover};
 use crate::limits::{MQTT_TAKEOVER_MS_MAX, MQTT_TAKEOVER_ROUND_TRIP_MS_MAX, WORK_DECISION};
 use crate::session::client::Effects;
 
-/// First byte of a takeover message. The client id follows.
+/// First byte of a claim. The client id follows.
 const CLAIM: u8 = b'c';
+/// First byte of the confirmation that the older session has closed. The client id follows.
 const GONE: u8 = b'g';
 
 impl State {
-    /// Returns the session's name, if its certificate names an agent.
+    /// Returns the subject for this session's takeover messages, or `None` if its certificate names no agent.
     fn own_name(&self) -> Option<String> {
         self.identity.principal.named().map(|(region, agent)| session_name(region, agent, &self.client_id))
     }
 
-    /// Subscribes a new session to its name.
+    /// Subscribes a new session to its takeover subject.
     pub(super) fn subscribe_to_takeovers(&self, effects: &mut Effects) -> Result<(), Deny> {
-        self.own_name().map_or(Ok(()), |name| self.client.subscribe_own(&self.identity, &name, effects))
+        let Some(name) = self.own_name() else { return Ok(()) };
+        self.client.subscribe_own(&self.identity, &name, effects)
     }
 
-    /// Asks for the subscriptions of other brokers. Returns false if none can have an older session.
+    /// Requests the subscriptions of other brokers. Returns false if no other broker can have an older session.
     pub(super) fn prepare_takeover(&mut self, effects: &mut Effects) -> bool {
         let may_have = self.identity.principal.named().is_some() && !self.identity.shared.links().is_empty();
         if may_have {
@@ -46,7 +48,7 @@ impl State {
     pub(super) fn greet(&mut self, now: Time, effects: &mut Effects) -> bool {
         let is_unasked =
             matches!(&self.phase, Phase::Greeting(greeting) if matches!(greeting.takeover, Takeover::Unasked));
-        let asked = is_unasked.then(|| self.claim(now, effects));
+        let asked = if is_unasked { Some(self.claim(now, effects)) } else { None };
         let Phase::Greeting(greeting) = &mut self.phase else { return true };
         if let Some(asked) = asked {
             greeting.takeover = asked;
@@ -69,13 +71,13 @@ impl State {
         self.will = greeting.will.take();
         self.phase = Phase::Connected;
         if self.store.attached.is_some() {
-            // A claim may have waited for this moment.
+            // A claim may have been waiting for this connection to be established.
             self.handle().note(Note::Claimed);
         }
         true
     }
 
-    /// Sends the claim. Returns the wait for its answers.
+    /// Sends the claim to each broker with an older session. Returns the state that waits for their confirmations.
     fn claim(&self, now: Time, effects: &mut Effects) -> Takeover {
         effects.batch.work.add(WORK_DECISION);
         let name = self.own_name().unwrap_or_default();
@@ -84,14 +86,15 @@ impl State {
         let mut brokers = device.brokers_with_session(name);
         brokers.retain(|broker| device.tell(*broker, name, &self.takeover_message(CLAIM), now, &mut effects.batch));
 
-        // The will of a distant session must arrive before the first message of this one, too.
+        // The deadline includes the round trip, because the will of a distant session must also arrive before the first
+        // message of this session.
         let table = self.client.tenant().table();
         let hops = brokers.iter().filter_map(|broker| table.routes().hop(*broker));
         let round_trip_ms = hops.map(Hop::round_trip_ms_max).max().unwrap_or(0).min(MQTT_TAKEOVER_ROUND_TRIP_MS_MAX);
         Takeover::Asked { brokers, until: now.plus_millis(round_trip_ms + MQTT_TAKEOVER_MS_MAX) }
     }
 
-    /// Tells the session that has taken this one over that it may begin.
+    /// Confirms to the successor session that this session has closed.
     pub(super) fn confirm_takeover(&self, now: Time, effects: &mut Effects) {
         if let (Some(broker), Some(name)) = (self.successor, self.own_name())
             && let Ok(name) = RawName::parse(name.as_bytes())
@@ -114,7 +117,8 @@ impl State {
     /// Handles a takeover message of the same agent.
     pub(super) fn on_takeover(&mut self, broker: BrokerIndex, payload: &[u8]) {
         let Some((kind, client_id)) = payload.split_first() else { return };
-        // Two client ids may have one hash. And a claim returns to its sender if the older session has ended meanwhile.
+        // Two client ids may have the same hash. Also, a claim returns to its sender if the older session has closed in
+        // the meantime.
         if client_id != self.client_id.as_bytes() || broker == self.identity.shared.own {
             return;
         }

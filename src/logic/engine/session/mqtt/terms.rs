@@ -12,13 +12,13 @@ pub(super) struct ConnectOptions {
     pub(super) version: Version,
     pub(super) is_v31: bool,
     pub(super) is_bridge: bool,
-    /// True behind `glocal proxy`.
+    /// True if the client is connected through `glocal proxy`.
     pub(super) is_proxied: bool,
     /// Keep Alive in seconds; 0 for none.
     pub(super) keep_alive: u16,
     /// Time for which the session outlives the connection, within the broker's limit.
     pub(super) expiry_seconds: u32,
-    /// That limit.
+    /// The broker's upper limit for `expiry_seconds`.
     pub(super) expiry_seconds_max: u32,
     /// Maximum number of deliveries that the client has not acknowledged.
     pub(super) unanswered_max: usize,
@@ -44,7 +44,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Reads the options of a `CONNECT`. A session store has its own limit for the life of a session.
+    /// Reads the options of a `CONNECT`. `stored_seconds_max` is the session store's limit on the session expiry, if
+    /// there is a store.
     pub(super) fn of(connect: &Connect<'_>, stored_seconds_max: Option<u32>) -> Self {
         let expiry_seconds_max = stored_seconds_max.unwrap_or(MQTT_PARKED_SECONDS_MAX);
         let number = |id| connect.properties.number(id);
@@ -70,9 +71,10 @@ impl ConnectOptions {
         self.expiry_seconds > 0
     }
 
-    /// Returns the properties with a Reason String, if a packet with `other_bytes` in its payload has room for it.
+    /// Returns properties with `text` as the Reason String. The text is omitted if it contains a null character, or if
+    /// a packet with `other_bytes` of payload would exceed the client's maximum packet size.
     pub(super) fn reason(&self, text: &str, other_bytes: usize) -> PropertyWriter {
-        /// Bytes of such a packet beside the text and the payload, at most.
+        /// Maximum size of the packet without the text and the payload.
         const AROUND_BYTES: usize = 16;
         let fits = text.len() + other_bytes + AROUND_BYTES <= self.packet_bytes_max;
         encode::reason(if fits && !text.contains('\0') { text } else { "" })

@@ -15,9 +15,9 @@ const SESSIONS_REFUSE: &str = "the store of sessions refuses";
 #[derive(Debug)]
 pub(super) enum Verdict {
     Committed,
-    /// No stream has the name, or the broker is not the store.
+    /// No stream captures the subject, or the broker is not the store.
     NoStream,
-    /// The kind is `None` if it is unknown, or if the answer cannot be read.
+    /// The kind is `None` if it is unknown, or if the response cannot be parsed.
     Refused(Option<ErrorKind>, Refusal),
 }
 
@@ -35,12 +35,12 @@ struct Error {
 }
 
 impl Verdict {
-    /// Reads an answer of a stream.
+    /// Parses a stream's response.
     pub(super) fn read(payload: &[u8]) -> Self {
         Self::read_with(payload, STREAM_REFUSES)
     }
 
-    /// Reads an answer of the session store that is no commit. Returns `None` if the broker has no such store any more.
+    /// Parses an error response of the session store. Returns `None` if the broker no longer has a session store.
     pub(super) fn refusal_of_sessions(payload: &[u8]) -> Option<Refusal> {
         match Self::read_with(payload, SESSIONS_REFUSE) {
             Self::Refused(_, refusal) => Some(refusal),
@@ -60,7 +60,8 @@ impl Verdict {
         Self::Refused(kind, refusal(kind, introduction, &description))
     }
 
-    /// Returns true if a home has not understood a request about retained messages, as one of an earlier release does.
+    /// Returns true if the home did not understand a request about retained messages, which means that it runs an
+    /// earlier release.
     pub(super) const fn is_of_old_home(&self) -> bool {
         matches!(self, Self::Refused(Some(ErrorKind::BadRequest | ErrorKind::InvalidJson), _))
     }

@@ -1,16 +1,16 @@
 //! Publishes the will of an MQTT connection, after the messages of that connection and before those of the client's
 //! next one.
 //!
-//! Messages with QoS 0 and those with QoS 1 and 2 wait in different lanes of an edge, so a small one can overtake a
-//! large one. Two waits keep a will in its place:
+//! Messages with QoS 0 and those with QoS 1 and 2 wait in different lanes of an edge, so a small message can overtake a
+//! large one. Two waits preserve the order of a will:
 //!
 //! 1. The will waits until the edges have sent what its connection has left in the other lane.
 //! 2. The session keeps its client id until the edges have sent the will, and the brokers that acknowledge it have done
 //!    so.
 //!
-//! Both waits are short, because an edge may be cut. A relay has lanes of its own, and can still change the order.
+//! Both waits are short, because an edge may be down. A relay has its own lanes, and can still reorder the messages.
 //!
-//! A session store never refuses a will, so the session ends without waiting for room on the disk.
+//! A session store never refuses a will, so the session ends without waiting for free disk space.
 
 use glocal_core::limits::RELIABLE_TICK_MS;
 use glocal_core::mqtt::stored::{Publish, Request, StoreState, StoredReceivers};
@@ -29,8 +29,8 @@ use crate::limits::{
 use crate::session::client::{Effects, Published};
 
 impl State {
-    /// Publishes the will of a connection that has ended at `since`, with the rights and the rate of this moment.
-    /// Returns the time of the next attempt if it must wait.
+    /// Publishes the will of a connection that closed at `since`, under the current permissions and rate limits.
+    /// Returns the time of the next attempt if the will must wait.
     pub(super) fn publish_will(&mut self, since: Time, now: Time, effects: &mut Effects) -> Option<Time> {
         let qos = self.will.as_ref()?.message().qos;
         effects.batch.work.begin();
@@ -47,7 +47,7 @@ impl State {
                 return None;
             }
             Attempt::Refused(refusal) => {
-                // This code stands for the reasons that pass: the rate, memory and congestion.
+                // This code covers the transient causes: rate limits, memory and congestion.
                 if refusal.code == Code::QuotaExceeded {
                     self.leave_to_store(&will, now);
                 }
@@ -60,7 +60,7 @@ impl State {
         Some(retries_at)
     }
 
-    /// Returns the time of the next look, while the client's next connection must wait for the published will.
+    /// Returns the time of the next check, while the client's next connection must wait for the published will.
     pub(super) fn await_will(&mut self, now: Time, effects: &mut Effects) -> Option<Time> {
         let UnderWay { class, published_at, awaits_brokers } = self.farewell.under_way?;
         let until = published_at.plus_millis(MQTT_WILL_CONFIRM_MS_MAX);
@@ -79,7 +79,7 @@ impl State {
 
     /// Returns true while a will with this QoS must wait for the messages of its connection.
     fn would_overtake(&self, qos: Qos, since: Time, now: Time, effects: &mut Effects) -> bool {
-        // A connection at another broker begins without this session after a while, and the will must precede it.
+        // A successor at another broker waits only for a limited time, and the will must precede its messages.
         let wait_ms = if self.successor.is_some() { MQTT_TAKEOVER_MS_MAX / 2 } else { MQTT_WILL_WAIT_MS_MAX };
         let other = if qos == Qos::Zero { Class::Ctrl } else { Class::Live };
         now < since.plus_millis(wait_ms)
@@ -88,8 +88,8 @@ impl State {
             && self.is_on_edges(other, since, effects)
     }
 
-    /// Returns true if an edge that works has yet to send a frame that the tenant has queued in this class until the
-    /// time `until`.
+    /// Returns true if a working edge still has an unsent frame that the tenant queued in this class at or before
+    /// `until`.
     fn is_on_edges(&self, class: Class, until: Time, effects: &mut Effects) -> bool {
         let tenant = self.client.tenant().key();
         let links = self.identity.shared.links();
@@ -104,13 +104,14 @@ impl State {
         self.store.has_will &= published.copies.queued.is_none();
         let message = will.message();
         if message.retain && published.copies.queued.is_some() && self.is_at_degraded_site() {
-            // The home need not wait until the site works again. Without room for this request, it does.
+            // Retain the will at the home directly, without waiting for the site to recover. If the queue for this
+            // request is full, the home gets the will after the recovery.
             let _ = self.retain(&message, None, now, effects);
         }
-        // The next look at the edges must find the will there.
+        // Flush, so that the next check of the edges finds the will in their lanes.
         effects.flush(&self.identity.shared, now);
         let under_way = UnderWay { class: published.class, published_at: now, awaits_brokers: published.pending };
-        self.farewell.under_way = (published.targets > 0).then_some(under_way);
+        self.farewell.under_way = if published.targets > 0 { Some(under_way) } else { None };
     }
 
     fn is_at_degraded_site(&self) -> bool {
@@ -119,8 +120,8 @@ impl State {
             && tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some())
     }
 
-    /// Gives a will without a live copy to the session store, which retains it and queues it for the sessions of all
-    /// stores.
+    /// Passes a will that could not be published live to the session store, which retains it and queues it for the
+    /// sessions of all stores.
     fn leave_to_store(&mut self, will: &Will, now: Time) {
         let message = will.message();
         let has_store = self.client.tenant().session_store() != StoreState::Off;

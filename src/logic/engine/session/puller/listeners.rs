@@ -1,8 +1,8 @@
-//! Tells the broker that stores a tenant's streams (its *home*) about a session's *listeners*: its subscriptions to the
-//! deliver subjects of JetStream push consumers.
+//! Reports a session's *listeners* to the broker that stores the tenant's streams (its *home*). A listener is a
+//! subscription to the deliver subject of a JetStream push consumer.
 //!
-//! A listener is a pull that never ends. The broker repeats its notice, so the home can forget a listener that it does
-//! not hear of. Notices above the tenant's rate wait.
+//! A listener acts like a pull that never expires. The broker resends its notice periodically, so the home can expire a
+//! listener that is not refreshed. Notices above the tenant's rate limit are delayed.
 
 use glocal_core::home::{LEAVE_SUBJECT, LISTEN_SUBJECT};
 use glocal_core::limits::{LISTEN_REPEAT_MS, RELIABLE_TICK_MS, WORK_TABLE_NODE};
@@ -44,10 +44,11 @@ impl Puller {
         batch.work.add_many(pulls.listeners.len(), WORK_TABLE_NODE);
         drop(pulls);
 
-        // Without credit, the home would forget the window, and send another one to a session that does not read.
+        // Without a credit message, the home would expire the window and send another full window to a session that is
+        // not reading.
         if self.session.inbox().with(|lanes| lanes.bulk_bytes()) > 0 {
             for site in self.stores.keys() {
-                // The store waits for several repetitions, so one may find no room.
+                // The store tolerates several missed refreshes, so a full queue can be ignored.
                 let _ = self.credit(site.as_ref(), 0, now, batch);
             }
         }

@@ -16,7 +16,7 @@ use crate::deliver::publish::{TargetBroker, publish_to_broker};
 use crate::limits::WORK_KEPT;
 use crate::message::{Full, Message};
 
-/// Connection to a store. If any part changes, the store has lost the pulls or cannot answer them.
+/// Identity of a connection to a store. If any field changes, the store has lost the pulls or cannot serve them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct StoreConnection {
     broker: BrokerIndex,
@@ -30,9 +30,9 @@ struct StoreConnection {
 pub(super) struct StoreContact {
     /// `None` while no route leads to the store, or no broker of its cell is active.
     reach: Option<StoreConnection>,
-    /// Number that changes with `reach`.
+    /// Generation number, which changes whenever `reach` changes.
     era: u64,
-    /// Credit that has found no room in the mesh yet.
+    /// Credit that has not been sent yet because the queue towards the store was full.
     credit_bytes: u64,
 }
 
@@ -42,14 +42,16 @@ impl StoreContact {
         self.reach.map(|reach| reach.broker)
     }
 
-    /// Returns the number of the connection, if there is one.
+    /// Returns the generation number of the connection, or `None` if the store is unreachable.
     pub(super) fn era_in_reach(&self) -> Option<u64> {
-        self.reach.map(|_| self.era)
+        self.reach?;
+        Some(self.era)
     }
 }
 
 impl Puller {
-    /// Begins to use a store, or notes a change of the connection to it. Returns the number of the connection.
+    /// Starts tracking a store, or records a change of the connection to it. Returns the connection's generation
+    /// number.
     pub(crate) fn follow_store(&mut self, site: Option<&SiteName>, now: Time) -> u64 {
         let reach = self.find_store(site);
         if !self.stores.contains_key(&site.cloned()) {
@@ -67,7 +69,7 @@ impl Puller {
         self.era
     }
 
-    /// Notes the changes of all connections.
+    /// Records the changes of all connections.
     pub(super) fn follow_stores(&mut self, now: Time, batch: &mut Batch) {
         batch.work.add_many(self.stores.len(), WORK_TABLE_NODE);
         let changed = self.stores.iter().filter(|(site, link)| link.reach != self.find_store(site.as_ref()));
@@ -85,8 +87,11 @@ impl Puller {
         let HomeBroker { broker, term } = HomeBroker::find(&store.terms.home, &self.shared.brokers(), routes)?;
         let term = term?;
         let is_reached = broker == self.shared.own || routes.hop(broker).is_some();
+        if !is_reached {
+            return None;
+        }
         let own_incarnation = self.shared.incarnation();
-        is_reached.then(|| StoreConnection { broker, incarnation: routes.incarnation(broker), term, own_incarnation })
+        Some(StoreConnection { broker, incarnation: routes.incarnation(broker), term, own_incarnation })
     }
 
     /// Returns the site on a broker. Returns `None` for the home, and for a broker that is no store.
@@ -109,10 +114,13 @@ impl Puller {
                 }
             }
         }
-        let owed = self.stores.iter().filter(|(_, link)| link.credit_bytes > 0);
-        let given = owed.filter(|(site, link)| self.credit(site.as_ref(), link.credit_bytes, now, batch).is_ok());
-        let given: Vec<_> = given.map(|(site, _)| site.clone()).collect();
-        for site in given {
+        let mut credited = Vec::new();
+        for (site, link) in &self.stores {
+            if link.credit_bytes > 0 && self.credit(site.as_ref(), link.credit_bytes, now, batch).is_ok() {
+                credited.push(site.clone());
+            }
+        }
+        for site in credited {
             self.stores.entry(site).and_modify(|link| link.credit_bytes = 0);
         }
     }
@@ -123,8 +131,8 @@ impl Puller {
         self.tell_store(note, now, batch)
     }
 
-    /// Sends a store a message in the session's name, without rules and rate limits. Sends nothing if the store is out
-    /// of reach, because the store then ends the pulls itself.
+    /// Sends a message to a store on behalf of the session, bypassing rules and rate limits. Sends nothing if the store
+    /// is unreachable, because the store then cancels the pulls itself.
     pub(super) fn tell_store(&self, note: Note<'_>, now: Time, batch: &mut Batch) -> Result<(), Full> {
         let Note { site, subject, inbox, headers, payload } = note;
         let at_site = site.map(|site| site_form(site.as_str(), subject));

@@ -1,8 +1,8 @@
 //! Buffers the `bulk` messages of sessions that find a slow target's window full.
 //!
-//! One TCP connection orders its bytes. If its session stopped at the full window, a later `ctrl` message would wait
-//! for the whole transfer. So the broker accepts a limited amount beyond the window, and defers its copies for other
-//! brokers.
+//! A TCP connection delivers its bytes in order. If a session stopped reading at the full window, a later `ctrl`
+//! message would wait for the whole transfer. The broker therefore accepts a limited amount beyond the window, and
+//! defers forwarding it to other brokers.
 //!
 //! A deferred message has no sequence number yet. Each session's queue waits for the window in turn, as the session
 //! itself would, so a long queue delays no other publisher. A session's later messages for the same brokers stay behind
@@ -17,7 +17,7 @@ use glocal_core::queue::session::SessionHandle;
 
 use super::StoredMessage;
 
-/// Size of the deferred messages from which one client's sessions wait, in bytes.
+/// Limit on one client's deferred messages, in bytes. At this limit, the client's sessions wait.
 pub(crate) const CLIENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum number of queues of a tenant. It limits the search in each publish. Further sessions wait for the window.
 const QUEUES_MAX: usize = 64;
@@ -42,7 +42,7 @@ pub(crate) struct Queue {
     targets: BTreeSet<BrokerIndex>,
     messages: VecDeque<DeferredMessage>,
     bytes: usize,
-    /// Largest size so far. The session keeps this capacity, so it proceeds whenever its own queue does.
+    /// Largest size so far. The session keeps this capacity, so it can proceed whenever its own queue drains.
     capacity_bytes: usize,
     /// True between [`Deferred::reserve`] and [`Self::push`].
     is_expecting: bool,
@@ -66,7 +66,9 @@ impl Queue {
 
     /// Removes the first message if `may_leave` returns true for it.
     pub(crate) fn pop_if(&mut self, may_leave: impl FnOnce(&DeferredMessage) -> bool) -> Option<DeferredMessage> {
-        self.messages.front().filter(|first| may_leave(first))?;
+        if !may_leave(self.messages.front()?) {
+            return None;
+        }
         let message = self.messages.pop_front()?;
         self.bytes -= message.bytes;
         Some(message)
@@ -109,11 +111,11 @@ impl Deferred {
         queue.session = Arc::clone(session);
         // The previous message may not have used its place, if all its copies were speculative.
         queue.is_expecting = false;
-        overlaps(queue).then_some(queue)
+        if overlaps(queue) { Some(queue) } else { None }
     }
 
-    /// Reserves a place for a session's next message, if its client and the tenant, with `tenant_bytes_max`, have the
-    /// capacity.
+    /// Reserves capacity for a session's next message. Returns false if the client's limit or `tenant_bytes_max` is
+    /// reached.
     pub(crate) fn reserve(
         &mut self,
         session: &Arc<SessionHandle>,
@@ -123,7 +125,7 @@ impl Deferred {
     ) -> bool {
         let client = session.principal().owner_hash();
         let of_client = self.queues.iter().filter(|queue| queue.client == client);
-        // One client may take about half of the queues that the others have left.
+        // One client may use about half of the queues that other clients do not use.
         let may_open = of_client.clone().count() < QUEUES_MAX - self.queues.len();
         let client_bytes: usize = of_client.map(|queue| queue.capacity_bytes).sum();
         let tenant_bytes: usize = self.queues.iter().map(|queue| queue.capacity_bytes).sum();

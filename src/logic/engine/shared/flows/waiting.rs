@@ -21,10 +21,13 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Notes that all copies in one class are done, and have reached `targets`. Returns the number for the
-    /// acknowledgement if it is due.
+    /// Records that all copies in one class are complete, and have reached `targets` targets. Returns the target count
+    /// for the acknowledgement, if the acknowledgement is now due.
     pub(crate) fn finish(&self, targets: u32) -> Option<u32> {
-        let targets = self.composite.as_ref().map_or(Some(targets), |composite| composite.finish_part(targets))?;
+        let targets = match &self.composite {
+            Some(composite) => composite.finish_part(targets)?,
+            None => targets,
+        };
         Some(self.reported_targets.unwrap_or(targets))
     }
 }
@@ -59,8 +62,8 @@ impl CompositeAck {
         Arc::clone(composite)
     }
 
-    /// Ends a part that has reached `targets`. Returns the sum of all parts after the last one. A session store counts
-    /// if nothing else does, because clients take 0 for a loss.
+    /// Completes a part that has reached `targets` targets. After the last part, returns the sum over all parts. If the
+    /// sum is 0 but a session store has queued the message, returns 1, because clients interpret 0 as a loss.
     pub(crate) fn finish_part(&self, targets: u32) -> Option<u32> {
         let mut parts = self.0.lock();
         parts.open = parts.open.saturating_sub(1);
@@ -68,7 +71,8 @@ impl CompositeAck {
         if parts.open == 0 { parts.end() } else { None }
     }
 
-    /// Ends the wait for the open parts. Returns the sum of the others, unless the acknowledgement is sent already.
+    /// Stops waiting for the open parts. Returns the sum over the completed parts, or `None` if the acknowledgement has
+    /// already been sent.
     pub(crate) fn end_early(&self) -> Option<u32> {
         self.0.lock().end()
     }
@@ -80,7 +84,10 @@ impl CompositeAck {
 
 impl Parts {
     fn end(&mut self) -> Option<u32> {
-        let was_over = std::mem::replace(&mut self.is_over, true);
-        (!was_over).then_some(self.targets.max(self.queued.is_wanted().into()))
+        if self.is_over {
+            return None;
+        }
+        self.is_over = true;
+        Some(self.targets.max(self.queued.is_wanted().into()))
     }
 }

@@ -1,8 +1,8 @@
 //! Passes the requests and grants of one edge between its lanes, this broker's [lines](crate::shared::lines) and the
 //! peer.
 //!
-//! Both ends learn from the bundle which lines an edge passes, and may disagree while a change spreads. That stalls no
-//! lane: a broker answers every request, and charges traffic without a grant to its line afterwards.
+//! Both ends learn from the bundle which lines an edge uses, and may disagree while a change propagates. A disagreement
+//! stalls no lane: a broker responds to every request, and charges traffic without a grant to its line afterwards.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct LineRates {
 #[derive(Debug, Default)]
 pub(super) struct EdgeLines {
     rates: LineRates,
-    /// True if the peer of the present or last bridge reads requests.
+    /// True if the peer of the current or last bridge supports credit requests.
     peer_grants: bool,
     rtt_micros: u64,
 }
@@ -51,7 +51,7 @@ pub struct WireReport {
     pub rtt_micros: u64,
 }
 
-/// Requests and grants that wait for the control stream. Those of one lane are added up, which bounds the queue.
+/// Requests and grants that wait for the control stream. They are summed per lane, which limits the size of the queue.
 #[derive(Debug, Default)]
 pub struct CreditFrames {
     requests: BTreeMap<(TenantKey, Class), usize>,
@@ -95,13 +95,13 @@ impl EdgeLanes {
         self.lines.rates
     }
 
-    /// Notes whether the peer of a new bridge reads requests for credit.
+    /// Records whether the peer of a new bridge supports credit requests.
     pub fn set_peer_grants(&mut self, peer_grants: bool) {
         self.lines.peer_grants = peer_grants;
         self.fit_credit_windows();
     }
 
-    /// Returns true if the peer of the present or last bridge observes the rates of lines.
+    /// Returns true if the peer of the current or last bridge enforces the rates of lines.
     pub const fn peer_grants(&self) -> bool {
         self.lines.peer_grants
     }
@@ -159,7 +159,7 @@ impl Link {
         }
     }
 
-    /// Forgets the requests and grants of a bridge that has ended.
+    /// Discards the requests and grants of a bridge that has closed.
     pub(crate) fn forget_credit(&self, shared: &Shared) {
         shared.lines.forget_edge(self.edge.key());
         self.credit_frames.with(std::mem::take);
@@ -179,13 +179,17 @@ impl Link {
     /// Returns the credits of the tenants that the edge carries. The peer resets the lanes of any other tenant, and
     /// must not learn whether that tenant exists.
     fn of_wire(&self, lanes: &[LineCredit], shared: &Shared) -> Vec<LaneCredit> {
-        let of_wire = |lane: &LineCredit| {
-            let key = shared.tenant(&lane.tenant)?.key();
-            let tenant = if lane.is_granted { key.granted() } else { key };
-            let credit = LaneCredit { tenant, class: Class::from_code(lane.class)?, bytes: lane.bytes as usize };
-            self.edge.may_receive(key).then_some(credit)
-        };
-        lanes.iter().filter_map(of_wire).collect()
+        let mut credits = Vec::new();
+        for lane in lanes {
+            let Some(tenant) = shared.tenant(&lane.tenant) else { continue };
+            let Some(class) = Class::from_code(lane.class) else { continue };
+            let key = tenant.key();
+            if self.edge.may_receive(key) {
+                let tenant = if lane.is_granted { key.granted() } else { key };
+                credits.push(LaneCredit { tenant, class, bytes: lane.bytes as usize });
+            }
+        }
+        credits
     }
 }
 
@@ -201,13 +205,15 @@ fn encode(control: &Control) -> Bytes {
 }
 
 fn to_wire(sums: BTreeMap<(TenantKey, Class), usize>, tenants: &Tenants) -> Vec<LineCredit> {
-    let to_wire = |((key, class), bytes): ((TenantKey, Class), usize)| {
-        Some(LineCredit {
-            tenant: tenants.by_key(key)?.id().to_string(),
+    let mut credits = Vec::new();
+    for ((key, class), bytes) in sums {
+        let Some(tenant) = tenants.by_key(key) else { continue };
+        credits.push(LineCredit {
+            tenant: tenant.id().to_string(),
             is_granted: key.is_granted(),
             class: class.code(),
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-        })
-    };
-    sums.into_iter().filter_map(to_wire).collect()
+        });
+    }
+    credits
 }

@@ -1,4 +1,4 @@
-//! Counts what each tenant sends on one edge, for usage records and for the rates that operators see.
+//! Counts each tenant's traffic on one edge, for usage records and for the rates that operators see.
 //!
 //! A slice costs one lookup, and rates are computed only for a report. A tenant's samples are freed after a few seconds
 //! without traffic.
@@ -11,12 +11,12 @@ use hashbrown::HashMap;
 
 use crate::limits::RUN_BYTES_MAX;
 
-/// Number of samples over which a rate is averaged. There is about one each second.
+/// Minimum number of samples over which a rate is averaged. A sample is taken about once a second.
 const SAMPLES_MIN: usize = 5;
-/// A low rate is averaged over more samples, until they have this many bytes. Small messages are counted in runs, so
-/// a shorter average would jump.
+/// A low rate is averaged over more samples, until they total this many bytes. Small messages are counted in runs, so a
+/// shorter average would fluctuate.
 const AVERAGED_BYTES_MIN: u64 = 16 * RUN_BYTES_MAX as u64;
-/// Number of samples that are kept for this.
+/// Maximum number of samples in an average.
 const SAMPLES_MAX: usize = 30;
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -25,18 +25,18 @@ const MICROS_PER_SECOND: u64 = 1_000_000;
 pub struct TenantLoad {
     /// Recent rate of sent messages, with their headers.
     pub bytes_per_s: u64,
-    /// The same in messages.
+    /// Recent rate of sent messages, in messages per second.
     pub messages_per_s: f64,
     /// Age of the oldest queued frame.
     pub delay_ms: u64,
-    /// Payload that this broker has sent again, since the start.
+    /// Payload bytes that this broker has retransmitted since it started.
     pub retransmitted_bytes: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     active: HashMap<TenantKey, History>,
-    /// Bytes of tenants that have become idle, which no usage record has yet.
+    /// Bytes of idle tenants that are not in a usage record yet.
     unrecorded_bytes: BTreeMap<TenantKey, u64>,
     retransmitted_bytes: BTreeMap<TenantKey, u64>,
     sampled_at: Time,
@@ -45,7 +45,7 @@ pub(crate) struct Meter {
 #[derive(Debug, Default)]
 struct History {
     current: Sample,
-    /// Bytes that no usage record has yet.
+    /// Bytes that are not in a usage record yet.
     unrecorded_bytes: u64,
     /// Finished samples, newest first.
     samples: VecDeque<Sample>,

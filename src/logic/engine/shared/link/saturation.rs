@@ -1,7 +1,7 @@
 //! Detects a standing queue at an edge from one sample a second.
 //!
-//! The size of the queue says little: the windows of the reliable classes keep it short, however slow the edge is. So
-//! an edge is saturated while most samples find any frame waiting.
+//! The queue length is a poor signal, because the send windows of the reliable classes keep the queue short however
+//! slow the edge is. An edge therefore counts as saturated while most samples find at least one frame waiting.
 
 use glocal_core::time::Time;
 

@@ -13,15 +13,15 @@ const PRIORITY_GROUP_BYTES_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PriorityPolicy {
-    /// All pulls take turns.
+    /// All pulls are served round-robin.
     #[default]
     #[serde(alias = "")]
     None,
-    /// A pull can ask to be served only while the consumer has a backlog.
+    /// A pull can request to be served only while the consumer has a backlog.
     Overflow,
     /// One worker gets all messages, for as long as it pulls.
     PinnedClient,
-    /// The pulls with the lowest number take turns.
+    /// The pulls with the lowest priority number are served round-robin.
     Prioritized,
 }
 

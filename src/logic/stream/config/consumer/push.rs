@@ -14,8 +14,9 @@ impl ConsumerConfig {
         !self.deliver_subject.is_empty()
     }
 
-    /// Returns true if a new consumer is kept only in memory. Its client must ask for that with `mem_storage`: nats.js
-    /// needs a minute to notice that a consumer is lost. With retention by interest, messages depend on the consumer.
+    /// Returns true if a new consumer is kept only in memory. The client must opt in with `mem_storage`, because
+    /// nats.js takes a minute to notice that a consumer is lost. With interest retention a consumer is always stored,
+    /// because it determines which messages are kept.
     pub(crate) fn is_transient(&self, stream: &StreamConfig) -> bool {
         self.mem_storage && self.is_plain_reader() && stream.retention != Retention::Interest
     }
@@ -40,11 +41,14 @@ impl ConsumerConfig {
         if self.deliver_subject.split('.').any(|token| token == "*" || token == ">") {
             return Err(ErrorKind::DeliverSubjectWildcards.into());
         }
-        let Some(subject) = literal(&self.deliver_subject).filter(|subject| !is_for_home(subject.as_str())) else {
+        let Some(subject) = literal(&self.deliver_subject) else {
             return Err(ErrorKind::InvalidDeliverSubject.into());
         };
-        let stores = |text: &String| RawFilter::parse(text.as_bytes()).is_ok_and(|filter| filter.matches(subject));
-        if stream.subjects.iter().any(stores) {
+        if is_for_home(subject.as_str()) {
+            return Err(ErrorKind::InvalidDeliverSubject.into());
+        }
+        let mut filters = stream.subjects.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok());
+        if filters.any(|filter| filter.matches(subject)) {
             return Err(ErrorKind::DeliverCycle.into());
         }
         if self.max_waiting > 0 {

@@ -1,4 +1,5 @@
-//! The mark of a stream that exists at every site, and the settings that the sites take from the home.
+//! Validates the *mark*, the metadata that declares a stream to exist at every site, and derives the settings that the
+//! home sends to the sites.
 
 use glocal_core::jetstream::{AT_SITES_KEY, ApiError, SCHEDULES_KEY};
 use glocal_core::name::SiteName;
@@ -15,7 +16,7 @@ impl StreamConfig {
         self.mark() == Some("true")
     }
 
-    /// Returns true if the stream `origin` at a site gets its subjects from this one.
+    /// Returns true if this stream defines the subjects of the stream named `origin` at each site.
     pub(crate) fn is_defined_as(&self, origin: &str) -> bool {
         self.name == origin && self.is_at_sites() && !self.is_bucket()
     }
@@ -28,7 +29,7 @@ impl StreamConfig {
         self.name.starts_with("KV_") || self.name.starts_with("OBJ_")
     }
 
-    /// Returns true if the stream gets no messages but its own publishes and those of its sites, under their own
+    /// Returns true if the stream receives only its own publishes and the messages of its sites, with unchanged
     /// subjects.
     pub(crate) fn collects_only_sites(&self) -> bool {
         let is_of_sites =
@@ -36,12 +37,13 @@ impl StreamConfig {
         self.is_at_sites() && self.subject_transform.is_none() && self.origins().all(is_of_sites)
     }
 
-    /// Refuses a mark on a stream whose messages would not reach the home, or the sites.
+    /// Refuses a mark on a stream whose messages would not be replicated between the home and the sites.
     pub(crate) fn check_mark(&self, is_at_home: bool) -> Result<(), ApiError> {
         let name = &self.name;
         let is_whole = |origin: &Origin| origin.name == *name && origin.rules().eq([(">", "")]);
         let collects = self.sources.iter().any(|source| is_whole(source) && source.is_of_all_sites());
-        let mirrors_home = self.mirror.as_deref().is_some_and(|of| is_whole(of) && of.store() == Some(SiteName::HOME));
+        let mirrors_home =
+            self.mirror.as_deref().is_some_and(|mirror| is_whole(mirror) && mirror.store() == Some(SiteName::HOME));
         let lack = match (self.mark(), is_at_home, self.is_bucket()) {
             (None | Some("false"), ..) => return Ok(()),
             (Some(other), ..) if other != "true" => "the value \"true\" or \"false\"".to_owned(),
@@ -55,7 +57,8 @@ impl StreamConfig {
         Err(ApiError::stream_config(format!("the metadata '{AT_SITES_KEY}' needs {lack}")))
     }
 
-    /// Returns the settings for the sites, as a merge patch. A site's log takes no limit that would delete a message.
+    /// Returns the settings for the sites, as a merge patch. A site's log does not inherit limits that would delete
+    /// messages.
     pub(crate) fn settings_for_sites(&self) -> Map<String, Value> {
         let settings = if self.is_bucket() {
             json!({
@@ -84,13 +87,17 @@ impl StreamConfig {
             })
         };
         let Value::Object(mut settings) = settings else { return Map::new() };
-        // No update turns these off, so a site keeps them if it has them.
+        // An update cannot disable these settings, so the patch lists them only if they are enabled.
         let lasting = [
             ("allow_msg_ttl", self.allow_msg_ttl),
             ("allow_msg_schedules", self.allow_msg_schedules && !self.is_bucket()),
             ("deny_delete", self.deny_delete && self.is_bucket()),
         ];
-        settings.extend(lasting.into_iter().filter(|(_, is_on)| *is_on).map(|(key, _)| (key.to_owned(), true.into())));
+        for (key, is_enabled) in lasting {
+            if is_enabled {
+                settings.insert(key.to_owned(), Value::Bool(true));
+            }
+        }
         settings
     }
 }

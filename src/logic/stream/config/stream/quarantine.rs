@@ -1,24 +1,28 @@
-//! The setting that lets a stream set aside the replicated messages that it refuses.
+//! Validates the setting that lets a stream quarantine the replicated messages that it refuses.
 
 use glocal_core::jetstream::{ApiError, QUARANTINE_KEY};
 
 use super::StreamConfig;
 
 impl StreamConfig {
-    /// Returns the configuration of the hidden stream that holds such messages. It has no subjects, and deletes
+    /// Returns the configuration of the hidden stream that holds quarantined messages. It has no subjects, and deletes
     /// nothing.
     pub(crate) fn of_quarantine(stream: &str, site: &str) -> Self {
-        // No request can name a stream with spaces, not even in a release that does not hide it.
+        // A name with spaces is invalid in requests, so the stream is inaccessible even in a release that does not hide
+        // it.
         let mut config = Self { name: format!("quarantine of {stream} for {site}"), ..Self::default() };
         config.fill();
         Self { subjects: [].into(), ..config }
     }
 
-    /// Returns the limit for each site in bytes, or `None` if the stream sets nothing aside.
+    /// Returns the quarantine's limit for each site in bytes, or `None` if the stream has no quarantine.
     pub(crate) fn quarantine_bytes(&self) -> Option<u64> {
-        // Earlier releases have stored this metadata unchecked.
-        let can_skip = self.mirror.is_none() && !self.allow_msg_counter;
-        self.quarantine_setting()?.parse().ok().filter(|bytes| *bytes > 0 && can_skip)
+        // Earlier releases stored this metadata without validation, so the conditions are checked again here.
+        if self.mirror.is_some() || self.allow_msg_counter {
+            return None;
+        }
+        let bytes: u64 = self.quarantine_setting()?.parse().ok()?;
+        if bytes > 0 { Some(bytes) } else { None }
     }
 
     pub(super) fn check_quarantine_setting(&self) -> Result<(), ApiError> {

@@ -1,27 +1,30 @@
-//! The settings that confine schedules and roll-ups.
+//! Validates the settings that restrict schedules and roll-ups.
 //!
-//! `allow_msg_schedules` forces `allow_rollup_hdrs`, because a schedule replaces the earlier messages of its subject.
-//! The command line gives it to each stream, so there it does not mean that the owner wants writers to delete. Such a
-//! stream is known by its subject for schedules, or by the metadata.
+//! `allow_msg_schedules` implies `allow_rollup_hdrs`, because a schedule replaces the earlier messages of its subject.
+//! The command line enables schedules on every stream that it creates, so for those streams the flag does not mean that
+//! publishers may delete messages. Such a stream is recognised by its subject for schedules, or by its metadata.
 
 use glocal_core::jetstream::{ApiError, SCHEDULES_KEY, SCHEDULES_SUFFIX};
 
 use super::StreamConfig;
 
 impl StreamConfig {
-    /// Returns true if the stream takes new schedules.
+    /// Returns true if the stream accepts new schedules.
     pub(crate) fn takes_schedules(&self) -> bool {
         self.allow_msg_schedules && self.schedules_setting() != Some("false")
     }
 
-    /// Returns true if a roll-up or a schedule under this subject needs the right to purge.
+    /// Returns true if a roll-up or a schedule under this subject requires the permission to purge.
     pub(crate) fn guards_history_of(&self, subject: &str) -> bool {
-        let has_subject = || self.subjects.iter().any(|own| self.below_schedules(own) == Some(">"));
-        let is_guarded = self.allow_msg_schedules && (self.schedules_setting().is_some() || has_subject());
+        if !self.allow_msg_schedules {
+            return false;
+        }
+        let is_guarded = self.schedules_setting().is_some()
+            || self.subjects.iter().any(|filter| self.below_schedules(filter) == Some(">"));
         is_guarded && self.below_schedules(subject).is_none()
     }
 
-    /// Returns the rest of a subject whose first token is that of the stream's schedules.
+    /// Strips the token of the stream's schedules from the start of a subject. Returns `None` for any other subject.
     fn below_schedules<'s>(&self, subject: &'s str) -> Option<&'s str> {
         subject.strip_prefix(&self.name)?.strip_prefix(SCHEDULES_SUFFIX)?.strip_prefix('.')
     }

@@ -1,17 +1,19 @@
-//! Gives owners to a site's *backlog*: the messages in its marked logs that the home has not collected. So one device
-//! that floods in a cut does not stop its neighbours.
+//! Attributes a site's *backlog* to its writers. The backlog consists of the messages in the site's marked logs that
+//! the home has not collected yet. The goal is that one device that floods during an outage cannot block the other
+//! devices.
 //!
-//! Each writer has a *reserve*: what it has written in the last day. A name is *greedy* if its backlog is above the
-//! average of all writers. It is then refused before the site is full, so that the reserves of those with a far smaller
-//! backlog stay free. They take a quarter of the site at most. Equal writers, or one alone, leave no reserve.
+//! Each writer has a *reserve*, equal to the amount that it wrote in the last day. A writer is *greedy* if its backlog
+//! is above the average of all writers. A greedy writer is refused before the site is full, so that the reserves of
+//! writers with a far smaller backlog stay free. These reserves take at most a quarter of the site. If all writers are
+//! equal, or there is only one, nothing is reserved.
 //!
-//! Among many small writers, a camera is above the average at once. It may still use the reserve that a flood has left
-//! for it: as much as the home has collected from it in the last day.
+//! Among many small writers, a large one such as a camera is immediately above the average. It may still use the
+//! reserve that a flood has left for it, up to the amount that the home has collected from it in the last day.
 //!
-//! Stored messages do not name their writers. So each log divides its backlog into a few *parts*, each with the bytes
-//! of each writer, and credits a part when the home has all of it. The row of the log has the counts for the next
-//! start. It is written when it lacks an eighth of a writer's bytes. A reserve is a seventh larger than its count,
-//! which makes up for that loss after a crash.
+//! Stored messages do not record their writers. Each log therefore divides its backlog into a few *parts*, each with a
+//! byte count for each writer, and credits a part when the home has collected all of it. The log's row saves the counts
+//! for the next start. The row is rewritten when an eighth of a writer's bytes is unsaved. A reserve is a seventh
+//! larger than its count, which compensates for that loss after a crash.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,8 +27,7 @@ use crate::key::Kind;
 use crate::limits::{BACKLOG_EXCESS_FACTOR, RESERVE_PERIOD_NS, RESERVE_PERIODS};
 use crate::rows::Written;
 
-/// Maximum number of writers that a site tells apart for one tenant. Further ones have no reserve, and share one
-/// account.
+/// Maximum number of writers that a site tracks for one tenant. Further writers have no reserve, and share one account.
 const BACKLOG_WRITERS_MAX: usize = 16_384;
 /// Maximum number of parts into which a site divides the uncollected messages of one stream. It credits a part when the
 /// home has all of it.
@@ -34,7 +35,7 @@ const BACKLOG_PARTS_MAX: usize = 16;
 /// Time for which a site waits before it stores the counts of a stream's writers again, in milliseconds for each
 /// writer. A thousand writers then cost about 4 kB/s while their counts grow quickly.
 const RESERVE_SAVE_MS_PER_WRITER: u64 = 10;
-/// Number of writers of a stream up to which a site does not wait for that.
+/// Number of writers of a stream up to which a site stores the counts without that delay.
 const RESERVE_SAVED_AT_ONCE_MAX: usize = 64;
 
 /// Estimated memory of one writer of one log, with its account and its entries in the parts, in bytes.
@@ -53,11 +54,12 @@ struct Log {
     writers: BTreeMap<AccountId, Writer>,
     /// The oldest part comes first.
     parts: VecDeque<Part>,
-    /// Consumer with which the home collects it. A search would visit all consumers of the log for each message.
+    /// Consumer through which the home collects the log. It is cached, because a search would visit all consumers of
+    /// the log for each message.
     collector: Option<ConsumerId>,
-    /// Number of the running period since 1970.
+    /// Number of the current period since 1970.
     period: u64,
-    /// Bytes that the log has got since its row was written.
+    /// Bytes appended to the log since its row was written.
     unsaved_bytes: u64,
     /// True if the row should be written, at [`Self::next_save`] or later.
     is_outdated: bool,
@@ -66,9 +68,9 @@ struct Log {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
-    /// Bytes in each period, the running one first.
+    /// Bytes written in each period, starting with the current one.
     periods: [u64; RESERVE_PERIODS],
-    /// Part of these that the row lacks.
+    /// Bytes that are not saved in the log's row yet.
     unsaved_bytes: u64,
 }
 
@@ -99,7 +101,7 @@ impl Backlogs {
         self.logs.values().map(|log| log.writers.len()).sum()
     }
 
-    /// Charges everything to a ledger that has none of it.
+    /// Charges all backlogs and reserves to a ledger that does not contain them yet.
     pub(in crate::keeper) fn charge_all(&self, ledger: &mut Ledger) {
         for (account, resource, bytes) in self.logs.values().flat_map(Log::charges) {
             ledger.charge(account, resource, bytes);
@@ -108,8 +110,8 @@ impl Backlogs {
 }
 
 impl Log {
-    /// Returns the log with the counts of its row. No count of an imported row exceeds `bytes_max`, so no sum
-    /// overflows.
+    /// Restores a log from the counts in its row. Each count is capped at `bytes_max`, so that an imported row cannot
+    /// make a sum overflow.
     fn load(row: &Written, bytes_max: u64) -> Self {
         let mut log = Self { period: row.period, ..Self::default() };
         let mut part = Part { last_seq: row.seq, ..Part::default() };
@@ -141,10 +143,10 @@ impl Log {
         }
     }
 
-    /// Begins a later period, and forgets the writers that have neither a reserve nor a backlog then.
+    /// Advances to `period`, and removes the writers that then have neither a reserve nor a backlog.
     fn age(&mut self, period: u64, ledger: &mut Ledger) {
         let passed = usize::try_from(period.saturating_sub(self.period)).unwrap_or(usize::MAX).min(RESERVE_PERIODS);
-        // After a clock was ahead, the periods go on from the corrected one.
+        // If the clock was ahead and has been corrected, counting continues from the corrected period.
         self.period = period;
         if passed == 0 {
             return;
@@ -160,7 +162,7 @@ impl Log {
     }
 
     fn add(&mut self, account: AccountId, seq: u64, bytes: u64, capacity_bytes: u64, ledger: &mut Ledger) {
-        // A part that grows is never wholly collected, so the oldest one must stop growing.
+        // A part that keeps growing is never fully collected, so the oldest part must not receive new messages.
         let is_large = self.parts.back().is_some_and(|part| part.bytes >= capacity_bytes / BACKLOG_PARTS_MAX as u64);
         if self.parts.len() < 2 || (is_large && self.parts.len() < BACKLOG_PARTS_MAX) {
             self.parts.push_back(Part::default());
@@ -203,19 +205,22 @@ impl Log {
 impl Keeper {
     /// Reads the counts of the marked logs from their rows.
     pub(in crate::keeper) fn open_backlogs(&mut self) {
-        /// Far more than a site holds, and small enough for sums of all writers.
+        /// Cap for a stored count. It is far more than a site holds, and small enough to sum over all writers.
         const COUNT_BYTES_MAX: u64 = 1 << 40;
-        let mut room = BACKLOG_WRITERS_MAX;
+        let mut writers_left = BACKLOG_WRITERS_MAX;
         for (id, stream) in self.catalog.streams.iter().filter(|(id, _)| self.catalog.marked.contains(id)) {
-            let Some(row) = stream.row.written.as_ref().filter(|_| room > 0) else { continue };
+            if writers_left == 0 {
+                break;
+            }
+            let Some(row) = &stream.row.written else { continue };
             let log = Log::load(row, COUNT_BYTES_MAX);
-            room = room.saturating_sub(log.writers.len());
+            writers_left = writers_left.saturating_sub(log.writers.len());
             self.backlogs.logs.insert(*id, log);
         }
         self.backlogs.charge_all(&mut self.ledger);
     }
 
-    /// Charges a message that was appended, if it waits for the home.
+    /// Charges an appended message to its writer, if the home has yet to collect it.
     #[inline]
     pub(in crate::keeper) fn charge_backlog(&mut self, id: StreamId, writer: AccountId, seq: u64, bytes: u64) {
         if writer != AccountId::NOBODY && self.site().is_some() && self.catalog.marked.contains(&id) {
@@ -236,7 +241,8 @@ impl Keeper {
         let log = self.backlogs.logs.entry(id).or_insert_with(|| Log { period, ..Log::default() });
         log.add(account, seq, bytes, capacity_bytes, &mut self.ledger);
 
-        let Some((written, stream)) = log.save(seq, self.now).zip(self.catalog.streams.get_mut(&id)) else { return };
+        let Some(written) = log.save(seq, self.now) else { return };
+        let Some(stream) = self.catalog.streams.get_mut(&id) else { return };
         stream.row.written = Some(Box::new(written));
         self.cache.touch(id.key(Kind::Stream, 0, 0));
     }
@@ -247,31 +253,35 @@ impl Keeper {
         }
     }
 
-    /// Credits what the home has collected from a log, what was deleted, and what is older than a day.
+    /// Credits a log's collected and deleted messages, and removes writes older than a day from the reserves.
     fn update_backlog(&mut self, id: StreamId) {
         self.cache.visit(4);
-        let Some(stream) = self.catalog.streams.get(&id).filter(|_| self.catalog.marked.contains(&id)) else {
-            let ended = self.backlogs.logs.remove(&id);
-            for (account, resource, bytes) in ended.iter().flat_map(Log::charges) {
+        let marked_stream = if self.catalog.marked.contains(&id) { self.catalog.streams.get(&id) } else { None };
+        let Some(stream) = marked_stream else {
+            let removed = self.backlogs.logs.remove(&id);
+            for (account, resource, bytes) in removed.iter().flat_map(Log::charges) {
                 self.ledger.credit(account, resource, bytes);
             }
             return;
         };
         let known = self.backlogs.logs.get(&id).and_then(|log| self.catalog.consumers.get(&log.collector?));
         let collector = known.map(Box::as_ref).or_else(|| self.catalog.collector_of(id));
-        let (collector, confirmed) = (collector.map(|one| one.id), collector.map_or(0, |one| one.position.looked));
-        let gone = confirmed.max(stream.state.first.saturating_sub(1));
+        let (collector, confirmed) = match collector {
+            Some(consumer) => (Some(consumer.id), consumer.position.looked),
+            None => (None, 0),
+        };
+        let collected_or_deleted = confirmed.max(stream.state.first.saturating_sub(1));
         let Some(log) = self.backlogs.logs.get_mut(&id) else { return };
         log.collector = collector;
-        log.collect(gone, &mut self.ledger);
+        log.collect(collected_or_deleted, &mut self.ledger);
         log.age(self.clock.ns / RESERVE_PERIOD_NS, &mut self.ledger);
     }
 
-    /// Refuses a message for any stream of a site if it would take the reserve of other writers.
+    /// Refuses a message for any stream of a site if it would use the reserve of other writers.
     ///
-    /// Otherwise returns the bytes by which the message may exceed the quota. MQTT sessions also queue the refused
-    /// messages of a greedy name, and these queues would use up the reserves. So the queues do not count for a writer
-    /// with a far smaller backlog.
+    /// Otherwise returns the number of bytes by which the message may exceed the quota. MQTT sessions also queue the
+    /// refused messages of a greedy writer, and these queues would use up the reserves. The queues therefore do not
+    /// count against a writer with a far smaller backlog.
     #[inline]
     pub(in crate::keeper) fn check_reserve(
         &mut self,
@@ -302,10 +312,10 @@ impl Keeper {
             }
         }
 
-        // Near the end of a disk, its estimate is too coarse to keep a small reserve from a flood.
+        // When a disk is nearly full, the capacity estimate is too coarse to protect a small reserve from a flood.
         let is_by_disk = self.capacity_bytes() < self.quota.bytes && own_bytes > reserve_bytes_max;
-        // The reserves may add up to more than their limit. So one writer gets half of it at most, and the last quarter
-        // is for small ones.
+        // The reserves may add up to more than their limit. One writer therefore gets at most half of the limit, and
+        // its last quarter is kept for small writers.
         let own_reserve_bytes = earned_bytes(self.ledger.held(writer, Resource::Reserve), own_bytes);
         let is_within_reserve = own_bytes + bytes <= own_reserve_bytes.min(reserve_bytes_max / 2);
         let kept_bytes = if is_by_disk {
@@ -334,12 +344,15 @@ impl Keeper {
         let of_site = (capacity_bytes.saturating_sub(self.used_bytes()), capacity_bytes / 4);
         let stream = self.catalog.stream(id)?;
         let refuses = stream.row.config.discard == Discard::New && self.catalog.marked.contains(&id);
-        let max_bytes = limit(stream.row.config.max_bytes).filter(|_| refuses);
-        let of_stream = max_bytes.map(|max_bytes| (max_bytes.saturating_sub(stream.limited_bytes()), max_bytes / 4));
-        Ok(of_stream.map_or(of_site, |of_stream| of_stream.min(of_site)))
+        if refuses && let Some(max_bytes) = limit(stream.row.config.max_bytes) {
+            let of_stream = (max_bytes.saturating_sub(stream.limited_bytes()), max_bytes / 4);
+            return Ok(of_stream.min(of_site));
+        }
+        Ok(of_site)
     }
 }
 
+/// Returns a writer's reserve. The extra seventh compensates for the eighth of its count that a crash can lose.
 const fn reserve_for(written_bytes: u64) -> u64 {
     written_bytes + written_bytes / 7
 }

@@ -1,13 +1,13 @@
-//! Applies a tenant's rate limits to the work of its streams that no publish has paid for, such as redeliveries, gets
-//! and heartbeats.
+//! Applies a tenant's rate limits to stream work that is not covered by a publish, such as redeliveries, gets and
+//! heartbeats.
 //!
-//! A publish has paid at its broker for being stored, and for one delivery to each consumer that exists. All further
-//! messages are charged here, at the tenant's rates. Each kind of [`Work`] has buckets of its own, so a job that fails
-//! again and again delays neither gets nor heartbeats.
+//! The charge for a publish at its broker covers storing it, and one delivery to each existing consumer. All further
+//! messages are charged here, at the tenant's rates. Each kind of [`Work`] has its own token buckets, so a job that
+//! fails repeatedly delays neither gets nor heartbeats.
 //!
-//! Work is paid afterwards, and its owner then pauses until the debt is gone. The debt includes that of all earlier
-//! owners, so consumers and schedules take turns without a queue. Sources and mirrors are too many for that, so they
-//! pay before, see [`Budget::await_turn`].
+//! Work is charged after it is done, and its owner then pauses until the debt is repaid. The debt includes that of all
+//! earlier owners, so consumers and schedules take turns without a queue. There can be too many sources and mirrors for
+//! that, so they are charged in advance, see [`Budget::await_turn`].
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,12 @@ use crate::keeper::{Address, Keeper, Owner, StreamId};
 use crate::limits::ROW_CACHE_MS;
 use crate::rows::Open;
 
-/// Kind of work that no publish has paid for.
+/// Kind of work that is not covered by the charge for a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::keeper) enum Work {
     /// A redelivery, or the delivery of an old message to a new or moved consumer.
     Repeat,
-    /// The answer to a get.
+    /// The response to a get.
     Get,
     /// A message of a repeating schedule.
     Schedule,
@@ -79,7 +79,7 @@ struct PrepaidMessage {
     bytes: u64,
 }
 
-/// Buckets of one tenant. A full one needs no entry.
+/// Token buckets of one tenant. A full bucket needs no entry.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Budget {
     limits: RateLimits,
@@ -87,7 +87,8 @@ pub(in crate::keeper) struct Budget {
     get_bytes_min: u64,
     buckets: BTreeMap<Meter, Bucket>,
     turns: BTreeMap<(Work, Owner), PrepaidMessage>,
-    /// Retained messages that new subscriptions have got. They have the tenant's rates to themselves.
+    /// Rate limiter for the retained messages that are sent to new subscriptions. It applies the tenant's rates
+    /// separately from other work.
     values: VirtualClocks,
 }
 
@@ -107,7 +108,8 @@ impl Budget {
         (rate.saturating_mul(self.limits.burst_ms.into()) / 1000).max(1)
     }
 
-    /// Charges work that is done, also to the session that gets it. Returns the time at which the debt is gone.
+    /// Charges completed work to the tenant, and to the receiving session `to`. Returns the time at which the debt is
+    /// repaid.
     pub(in crate::keeper) fn charge(&mut self, work: Work, to: Option<&Address>, amount: Amount, now: Time) -> Time {
         self.each_bucket(work, to, amount, now, |bucket, tokens| bucket.charge(tokens, now));
         self.paid_at(work, to, amount, now)
@@ -122,8 +124,8 @@ impl Budget {
         now.plus_micros(micros)
     }
 
-    /// Checks that an owner may move a message now. Otherwise it pays for the message, and gets the time of its turn:
-    /// after those of all owners that have asked before.
+    /// Checks that an owner may transfer a message now. Otherwise charges the message in advance, and returns the time
+    /// of the owner's turn, which follows the turns of all earlier requests.
     pub(in crate::keeper) fn await_turn(
         &mut self,
         work: Work,
@@ -146,7 +148,7 @@ impl Budget {
         Err(at)
     }
 
-    /// Charges a message that an owner has moved, as far as it has not paid in advance.
+    /// Charges a message that an owner has transferred, minus any amount that was charged in advance.
     pub(in crate::keeper) fn use_turn(&mut self, work: Work, owner: Owner, bytes: u64, now: Time) {
         if !self.is_limited() {
             return;
@@ -158,17 +160,20 @@ impl Budget {
         self.charge(work, None, amount, now);
     }
 
-    /// Charges a retained message of this size that a name gets for a subscription. In a tenant that limits only
-    /// sessions, the rates of one session apply.
+    /// Charges a retained message of this size that a client identity receives for a subscription. In a tenant that
+    /// limits only sessions, the rates of one session apply.
     pub(in crate::keeper) fn charge_value(&mut self, name: AccountId, bytes: u64, now: Time) {
         let RateLimits { messages_per_s, bytes_per_s, session_messages_per_s, session_bytes_per_s, .. } = self.limits;
-        let micros = |amount: u64, rate: Option<u64>| rate.map_or(0, |rate| (amount * 1_000_000).div_ceil(rate.max(1)));
+        let micros = |amount: u64, rate: Option<u64>| match rate {
+            Some(rate) => (amount * 1_000_000).div_ceil(rate.max(1)),
+            None => 0,
+        };
         let for_message = micros(1, messages_per_s.or(session_messages_per_s));
         let for_bytes = micros(bytes, bytes_per_s.or(session_bytes_per_s));
         self.values.charge(name, for_message.max(for_bytes), now);
     }
 
-    /// Returns the time before which a name gets no further retained message, if it is in debt.
+    /// Returns the time until which a client identity receives no further retained message, if it is in debt.
     pub(in crate::keeper) fn values_pause_until(&self, name: AccountId, now: Time) -> Option<Time> {
         self.values.pauses_until(name, u64::from(self.limits.burst_ms) * 1000, now)
     }
@@ -190,29 +195,33 @@ impl Budget {
             (Unit::Bytes, session, session.and(limits.session_bytes_per_s)),
         ] {
             let tokens = if unit == Unit::Messages { amount.messages } else { amount.bytes };
-            let Some(rate) = rate.filter(|_| tokens > 0) else { continue };
+            let Some(rate) = rate else { continue };
+            if tokens == 0 {
+                continue;
+            }
             let burst_min = if (work, unit) == (Work::Get, Unit::Bytes) { self.get_bytes_min } else { 0 };
             let burst = self.burst(rate).max(burst_min);
-            let full = || Bucket { tokens: TokenBucket::new(rate, burst, now), burst };
-            visit(&mut self.buckets.entry(Meter { work, unit, session }).or_insert_with(full).tokens, tokens);
+            let entry = self.buckets.entry(Meter { work, unit, session });
+            let bucket = entry.or_insert_with(|| Bucket { tokens: TokenBucket::new(rate, burst, now), burst });
+            visit(&mut bucket.tokens, tokens);
         }
     }
 }
 
 impl Consumer {
-    /// Returns true if no publish has paid for the next delivery of a message.
+    /// Returns true if the next delivery of a message is not covered by the charge for its publish.
     pub(in crate::keeper) const fn is_repeat(&self, seq: u64, open: Open) -> bool {
         open.deliveries > 0 || seq <= self.replay_end
     }
 
-    /// Makes all deliveries up to a sequence count as repeats.
+    /// Makes all deliveries up to a sequence count as [`Work::Repeat`].
     pub(in crate::keeper) fn replay_to(&mut self, seq: u64) {
         self.replay_end = self.replay_end.max(seq);
     }
 }
 
 impl Keeper {
-    /// Adopts the tenant's rate limits. New ones begin without debt.
+    /// Applies the tenant's rate limits. If they have changed, all debts are cleared.
     pub(crate) fn set_rates(&mut self, limits: RateLimits) {
         if self.budget.limits == limits {
             return;
@@ -238,23 +247,28 @@ impl Keeper {
         self.budget.charge(work, Some(to), amount, self.now)
     }
 
-    /// Makes the deliveries of a stream count as repeats up to its last message, which the store itself has put there:
-    /// a dead letter, or a redriven or republished message, or an advisory. Such messages could go round for ever.
+    /// Makes the deliveries of a stream count as [`Work::Repeat`] up to its last message, which the store itself has
+    /// written: a dead letter, a redriven or republished message, or an advisory. Without a charge, such messages could
+    /// loop forever.
     pub(in crate::keeper) fn note_moved(&mut self, stream: StreamId) {
-        let Some(state) = self.state(stream).ok().filter(|_| self.budget.is_limited()) else { return };
+        if !self.budget.is_limited() {
+            return;
+        }
+        let Ok(state) = self.state(stream) else { return };
         for consumer in self.catalog.consumers_of_mut(stream) {
             self.cache.visit(1);
             consumer.replay_to(state.last);
         }
     }
 
-    /// Forgets full buckets, and turns that their owners have not used. Returns the time of the next call, while
-    /// sessions have buckets.
+    /// Removes full buckets, and turns that their owners have not used. Returns the time of the next call, if sessions
+    /// still have buckets.
     pub(in crate::keeper) fn forget_full_buckets(&mut self) -> Option<Time> {
         let Budget { buckets, turns, .. } = &mut self.budget;
         self.cache.visit(buckets.len() + turns.len());
         turns.retain(|_, turn| turn.at.plus_millis(ROW_CACHE_MS) > self.now);
         buckets.retain(|_, bucket| bucket.tokens.tokens(self.now) < bucket.burst);
-        buckets.keys().any(|meter| meter.session.is_some()).then_some(self.now)
+        let has_session_buckets = buckets.keys().any(|meter| meter.session.is_some());
+        if has_session_buckets { Some(self.now) } else { None }
     }
 }

@@ -1,8 +1,8 @@
 //! Deletes stored messages that have expired, by the `max_age` of their stream or by their own `Nats-TTL`.
 //!
-//! A message with a time to live has its end in [`Entry::due_ns`], and a row among the schedules with the value
-//! [`EXPIRES`]. If the last message of a subject expires, a *marker* can take its place, so that watchers of a bucket
-//! learn of it.
+//! A message with a time to live has its expiry time in [`Entry::due_ns`], and a schedule row with the value
+//! [`EXPIRES`]. If the last message of a subject expires, a *marker* can replace it, so that watchers of a bucket are
+//! notified.
 
 use bytes::Bytes;
 use glocal_core::jetstream::ApiError;
@@ -24,9 +24,9 @@ use crate::rows::Entry;
 
 /// Header that makes a message a marker.
 const MARKER_REASON: &str = "Nats-Marker-Reason";
-/// Value of the row among the schedules that deletes its message.
+/// Value of a schedule row that deletes its message.
 const EXPIRES: &[u8] = &[1];
-/// End of a message that not even `max_age` deletes.
+/// Expiry time of a message that not even `max_age` deletes.
 pub(in crate::keeper) const NEVER_NS: u64 = u64::MAX;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -38,7 +38,7 @@ pub(in crate::keeper) enum Ttl {
 }
 
 impl Ttl {
-    /// Parses `never`, a number of seconds, or a duration such as `1m30s`. Parts of a second are cut off.
+    /// Parses `never`, a number of seconds, or a duration such as `1m30s`. Fractions of a second are truncated.
     fn parse(text: &str) -> Option<Self> {
         if text.eq_ignore_ascii_case("never") {
             return Some(Self::Never);
@@ -47,7 +47,7 @@ impl Ttl {
             Ok(seconds) => seconds.saturating_mul(SECOND_NS),
             Err(_) => duration_ns(text)?,
         };
-        (ns >= TTL_NS_MIN).then_some(Self::Seconds(ns / SECOND_NS))
+        if ns >= TTL_NS_MIN { Some(Self::Seconds(ns / SECOND_NS)) } else { None }
     }
 
     /// Returns the time to live in a header, if a message has one.
@@ -64,29 +64,33 @@ impl Ttl {
         if config.allow_msg_ttl { Ok(Some(ttl)) } else { Err(ApiError::no_ttl()) }
     }
 
-    /// Returns the time to live of a message from another stream. In a stream that allows none, the message stays.
+    /// Returns the time to live of a replicated message. A stream that allows no time to live ignores the header.
     pub(in crate::keeper) fn of_copy(directives: &Directives<'_>, config: &StreamConfig) -> Option<Self> {
-        directives.text(Header::Ttl).filter(|_| config.allow_msg_ttl).and_then(Self::parse)
+        if !config.allow_msg_ttl {
+            return None;
+        }
+        Self::parse(directives.text(Header::Ttl)?)
     }
 
-    /// Returns the time to live that a stream applies, and writes it into the headers if it is another one.
+    /// Returns the effective time to live, and rewrites the header if it differs from the requested one.
     ///
     /// In a subject with history, a message lives at least as long as a marker. Otherwise an older marker could outlive
-    /// it, and its end would get no marker of its own.
+    /// the message, and its expiry would produce no marker.
     pub(in crate::keeper) fn fit(self, config: &StreamConfig, headers: &mut Bytes) -> Self {
+        /// Upper limit for the size of the rewritten header line.
         const LINE_BYTES: usize = 32;
         let marker_seconds = marker_seconds(config);
         if !matches!(self, Self::Seconds(seconds) if seconds < marker_seconds && config.max_msgs_per_subject != 1) {
             return self;
         }
-        // Without room for a longer line, `rewrite` would drop the publisher's headers.
+        // If a longer line did not fit, `rewrite` would drop the publisher's headers.
         if headers.len() + LINE_BYTES <= HEADERS_BYTES_MAX {
             *headers = rewrite(headers, &[(Header::Ttl.name(), &marker_seconds.to_string())], &[]);
         }
         Self::Seconds(marker_seconds)
     }
 
-    /// Returns the end of a message that is stored at the time `ns`.
+    /// Returns the expiry time of a message that is stored at the time `ns`.
     fn end_ns(self, ns: u64) -> u64 {
         match self {
             Self::Seconds(seconds) => ns.saturating_add(seconds.saturating_mul(SECOND_NS)).min(NEVER_NS - 1),
@@ -96,7 +100,7 @@ impl Ttl {
 }
 
 impl Keeper {
-    /// Stores a message like [`Self::append`], and plans its end if it has a time to live.
+    /// Stores a message like [`Self::append`], and schedules its expiry if it has a time to live.
     pub(in crate::keeper) fn append_expiring(
         &mut self,
         admission: &Admission,
@@ -127,7 +131,7 @@ impl Keeper {
         let key = stream.key(Kind::Schedule, entry.due_ns, entry.seq);
         match self.cache.value(key, key.next()) {
             Ok(value) => Ok(value.is_none_or(|value| value != EXPIRES)),
-            // Nothing is deleted because of a damaged row.
+            // If the row is damaged, assume a schedule, so that the message is not deleted.
             Err(StepError::Refused(_)) => Ok(true),
             Err(missing) => Err(missing),
         }
@@ -145,18 +149,18 @@ impl Keeper {
         } else {
             self.oldest_aging(stream_id)?.map(|entry| entry.ns)
         };
-        Ok(oldest_ns.map(|ns| {
-            stream.born_ns(&self.clock, ns).saturating_add(max_age).saturating_add(stream.lead_ns(&self.clock))
-        }))
+        let Some(oldest_ns) = oldest_ns else { return Ok(None) };
+        let born_ns = stream.born_ns(&self.clock, oldest_ns);
+        Ok(Some(born_ns.saturating_add(max_age).saturating_add(stream.lead_ns(&self.clock))))
     }
 
-    /// Returns the oldest message that `max_age` has not passed over.
+    /// Returns the oldest message that expiry by `max_age` has not skipped.
     fn oldest_aging(&self, stream: StreamId) -> Result<Option<&Entry>, StepError> {
         let from = self.catalog.stream(stream)?.spared.aging_from();
         Ok(self.entries(stream, from)?.first())
     }
 
-    /// Deletes the message that has reached the maximum age. Passes over a schedule, and a message that lives for ever.
+    /// Deletes the message that has reached the maximum age. Skips a schedule, and a message that never expires.
     pub(in crate::keeper) fn expire_oldest(&mut self, stream: StreamId) -> Result<(), StepError> {
         let entry = self.oldest_aging(stream)?.ok_or_else(ApiError::damaged)?.clone();
         let is_schedule = self.is_schedule(stream, &entry)?;
@@ -170,7 +174,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Deletes a message whose time is over, and stores its marker. The stream must be settled.
+    /// Deletes an expired message, and stores its marker. The stream must be settled.
     pub(in crate::keeper) fn expire(&mut self, stream: StreamId, entry: &Entry) -> Result<(), StepError> {
         let seconds = marker_seconds(&self.catalog.stream(stream)?.row.config);
         self.copies().note_expired(stream, entry)?;
@@ -190,7 +194,7 @@ impl Keeper {
             Err(missing) => return Err(missing),
         };
 
-        // The step must not miss the block of the marker after the removal.
+        // Load the marker's index block now, because the step must not stop for a missing row after the removal.
         self.cache.block(stream, self.state(stream)?.last)?;
         self.remove_by(stream, entry.seq, DeletedBy::Retention)?;
         if has_capacity {
@@ -201,7 +205,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true for the only message of a subject, unless it says itself that the subject is empty.
+    /// Returns true if the message is the only one of its subject, and is not itself a marker or a purge.
     fn needs_marker(&mut self, stream: StreamId, entry: &Entry) -> Result<bool, StepError> {
         if self.subject_in_sequence(stream, entry)?.messages != 1 {
             return Ok(false);
@@ -213,7 +217,7 @@ impl Keeper {
         Ok(raw_value(&headers, MARKER_REASON).is_none() && raw_value(&headers, "KV-Operation") != Some(b"PURGE"))
     }
 
-    /// Lets a time to live begin again after the clock has jumped back, if its end has moved further away than that.
+    /// Restarts a time to live after the clock has jumped back, if the message would otherwise live longer than that.
     pub(in crate::keeper) fn restart_ttl(
         &mut self,
         key: Key,
@@ -237,7 +241,7 @@ const fn marker_seconds(config: &StreamConfig) -> u64 {
     config.subject_delete_marker_ttl.unsigned_abs() / SECOND_NS
 }
 
-/// Returns a duration as Go writes it.
+/// Formats a duration as Go does.
 fn duration_text(seconds: u64) -> String {
     match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
         (0, 0, seconds) => format!("{seconds}s"),

@@ -1,7 +1,7 @@
-//! Tells whether a stream refuses publishes for lack of room.
+//! Reports whether a stream refuses publishes for lack of capacity.
 //!
-//! The copy of a full stream is `current`, because a refused message never waits for it. So only the origin can say
-//! that messages are lost.
+//! A source or mirror of a full stream has the state `current`, because refused messages never become part of its
+//! backlog. Only the origin can therefore report that messages are being lost.
 
 use glocal_core::jetstream::ErrorKind;
 
@@ -10,7 +10,7 @@ use crate::keeper::{Keeper, StepError, StreamId};
 use crate::rows::Stored;
 
 impl Keeper {
-    /// Notes a publish that has found no room.
+    /// Records a publish that was refused for lack of capacity.
     #[cold]
     pub(in crate::keeper) fn note_without_capacity(&mut self, id: StreamId, message: &Stored) {
         if let Some(stream) = self.catalog.streams.get_mut(&id) {
@@ -18,14 +18,20 @@ impl Keeper {
         }
     }
 
-    /// Returns the reason for which a stream would now refuse its last publish again. If that one was stored, it tries
-    /// the smallest message.
+    /// Returns the reason for which a stream would now refuse its last publish again. If the last publish was stored,
+    /// checks the smallest possible message instead.
     pub(in crate::keeper) fn refusal_for_capacity(&self, id: StreamId) -> Option<String> {
-        let stream = self.catalog.stream(id).ok().filter(|stream| !stream.subjects().is_empty())?;
+        let stream = self.catalog.stream(id).ok()?;
+        if stream.subjects().is_empty() {
+            return None;
+        }
         let smallest = Shape { subject: "".into(), bytes: 1, content_bytes: 0 };
-        let refused = stream.last_refused.as_deref().filter(|(_, last)| *last == stream.state.last);
-        match self.check_limits(id, refused.map_or(&smallest, |(shape, _)| shape), Allowance::default()) {
-            // A message that is too large says nothing about the others.
+        let shape = match stream.last_refused.as_deref() {
+            Some((shape, last)) if *last == stream.state.last => shape,
+            _ => &smallest,
+        };
+        match self.check_limits(id, shape, Allowance::default()) {
+            // The refusal of an oversized message does not mean that the stream is full.
             Err(StepError::Refused(error)) if !error.is(ErrorKind::MessageTooLarge) => Some(error.description),
             _ => None,
         }

@@ -1,19 +1,19 @@
-//! Accounts for everything that a tenant's clients make its store hold, and decides who may have more.
+//! Tracks the resources that a tenant's store holds for each of its clients, and decides which clients may use more.
 //!
-//! Each byte belongs to one *account*: the name in a client's certificate, or another store of the tenant. A name's
-//! *share* of a limit is half of that limit, divided by the number of names that use it.
+//! Each byte belongs to one *account*: a client identity, or another store of the tenant. An account's *share* of a
+//! limit is half of that limit, divided by the number of accounts that use the resource.
 //!
-//! | resource | who pays | when the limit is reached |
+//! | resource | charged to | when the limit is reached |
 //! | --- | --- | --- |
-//! | [`Resource::Memory`] | the session's name; for a filter, one of its subscribers | the name is refused, see [`Ledger::admits`] |
+//! | [`Resource::Memory`] | the session's client, or a filter's subscriber | refused, see [`Ledger::admits`] |
 //! | [`Resource::Queued`] | the receiver | the largest accounts lose entries, see `sessions::trim` |
 //! | [`Resource::InFlight`] | the receiver | its deliveries wait |
 //! | [`Resource::Retained`], [`Resource::Pending`] | the writer | the message is not retained, see `writers` |
 //! | [`Resource::OwedWills`] | the will's client | the will is dropped, see `sessions::debts` |
-//! | [`Resource::Publishes`] | the publisher | only names that hold little go on, see `usage` |
-//! | [`Resource::Backlog`], [`Resource::Reserve`] | the writer at a site | the largest account leaves room for the others, see `backlog` |
+//! | [`Resource::Publishes`] | the publisher | only small accounts may continue, see `usage` |
+//! | [`Resource::Backlog`], [`Resource::Reserve`] | the writer at a site | large writers are refused, see `backlog` |
 //!
-//! The ledger has no rows. A start derives it from those of sessions, queues, retained messages and streams.
+//! The ledger is not stored. At startup it is rebuilt from the rows of sessions, queues, retained messages and streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,40 +27,41 @@ mod clocks;
 
 pub(in crate::keeper) use clocks::VirtualClocks;
 
-/// Hash of an account's name. It has no key, because it is stored with retained messages, and travels between stores.
+/// Hash of an account's name. The hash is unkeyed, because it is stored with retained messages and sent between stores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::keeper) struct AccountId(pub(in crate::keeper) u64);
 
-/// Thing of which a store has a limited number of bytes.
+/// Resource that a store limits, measured in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::keeper) enum Resource {
     /// Estimated memory of MQTT sessions, with their filters, wills and packet ids.
     Memory,
     /// Entries of queues.
     Queued,
-    /// Those entries that a connection has, and has not confirmed.
+    /// Queue entries that were sent to a connection, and are not acknowledged yet.
     InFlight,
     /// Retained messages.
     Retained,
-    /// Retained messages and their deletions that another store has yet to take.
+    /// Retained messages and their deletions that have yet to be replicated to another store.
     Pending,
     /// Estimated memory of the message ids and the open atomic batches of streams.
     Publishes,
-    /// Estimated memory of the wills that wait for room in the store.
+    /// Estimated memory of the wills that wait for capacity in the store.
     OwedWills,
     /// Messages in a site's logs that the home has not collected.
     Backlog,
-    /// Room that a site keeps for a writer: about what that one has written in the last day.
+    /// Capacity that a site reserves for a writer: about the amount that the writer wrote in the last day.
     Reserve,
 }
 
 const RESOURCES: usize = Resource::ALL.len();
 
-/// Holdings of one name. It exists while it holds anything.
+/// Resource usage of one client identity or peer store. The account is removed when its usage drops to zero.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Account {
     held: [u64; RESOURCES],
-    /// The name, if it has written a retained message since the start. Sessions have it in their keys.
+    /// The client identity, if it has written a retained message since the start. For sessions, it is part of their
+    /// keys.
     pub(in crate::keeper) name: Option<Arc<str>>,
     /// Number of its requests that the ledger has refused.
     pub(in crate::keeper) refused: u64,
@@ -81,7 +82,7 @@ pub(in crate::keeper) struct Ledger {
 }
 
 impl AccountId {
-    /// Account of what no client has made, or what an earlier release has stored without a name.
+    /// Account for data that no client created, or that an earlier release stored without a client identity.
     pub(in crate::keeper) const NOBODY: Self = Self(0);
 
     pub(in crate::keeper) fn of(name: &str) -> Self {
@@ -113,7 +114,7 @@ impl Account {
         self.held.get(resource as usize).copied().unwrap_or(0)
     }
 
-    /// Returns true if it holds nothing but room in a site's logs.
+    /// Returns true if the account uses nothing but backlog and reserve in a site's logs.
     pub(in crate::keeper) fn only_writes_logs(&self) -> bool {
         self.held.iter().sum::<u64>() == self.held(Resource::Backlog) + self.held(Resource::Reserve)
     }
@@ -134,14 +135,14 @@ impl Ledger {
         self.accounts.iter().map(|(id, account)| (*id, account))
     }
 
-    /// Returns true if an account may have `bytes` more of a resource that cannot be taken back.
+    /// Returns true if an account may use `bytes` more of a resource that cannot be reclaimed.
     ///
-    /// It may if it then holds no more than its share, or no more than is still free (dynamic thresholds, Choudhury and
-    /// Hahne 1998). So one name gets half of the limit at most, and the other half has room for the shares of all
-    /// others.
+    /// The account may if it then holds no more than its share, or no more than is still free (dynamic thresholds,
+    /// Choudhury and Hahne 1998). One account therefore gets at most half of the limit, and the other half covers the
+    /// shares of all other accounts.
     pub(in crate::keeper) fn admits(&self, id: AccountId, resource: Resource, bytes: u64, limit: u64) -> bool {
-        let free = limit.checked_sub(self.total(resource) + bytes);
-        free.is_some_and(|free| self.is_modest(id, resource, bytes, free, limit))
+        let Some(free) = limit.checked_sub(self.total(resource) + bytes) else { return false };
+        self.is_modest(id, resource, bytes, free, limit)
     }
 
     /// Returns true if an account, with `bytes` more, holds no more than `free`, or than its share of a limit.
@@ -158,13 +159,13 @@ impl Ledger {
         held + bytes <= free.max(limit / 2 / (others + 1))
     }
 
-    /// Adds bytes to an account, also beyond a limit.
+    /// Adds bytes to an account, without checking any limit.
     pub(in crate::keeper) fn charge(&mut self, id: AccountId, resource: Resource, bytes: u64) {
         if bytes == 0 {
             return;
         }
-        let held = self.accounts.entry(id).or_default().held.get_mut(resource as usize);
-        let Some((held, total)) = held.zip(self.totals.get_mut(resource as usize)) else { return };
+        let Some(held) = self.accounts.entry(id).or_default().held.get_mut(resource as usize) else { return };
+        let Some(total) = self.totals.get_mut(resource as usize) else { return };
         total.accounts += u64::from(*held == 0);
         total.bytes += bytes;
         *held += bytes;
@@ -176,12 +177,15 @@ impl Ledger {
         debug_assert_eq!(credited, bytes, "{id:?} gives back more {resource:?} than it holds");
     }
 
-    /// Same as [`Self::credit`] for a size that a damaged row may have falsified. Returns the bytes that the account
-    /// had of it.
+    /// Same as [`Self::credit`], for a size that may be too high because of a damaged row. Returns the number of bytes
+    /// that were actually credited.
     pub(in crate::keeper) fn credit_up_to(&mut self, id: AccountId, resource: Resource, bytes: u64) -> u64 {
         let Some(account) = self.accounts.get_mut(&id) else { return 0 };
-        let held = account.held.get_mut(resource as usize).filter(|held| **held > 0);
-        let Some((held, total)) = held.zip(self.totals.get_mut(resource as usize)) else { return 0 };
+        let Some(held) = account.held.get_mut(resource as usize) else { return 0 };
+        let Some(total) = self.totals.get_mut(resource as usize) else { return 0 };
+        if *held == 0 {
+            return 0;
+        }
         let bytes = bytes.min(*held);
         *held -= bytes;
         total.bytes -= bytes;
@@ -195,20 +199,21 @@ impl Ledger {
     /// Replaces one charge by another.
     pub(in crate::keeper) fn transfer(&mut self, resource: Resource, old: (AccountId, u64), new: (AccountId, u64)) {
         if old != new {
-            // In this order, an account that only changes its amount keeps its name and its refusals.
+            // Charge first, so that an account whose amount merely changes is not removed with its name and refusal
+            // count.
             self.charge(new.0, resource, new.1);
             self.credit(old.0, resource, old.1);
         }
     }
 
-    /// Credits all that the accounts hold of a resource.
+    /// Resets the usage of a resource to zero in all accounts.
     pub(in crate::keeper) fn clear(&mut self, resource: Resource) {
         for id in self.accounts.keys().copied().collect::<Vec<_>>() {
             self.credit_up_to(id, resource, u64::MAX);
         }
     }
 
-    /// Notes the name of an account for reports.
+    /// Records the name of an account for reports.
     pub(in crate::keeper) fn introduce(&mut self, name: &str) {
         if let Some(account) = self.accounts.get_mut(&AccountId::of(name)) {
             account.name.get_or_insert_with(|| name.into());
@@ -235,8 +240,8 @@ impl Ledger {
     }
 }
 
-/// Returns the size to which the largest of some holders must shrink, so that all together have `limit` at most. The
-/// others lose nothing (max-min fairness).
+/// Returns the size to which the largest holders must shrink, so that the sum of all sizes is at most `limit`. Smaller
+/// holders lose nothing (max-min fairness).
 pub(in crate::keeper) fn fair_level(mut sizes: Vec<u64>, limit: u64) -> u64 {
     sizes.sort_unstable();
     let mut left = limit;

@@ -1,7 +1,8 @@
-//! Records the work that a store has refused for lack of room, for the operator's list of problems.
+//! Records the work that a store has refused for lack of capacity, for the operator's list of problems.
 //!
-//! The check that refuses notes the cause, because only it knows if the client was within its share. The end of the
-//! operation adds the client's name. Nothing here is stored, so after a start the next refusal shows a cause again.
+//! The failing check records the cause, because only that check can determine whether the client was within its share.
+//! The client identity is added at the end of the operation. The records are not stored, so after a restart a cause
+//! reappears with the next refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +16,16 @@ use super::ledger::{AccountId, Resource};
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, Operation, StreamId};
 
-/// Number of a store's records of refusals from which on further full streams of the tenant share one.
+/// Maximum number of refusal records with a stream. Beyond it, further full streams of the tenant share one record.
 const REFUSAL_RECORDS_MAX: usize = 32;
-/// Free part of a quota below which it counts as full, in bytes: the size of a large reading. In a small quota, it is
-/// one percent.
+/// Free space below which a quota counts as full, in bytes: the size of a large sensor reading. For a small quota, one
+/// percent is used instead.
 const QUOTA_FULL_BYTES: u64 = 4_096;
 
 /// Recent refusals of one cause.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusalReport {
-    /// The thing that was lacking.
+    /// The resource that was exhausted.
     pub room: StoreResource,
     /// True if the clients were within their shares, and no limit of their own has refused them.
     pub is_within_share: bool,
@@ -32,7 +33,7 @@ pub struct RefusalReport {
     pub is_lasting: bool,
     /// The stream that the work was for, if it is known.
     pub stream: Option<String>,
-    /// The clients. The store's own work, such as a copy, has none.
+    /// The refused clients. Empty for the store's own work, such as replication.
     pub clients: ClientNames,
     /// Time since the last refusal, in milliseconds.
     pub idle_ms: u64,
@@ -42,7 +43,7 @@ pub struct RefusalReport {
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Refusals {
     records: BTreeMap<Cause, Record>,
-    /// Cause that the running step of an operation has noted.
+    /// Cause that was recorded during the current step of an operation.
     noted: Option<Cause>,
 }
 
@@ -63,7 +64,8 @@ struct Record {
 }
 
 impl Refusals {
-    /// Begins the step of an operation. Earlier refusals were of the store's own work.
+    /// Begins the step of an operation. A cause that was recorded earlier belongs to the store's own work, and is
+    /// cleared.
     #[inline]
     pub(in crate::keeper) const fn begin(&mut self) {
         self.noted = None;
@@ -81,7 +83,7 @@ impl Refusals {
 }
 
 impl Keeper {
-    /// Notes that a stream, the quota or the disk has no room for a message of this size.
+    /// Records that a stream, the quota or the disk has no capacity for a message of this size.
     #[cold]
     pub(in crate::keeper) fn note_no_capacity(&mut self, stream: StreamId, bytes: u64, error: &ApiError) {
         let Some(room) = capacity_of(error) else { return };
@@ -91,13 +93,13 @@ impl Keeper {
         self.refusals.note(Cause { room, is_within_share, stream: Some(stream) }, self.now).bytes = bytes;
     }
 
-    /// Counts and notes that the ledger has refused an account.
+    /// Counts and records that the ledger has refused an account.
     pub(in crate::keeper) fn refuse_account(&mut self, account: AccountId, room: StoreResource, is_within_share: bool) {
         self.ledger.refuse(account);
         self.refusals.note(Cause { room, is_within_share, stream: None }, self.now);
     }
 
-    /// Notes that a site has refused a greedy name, see [`super::backlog`].
+    /// Records that a site has refused a greedy writer, see [`super::backlog`].
     pub(in crate::keeper) fn refuse_greedy(&mut self, stream: StreamId) {
         self.refusals
             .note(Cause { room: StoreResource::Backlog, is_within_share: false, stream: Some(stream) }, self.now);
@@ -114,12 +116,15 @@ impl Keeper {
         self.ledger.is_modest(account, resource, bytes, 0, limit)
     }
 
-    /// Notes the error of a refused operation, unless its check has done so.
+    /// Records the error of a refused operation, unless the failing check has already recorded a cause.
     pub(in crate::keeper) fn note_error(&mut self, error: &ApiError) {
-        let Some(room) = capacity_of(error).filter(|_| self.refusals.noted.is_none()) else { return };
+        if self.refusals.noted.is_some() {
+            return;
+        }
+        let Some(room) = capacity_of(error) else { return };
         let (room, is_within_share) = match room {
             StoreResource::Disk if self.is_full => (room, true),
-            // The request has asked for more than the tenant may have, such as a stream above the quota.
+            // The request itself exceeds the tenant's limits, for example with a stream that is larger than the quota.
             StoreResource::Disk | StoreResource::Quota => (StoreResource::Request, false),
             _ => (room, false),
         };
@@ -139,15 +144,16 @@ impl Keeper {
         }
     }
 
-    /// Returns the refusals within [`PROBLEM_RECENT_MS`], and forgets earlier ones.
+    /// Returns the refusals within [`PROBLEM_RECENT_MS`], and removes older ones.
     pub(crate) fn survey_refusals(&mut self, now: Time) -> Vec<RefusalReport> {
         let free_bytes = self.free_bytes();
         let streams = self.refusals.records.keys().filter_map(|cause| cause.stream);
         let rolling =
-            BTreeSet::from_iter(streams.filter(|id| self.catalog.stream(*id).is_ok_and(|one| self.rolls(one))));
+            BTreeSet::from_iter(streams.filter(|id| self.catalog.stream(*id).is_ok_and(|stream| self.rolls(stream))));
         let Self { refusals, catalog, is_full, .. } = self;
         refusals.records.retain(|_, record| now < record.at.plus_millis(PROBLEM_RECENT_MS));
-        let report = |(cause, record): (&Cause, &mut Record)| {
+        let mut reports = Vec::new();
+        for (cause, record) in &mut refusals.records {
             let idle_ms = now.micros_since(record.at) / 1000;
             let is_lasting = match cause.room {
                 StoreResource::Quota => {
@@ -157,20 +163,21 @@ impl Keeper {
                 _ => idle_ms < PROBLEM_LASTING_MS,
             };
             let stream = cause.stream.and_then(|id| catalog.stream(id).ok());
-            RefusalReport {
+            reports.push(RefusalReport {
                 room: cause.room,
                 is_within_share: cause.is_within_share,
                 is_lasting,
                 stream: stream.map(|stream| stream.row.config.name.clone()),
                 clients: record.clients.recent(now),
                 idle_ms,
-            }
-        };
-        refusals.records.iter_mut().map(report).collect()
+            });
+        }
+        reports
     }
 
-    /// Returns true if the quota has no room for a usual message. A stream that deletes its oldest messages still takes
-    /// new ones then, and so does the reserve of a site's modest writers. With these, only a refusal tells.
+    /// Returns true if the quota has no space for a typical message. Returns false if a stream can delete its oldest
+    /// messages to accept new ones, or if a site keeps a reserve for its small writers. In those cases, only an actual
+    /// refusal shows the problem.
     pub(in crate::keeper) fn is_out_of_capacity(&self) -> bool {
         let usual_bytes = QUOTA_FULL_BYTES.min(self.quota.bytes / 100);
         let takes_more = |stream: &Stream| stream.is_over(1, usual_bytes) || self.rolls(stream);

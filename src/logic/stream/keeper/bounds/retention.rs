@@ -1,5 +1,5 @@
-//! Enforces the retention of streams. It deletes messages by limit, age, acknowledgement and request, and then the rows
-//! that they leave behind.
+//! Enforces the retention of streams. It deletes messages because of limits, age, acknowledgements and requests, and
+//! then removes their remaining rows.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
@@ -17,6 +17,7 @@ use crate::limits::UNSUMMARIZED_MESSAGES_MAX;
 use crate::rows::Entry;
 use crate::summary::SPAN;
 
+/// Body of a request to delete a message or to purge a stream.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(in crate::keeper) struct Deletion {
@@ -37,7 +38,7 @@ pub(in crate::keeper) struct Purge {
 }
 
 impl Keeper {
-    /// Makes one step of a stream's work. When all is done, returns the time of the next work.
+    /// Performs one step of a stream's timed work. When all work is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_stream(
         &mut self,
         stream_id: StreamId,
@@ -49,7 +50,8 @@ impl Keeper {
                 return Ok(Progress::More);
             }
             Err(refused @ StepError::Refused(_)) => {
-                // An unsettled stream comes before all other work, so one that cannot settle would stop its tenant.
+                // An unsettled stream has priority over all other work, so a stream that cannot settle would block its
+                // tenant.
                 self.agenda.note_settled(stream_id);
                 return Err(refused);
             }
@@ -67,7 +69,8 @@ impl Keeper {
         let oldest_ids = self.ids.oldest(stream_id);
         let ids_ns = oldest_ids.map(|block| self.clock.past(block.newest_ns).saturating_add(window_ns));
         let runs_schedules = state.schedule_ns != 0 && !is_deleted && !is_frozen;
-        let schedule_ns = runs_schedules.then(|| state.schedule_ns.saturating_add(stream.lead_ns(&self.clock)));
+        let schedule_ns =
+            if runs_schedules { Some(state.schedule_ns.saturating_add(stream.lead_ns(&self.clock))) } else { None };
 
         let is_due = |ns: Option<u64>| ns.is_some_and(|ns| ns <= self.clock.ns);
         if is_due(age_ns) {
@@ -77,7 +80,7 @@ impl Keeper {
         {
             self.ids.remove(stream_id, block.number, &mut self.cache, &mut self.ledger);
         } else if state.unswept != 0 {
-            // This comes before the schedules, because purged ones have rows until they are swept.
+            // Sweeping precedes the schedules, because a purged schedule keeps its row until it is swept.
             self.sweep(stream_id)?;
         } else if is_due(schedule_ns) {
             self.run_schedule(stream_id)?;
@@ -91,8 +94,8 @@ impl Keeper {
         Ok(Progress::More)
     }
 
-    /// Spares a stream the step of [`Self::maintain_stream`] after a plain message, if that step would find nothing to
-    /// do and no earlier time. The stream must have been settled before the message.
+    /// Skips the step of [`Self::maintain_stream`] after a plain message, if that step would neither do work nor set an
+    /// earlier timer. The stream must have been settled before the message.
     pub(in crate::keeper) fn skip_needless_maintenance(&mut self, stream_id: StreamId) -> Result<(), ApiError> {
         let stream = self.catalog.stream(stream_id)?;
         let state = &stream.state;
@@ -108,7 +111,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes a stream keep all its rules, except the maximum age. Each step deletes at most one message.
+    /// Enforces all rules of a stream, except the maximum age. Each step deletes at most one message.
     pub(in crate::keeper) fn settle(&mut self, stream_id: StreamId) -> Result<Progress, StepError> {
         let stream = self.catalog.stream(stream_id)?;
         let state = stream.state;
@@ -126,7 +129,7 @@ impl Keeper {
         if state.unchecked != 0 {
             self.check_next(stream_id, state.unchecked)?;
         } else if state.first < state.rollup {
-            // Without this error, an index that lacks the first message would repeat the step for ever.
+            // Without this error, an index that lacks the first message would repeat the step forever.
             if !self.remove(stream_id, state.first)? {
                 return Err(ApiError::damaged().into());
             }
@@ -146,7 +149,7 @@ impl Keeper {
         Ok(self.entries(stream, from)?.first().ok_or_else(ApiError::damaged)?)
     }
 
-    /// Deletes the oldest message for a limit of its stream. A schedule is spared instead.
+    /// Deletes the oldest message to enforce a limit of its stream. A schedule is skipped instead.
     pub(in crate::keeper) fn trim(&mut self, stream: StreamId) -> Result<(), StepError> {
         let oldest = self.oldest_limited(stream)?;
         let Entry { seq, bytes, .. } = *oldest;
@@ -160,7 +163,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes later steps check if the messages from a sequence on may stay.
+    /// Schedules a retention check of all messages from a sequence on.
     pub(in crate::keeper) fn check_from(&mut self, stream: StreamId, seq: u64) -> Result<(), ApiError> {
         lower(&mut self.state_mut(stream)?.unchecked, seq);
         self.agenda.unsettle(stream, 0);
@@ -185,8 +188,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns true if a message has a schedule or awaits the first copy, or if a consumer other than `except` has not
-    /// finished it.
+    /// Returns true if a message has a schedule or awaits its first replication, or if a consumer other than `except`
+    /// has not finished it.
     fn is_needed(&mut self, stream: StreamId, except: Option<ConsumerId>, entry: &Entry) -> Result<bool, StepError> {
         Ok(self.copies_view().awaits_copy(stream)?
             || self.is_schedule(stream, entry)?
@@ -203,7 +206,7 @@ impl Keeper {
         Ok(retention == Retention::WorkQueue || !self.is_needed(id.stream, Some(id), &entry)?)
     }
 
-    /// Closes a message at a consumer, and deletes it if the stream's retention says so.
+    /// Closes a message at a consumer, and deletes it if the stream's retention policy requires that.
     pub(in crate::keeper) fn finish(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
         if self.prepare_finish(id, seq)? {
             return self.remove(id.stream, seq).map(drop);

@@ -1,10 +1,10 @@
-//! Keeps the logs of a home rolling when the tenant's quota is reached.
+//! Lets the logs of a home *roll*, which means to replace old messages by new ones, when the tenant's quota is reached.
 //!
-//! The owner of a log with `max_bytes` and `discard: old` prefers new messages to old ones. So above the quota, such a
-//! log deletes as much as it adds, and other streams cannot stop it. It never goes below half of its `max_bytes` for
-//! that, its *floor*. A smaller log refuses.
+//! The owner of a log with `max_bytes` and `discard: old` prefers new messages to old ones. Above the quota, such a log
+//! therefore deletes as much as it adds, so other streams cannot block it. Rolling never shrinks a log below half of
+//! its `max_bytes`, which is its *floor*. A log below its floor refuses new messages.
 //!
-//! Sites do not roll, because the home may lack their oldest messages.
+//! Sites do not roll, because the home may not have collected their oldest messages yet.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::limits::PROBLEM_RECENT_MS;
@@ -14,7 +14,7 @@ use crate::config::{Discard, Retention, limit};
 use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Keeper, StepError, StreamId};
 
-/// Messages that the logs of a tenant have deleted for its quota. This is not stored.
+/// Count of the messages that a tenant's logs have deleted because of the quota. The count is not stored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Rolled {
     pub(in crate::keeper) messages: u64,
@@ -37,14 +37,14 @@ impl Debt {
         self.0 > 0
     }
 
-    /// Lowers the debt by a deleted message. Credits do not add up, so a purge cannot pay for later growth.
+    /// Reduces the debt by a deleted message. Credit does not accumulate, so a purge cannot offset later growth.
     pub(in crate::keeper) fn pay(&mut self, bytes: u64) {
         self.0 = self.0.max(0).saturating_sub_unsigned(bytes);
     }
 }
 
 impl Keeper {
-    /// Returns true if a stream takes messages above the quota.
+    /// Returns true if a stream accepts messages above the quota.
     pub(in crate::keeper) fn rolls(&self, stream: &Stream) -> bool {
         self.floor_of(stream).is_some_and(|floor| stream.limited_bytes() >= floor)
     }
@@ -53,10 +53,13 @@ impl Keeper {
         let config = &stream.row.config;
         let is_log = config.retention == Retention::Limits && config.discard == Discard::Old;
         let may_roll = is_log && self.site().is_none() && !stream.row.is_closed() && !stream.row.is_deleted;
-        limit(config.max_bytes).filter(|_| may_roll).map(|max_bytes| max_bytes.div_ceil(2))
+        if !may_roll {
+            return None;
+        }
+        Some(limit(config.max_bytes)?.div_ceil(2))
     }
 
-    /// Notes a message that was appended.
+    /// Adds an appended message to its log's debt, if the log is rolling above the quota.
     #[inline]
     pub(in crate::keeper) fn note_growth(&mut self, id: StreamId, bytes: u64) -> Result<(), ApiError> {
         if self.used_bytes() > self.quota.bytes && self.rolls(self.catalog.stream(id)?) {
@@ -66,12 +69,14 @@ impl Keeper {
         Ok(())
     }
 
-    /// Deletes the oldest message of a log with an open debt. Forgets the debt if the quota has room again, or if the
-    /// log is at its floor.
+    /// Deletes the oldest message of a log with an open debt. Cancels the debt if usage is within the quota again, or
+    /// if the log is at its floor.
     pub(in crate::keeper) fn roll(&mut self, id: StreamId) -> Result<(), StepError> {
         let stream = self.catalog.stream(id)?;
-        let floor = self.floor_of(stream).filter(|_| self.used_bytes() > self.quota.bytes);
-        let spare_bytes = floor.map_or(0, |floor| stream.limited_bytes().saturating_sub(floor));
+        let spare_bytes = match self.floor_of(stream) {
+            Some(floor) if self.used_bytes() > self.quota.bytes => stream.limited_bytes().saturating_sub(floor),
+            _ => 0,
+        };
         if spare_bytes == 0 || self.oldest_limited(id)?.bytes > spare_bytes {
             self.catalog.stream_mut(id)?.debt = Debt::default();
             return Ok(());

@@ -1,9 +1,9 @@
 //! Measures the backlog of a tenant's consumers for the operator, and finds those that are stuck. Such a *survey* reads
 //! no rows and changes none.
 //!
-//! Surveys add no work to the path of a message. Instead, each survey notes how many messages a consumer has finished,
-//! and compares this with the last one. So the time without progress is as exact as surveys are frequent, and begins
-//! again when the tenant is opened.
+//! Surveys add no work to the path of a message. Instead, each survey records how many messages a consumer has
+//! finished, and compares this with the previous survey. The time without progress is therefore only as precise as the
+//! survey interval, and restarts when the tenant is opened.
 
 use std::cmp::Reverse;
 
@@ -23,9 +23,9 @@ pub struct Storage {
     pub bytes: u64,
     /// Size of the queues of MQTT sessions, which also counts for the quota.
     pub queued_bytes: u64,
-    /// True if the quota has no room for a usual message.
+    /// True if the quota has no space for a typical message.
     pub is_out_of_capacity: bool,
-    /// True if a log has lately deleted messages for the quota, before it has reached its own limit.
+    /// True if a log has recently deleted messages because of the quota, before reaching its own limit.
     pub is_rolling: bool,
     /// Number of streams.
     pub streams: u64,
@@ -46,9 +46,9 @@ pub struct Queue {
     pub stream: String,
     /// Name of the consumer.
     pub consumer: String,
-    /// True if it serves a source or a mirror, and no worker.
+    /// True if the consumer serves a source or a mirror, rather than workers.
     pub is_of_copy: bool,
-    /// Its figures.
+    /// Backlog figures of the consumer.
     pub backlog: Backlog,
 }
 
@@ -59,35 +59,35 @@ pub struct Backlog {
     pub pending: u64,
     /// Messages that were delivered, and are neither done nor dead.
     pub unacknowledged: u64,
-    /// Messages that were given up: those that have stayed, and those that were moved since the tenant was opened.
+    /// Dead letters: those that remain in the stream, and those that were moved since the tenant was opened.
     pub dead: u64,
     /// Waiting pulls, or listeners of a push consumer.
     pub pulls: u64,
-    /// Time for which it has had a backlog and finished no message, in milliseconds.
+    /// Time for which the consumer has had a backlog without finishing a message, in milliseconds.
     pub waiting_ms: u64,
-    /// Judgement of these figures.
+    /// Health of the consumer, derived from these figures.
     pub state: QueueState,
     /// State of the forward that uses the consumer.
     pub forward: Option<ForwardReport>,
 }
 
-/// Judgement of a consumer. Later ones need more attention.
+/// Health of a consumer, in ascending order of severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QueueState {
-    /// It has no backlog, makes progress, or has not waited long.
+    /// The consumer has no backlog, makes progress, or has not waited long.
     Ok,
-    /// Its client has left, and the home will delete it. Libraries leave such consumers behind, for example after a
-    /// list of keys.
+    /// The consumer's client has left, and the home will delete the consumer. Client libraries leave such consumers
+    /// behind, for example after listing keys.
     Unused,
-    /// It is paused on purpose.
+    /// The consumer is paused deliberately.
     Paused,
-    /// It is not stuck, but has given a message up within [`PROBLEM_RECENT_MS`].
+    /// The consumer is not stuck, but has produced a dead letter within [`PROBLEM_RECENT_MS`].
     GivingUp,
-    /// Stuck: workers are there, but acknowledge nothing.
+    /// Stuck: workers are connected, but acknowledge nothing.
     Unacknowledged,
-    /// Stuck: messages are delivered again and again.
+    /// Stuck: messages are redelivered repeatedly.
     Failing,
-    /// Stuck: no worker asks for messages.
+    /// Stuck: no worker requests messages.
     NoWorker,
 }
 
@@ -97,12 +97,12 @@ pub(in crate::keeper) struct Surveyed {
     finished: u64,
     /// Time of the first survey that found this number and a backlog.
     since: Time,
-    /// Time of the first of these surveys from which on messages have waited for a worker.
+    /// Time of the first survey since which messages have continuously waited for a worker.
     wanted_since: Option<Time>,
 }
 
 impl Backlog {
-    /// Returns the number of messages that the consumer has yet to finish. Nobody waits for those of an unused one.
+    /// Returns the number of messages that the consumer has yet to finish, or 0 if it is unused.
     pub const fn messages(&self) -> u64 {
         if matches!(self.state, QueueState::Unused) { 0 } else { self.pending + self.unacknowledged }
     }
@@ -116,12 +116,12 @@ impl Backlog {
 }
 
 impl QueueState {
-    /// Returns true if somebody must act.
+    /// Returns true if the consumer needs intervention.
     pub const fn is_stuck(self) -> bool {
         matches!(self, Self::Unacknowledged | Self::Failing | Self::NoWorker)
     }
 
-    /// Returns the word for operators.
+    /// Returns the name of the state in reports for operators.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -138,7 +138,7 @@ impl QueueState {
 /// Size of one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamReport {
-    /// Name. That of a bucket begins with `KV_`, and that of an object store with `OBJ_`.
+    /// Name of the stream. It begins with `KV_` for a bucket, and with `OBJ_` for an object store.
     pub name: String,
     /// Number of messages.
     pub messages: u64,
@@ -225,25 +225,29 @@ impl Consumer {
         }
 
         let finished = if self.acknowledges() { self.closed } else { self.position.delivery };
-        let unchanged = self.surveyed.filter(|last| last.finished == finished);
-        let Surveyed { since, wanted_since, .. } =
-            unchanged.unwrap_or(Surveyed { finished, since: now, wanted_since: None });
-        let wanted_since = (!self.is_resting()).then(|| wanted_since.unwrap_or(now));
+        let (since, wanted_since) = match self.surveyed {
+            Some(last) if last.finished == finished => (last.since, last.wanted_since),
+            _ => (now, None),
+        };
+        let wanted_since = if self.is_resting() { None } else { Some(wanted_since.unwrap_or(now)) };
         self.surveyed = Some(Surveyed { finished, since, wanted_since });
         backlog.waiting_ms = now.micros_since(since) / 1000;
-        let stuck = wanted_since.and_then(|since| self.why_stuck(&backlog, now.micros_since(since) / 1000, now));
-        backlog.state = stuck.unwrap_or(backlog.state);
+        if let Some(since) = wanted_since
+            && let Some(stuck) = self.why_stuck(&backlog, now.micros_since(since) / 1000, now)
+        {
+            backlog.state = stuck;
+        }
         backlog
     }
 
-    /// Returns true if all messages wait for a later try that a worker or the backoff has asked for. Tries that follow
-    /// each other within [`QUEUE_STUCK_MS`] are no rest.
+    /// Returns true if all messages wait for a retry that a worker or the backoff has delayed deliberately. Retries
+    /// that follow each other within [`QUEUE_STUCK_MS`] do not count as resting.
     fn is_resting(&self) -> bool {
         let Some(&(end, seq)) = self.phases.waiting.first() else { return false };
         let is_delayed = self.open().get(&seq).is_some_and(|open| matches!(open.phase, Phase::Delayed(_)));
         let is_planned = is_delayed || !self.row.config.backoff.is_empty();
         let is_brief = self.retried_at.is_some_and(|at| end < at.plus_millis(QUEUE_STUCK_MS));
-        // Held messages, and those above `max_ack_pending`, wait for these tries.
+        // Held messages, and those above `max_ack_pending`, wait for these retries.
         let has_new = self.position.pending > 0 || !self.chosen.sequences.is_empty();
         let has_capacity = (self.phases.waiting.len() as u64) < self.row.config.max_ack_pending.unsigned_abs();
         let has_work = (has_new && has_capacity) || !self.phases.due.is_empty();
@@ -268,8 +272,8 @@ impl Consumer {
         let phases = &self.phases;
         let has_leases = !phases.waiting.is_empty();
         let lease_ms = if has_leases { self.row.config.lease_ns(1) / 1_000_000 } else { 0 };
-        // A worker may extend the lease of a long job for as long as it likes. That is a problem only if other messages
-        // wait.
+        // A worker may extend the lease of a long job indefinitely. That is a problem only if other messages are
+        // waiting.
         let others_wait = backlog.pending > 0 || !phases.due.is_empty() || phases.redelivered > 0;
         // Between two fetches, a worker has neither a lease nor a pull.
         let has_worker = has_leases || backlog.pulls > 0 || now < self.used_at.plus_millis(QUEUE_STUCK_MS);

@@ -48,13 +48,13 @@ pub struct Totals {
     pub published: u64,
     /// Number of deliveries ever.
     pub delivered: u64,
-    /// Number of messages that were ever acknowledged.
+    /// Total number of dead letters.
     pub acknowledged: u64,
     /// Number of messages that were ever given up.
     pub dead: u64,
     /// Number of invalid acknowledgements. It is not stored.
     pub stale_acknowledgements: u64,
-    /// Number of publishes and acknowledgements that were dropped without an answer. It is not stored.
+    /// Number of publishes and acknowledgements that were dropped without a response. It is not stored.
     pub lost: u64,
     /// Number of messages that logs have deleted for the quota, before they have reached their own limits. It is not
     /// stored.
@@ -63,15 +63,15 @@ pub struct Totals {
     pub memory_bytes: u64,
 }
 
-/// Numbers of publishes and acknowledgements that were dropped without an answer.
+/// Numbers of publishes and acknowledgements that were dropped without a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DropCounts {
     /// Refused publishes without a reply subject, messages of abandoned batches, and refused messages of the store
     /// itself, such as advisories.
     pub refused: u64,
-    /// Operations that met a store that was unusable or full.
+    /// Operations that were dropped because the store was unusable or full.
     pub unavailable: u64,
-    /// Copies with QoS 0 for MQTT sessions, and requests to retain a message. The total leaves these out.
+    /// Copies with QoS 0 for MQTT sessions, and requests to retain a message. The total excludes them.
     pub not_owed: u64,
 }
 
@@ -159,13 +159,14 @@ impl Keeper {
         self.memory_bytes() < self.memory_bytes_max
     }
 
-    /// Checks that there is memory for a configuration or a message id. These leave a quarter to pulls and leases.
+    /// Checks that there is memory for a configuration or a message id. A quarter of the limit is reserved for pulls
+    /// and leases.
     pub(in crate::keeper) fn check_memory(&self, bytes: u64) -> Result<(), ApiError> {
         if self.memory_bytes() + bytes < self.memory_bytes_max / 4 * 3 { Ok(()) } else { Err(ApiError::no_memory()) }
     }
 
-    /// Checks that there is memory for a publisher's message id or batch. Names that hold little of it have a further
-    /// eighth of the memory, so a flood of ids does not lock them out.
+    /// Checks that there is memory for a publisher's message id or batch. Publishers with low usage may use an extra
+    /// eighth of the memory, so another publisher's flood of ids does not lock them out.
     pub(in crate::keeper) fn check_publisher_memory(
         &mut self,
         publisher: AccountId,
@@ -174,7 +175,9 @@ impl Keeper {
         let Err(error) = self.check_memory(bytes) else { return Ok(()) };
         let eighth = self.memory_bytes_max / 8;
         let free = (7 * eighth).checked_sub(self.memory_bytes() + bytes);
-        if free.is_some_and(|free| self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, 2 * eighth)) {
+        if let Some(free) = free
+            && self.ledger.is_modest(publisher, Resource::Publishes, bytes, free, 2 * eighth)
+        {
             return Ok(());
         }
         let is_within_share = self.is_within_share(publisher, Resource::Publishes, bytes, 2 * eighth);
@@ -187,14 +190,14 @@ impl Keeper {
         if messages == 0 { Ok(()) } else { self.check_memory(messages as u64 * OPEN_BYTES) }
     }
 
-    /// Checks that a configuration fits into memory and onto the disk in place of `old_bytes`, and into an answer.
+    /// Checks that a configuration that replaces `old_bytes` fits into memory, onto the disk and into a response.
     pub(in crate::keeper) fn check_config(&self, config: &impl Serialize, old_bytes: u64) -> Result<(), ApiError> {
         if serde_json::to_vec(config).is_ok_and(|json| json.len() > self.page_bytes()) {
             return Err(ApiError::message_too_large());
         }
         match config_bytes(config).saturating_sub(old_bytes) {
             0 => Ok(()),
-            // The rest of a full disk is for acknowledgements and deletions.
+            // The remaining space of a full disk is reserved for acknowledgements and deletions.
             _ if self.is_full => Err(ApiError::no_storage()),
             more => self.check_memory(more),
         }
@@ -214,13 +217,14 @@ impl Keeper {
             "api": { "level": API_LEVEL, "total": self.requests.total, "errors": self.requests.refused },
         });
         let has_sites = self.site().is_some() || !self.sites.all.is_empty();
-        merged(info, json!({ "domain": has_sites.then(|| self.store_name()) }))
+        let domain = if has_sites { Some(self.store_name()) } else { None };
+        merged(info, json!({ "domain": domain }))
     }
 
     pub(in crate::keeper) fn usage(&self) -> Value {
         let Quota { bytes, streams, consumers, .. } = self.quota;
         let retained = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
-        // A tenant without MQTT needs no room for it.
+        // A tenant without MQTT reserves no capacity for retained messages.
         let has_retained = retained.is_some() || self.sessions.is_some();
         let limits = json!({
             "bytes": bytes, "streams": streams, "consumers": consumers,
@@ -260,7 +264,7 @@ impl Keeper {
         };
         let job = self.job();
         job.state::<MetricsPage>().items.push(item);
-        // The next item has searches of its own.
+        // The next item starts its own searches.
         job.forget_searches();
         Ok(Progress::More)
     }
@@ -305,7 +309,7 @@ impl Keeper {
         })))
     }
 
-    /// Returns the age of a message with this time. The time 0 stands for no message, and gives 0.
+    /// Returns the age of a message with this timestamp. The timestamp 0 means that there is no message, and gives 0.
     const fn age_ns(&self, stream: &Stream, ns: u64) -> u64 {
         if ns == 0 { 0 } else { self.clock.ns.saturating_sub(stream.born_ns(&self.clock, ns)) }
     }

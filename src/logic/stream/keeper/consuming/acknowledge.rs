@@ -1,8 +1,9 @@
 //! Handles the JetStream acknowledgements with which workers finish, reject or extend the delivery of a message.
 //!
-//! The latest delivery of a message can change its state in every way. An earlier delivery can only finish it: a worker
-//! that prefetches is always some deliveries behind, and would otherwise never finish anything. With a *fence*, an
-//! earlier delivery cannot even do that. The consumer's configuration or the header `Glocal-Tell: stale` asks for one.
+//! An acknowledgement of a message's latest delivery can make any state change. One of an earlier delivery can only
+//! finish the message. That is allowed because a worker that prefetches is always some deliveries behind, and would
+//! otherwise never finish anything. With *fencing*, acknowledgements of earlier deliveries are refused entirely. The
+//! consumer's configuration or the header `Glocal-Tell: stale` enables fencing.
 
 use bytes::Bytes;
 use glocal_core::jetstream::StatusLine;
@@ -23,15 +24,15 @@ use crate::keeper::{
 use crate::limits::ROW_CACHE_MS;
 use crate::rows::{Open, Phase};
 
-/// Number of acknowledged deliveries that the home remembers for each tenant, to answer a repeated acknowledgement
-/// again.
+/// Number of acknowledged deliveries that the home remembers for each tenant, to confirm retransmitted
+/// acknowledgements.
 const FINISHED_DELIVERIES_MAX: usize = 65_536;
 
 /// Body of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AckKind<'b> {
     Done,
-    /// Done, with the request of a pull.
+    /// Done, combined with a pull request for further messages.
     Next(&'b [u8]),
     InProgress,
     Retry {
@@ -100,9 +101,9 @@ fn delay_ns(text: &[u8]) -> Option<u64> {
 }
 
 impl Consumers<'_> {
-    /// Handles an acknowledgement. An invalid one gets no answer, because some clients take any answer for success. It
-    /// gets a status only if it has `Glocal-Tell: stale`, or if its subject names no consumer that takes
-    /// acknowledgements from clients here.
+    /// Handles an acknowledgement. An invalid one normally gets no response, because some clients treat any response as
+    /// success. It gets a status only if it has `Glocal-Tell: stale`, or if its subject names no consumer that accepts
+    /// acknowledgements from clients at this store.
     pub(in crate::keeper) fn acknowledge(&mut self, operation: &Operation) -> Result<Progress, StepError> {
         let now = self.now();
         if !operation.permissions.is_own() {
@@ -116,7 +117,7 @@ impl Consumers<'_> {
         if let Some(delivery) = delivery
             && let Some(ack_kind) = AckKind::parse(&operation.payload)
         {
-            // Delivery numbers can be guessed.
+            // Delivery numbers can be guessed, so check that the sender may read from this consumer.
             self.check_reader(delivery.consumer, operation)?;
             let consumer = self.catalog_mut().consumer_mut(delivery.consumer)?;
             consumer.used_at = now;
@@ -178,12 +179,12 @@ impl Consumers<'_> {
         match ack_kind {
             AckKind::Done | AckKind::Next(_) => {
                 done!(self.succeed(delivery, is_fenced)?);
-                // The lease was over already, so the workers are behind, see `Consumer::grace_end`.
+                // The lease had already expired, so the workers are behind, see `Consumer::grace_end`.
                 if !is_fenced && !matches!(open.phase, Phase::Leased(_)) {
                     self.catalog_mut().consumer_mut(id)?.late_at = Some(self.now());
                 }
             }
-            // Only a redrive revives a message that was given up.
+            // Only a redrive revives a dead message.
             AckKind::InProgress | AckKind::Retry { .. } if !open.phase.is_active() => {}
             AckKind::InProgress => {
                 let phase = Phase::Leased(consumer.lease_end(open.deliveries, self.now()));
@@ -209,8 +210,8 @@ impl Consumers<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Handles the answer to a delivery whose message was delivered again, or is not open. Returns false if it is
-    /// invalid.
+    /// Handles the acknowledgement of a delivery whose message has been redelivered, or is not open. Returns false if
+    /// the acknowledgement is invalid.
     fn answer_earlier(
         &mut self,
         delivery: Delivery,
@@ -219,13 +220,13 @@ impl Consumers<'_> {
     ) -> Result<Progress<bool>, StepError> {
         let Delivery { consumer: id, seq, number, .. } = delivery;
         let consumer = self.catalog().consumer(id)?;
-        // An unfenced worker that repeats itself after a whole lease is late.
+        // Without fencing, a retransmission after a full lease counts as a late acknowledgement instead.
         let is_repeated = self
             .finished()
             .get(&number)
             .is_some_and(|finished| finished.consumer == id && (is_fenced || finished.until > self.now()));
         if is_repeated || !consumer.acknowledges() {
-            // A fenced worker must not hear that it still has a finished message.
+            // With fencing, confirming `+WPI` or `-NAK` would wrongly suggest that the worker still holds the message.
             let finishes = ack_kind.is_success() || matches!(ack_kind, AckKind::Terminate { .. });
             return Ok(Progress::Done(!is_fenced || finishes));
         }
@@ -252,7 +253,7 @@ impl Consumers<'_> {
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer(id)?;
         if consumer.row.config.ack_policy == AckPolicy::All {
-            // The cursor keeps later steps from passing the same uncovered messages again.
+            // The cursor keeps later steps from scanning the same uncovered messages again.
             for (&lower, &open) in consumer.open().range(cursor..seq) {
                 cache.visit(1);
                 // With a fence, a message that was delivered again after this one belongs to its new worker.
@@ -281,7 +282,7 @@ impl Consumers<'_> {
         self.remember(id, number)
     }
 
-    /// Remembers a finished delivery, so that a repeated acknowledgement is answered again.
+    /// Remembers a finished delivery, so that a retransmitted acknowledgement is confirmed again.
     fn remember(&mut self, id: ConsumerId, number: u64) -> Result<(), StepError> {
         if number == 0 {
             return Ok(());
@@ -303,8 +304,8 @@ impl Consumers<'_> {
         self.set_open(id, seq, Some(open))
     }
 
-    /// Ends the pulls of a requester that has gone. Cancels the delivery with the reply subject `reply`, and does not
-    /// count it as an attempt.
+    /// Cancels the pulls of a requester that has disconnected. Also cancels the delivery with the reply subject
+    /// `reply`, which does not count as an attempt.
     pub(super) fn undelivered(&mut self, to: &Address, reply: &str) {
         if !self.is_open() {
             return;
@@ -318,7 +319,7 @@ impl Consumers<'_> {
             if self.set_open(id, seq, Some(open)).is_ok() {
                 self.catalog_mut().tenant.delivered -= 1;
             }
-            // A worker that leaves again and again must not get its messages free of charge.
+            // Charge the redelivery, so that a worker that disconnects repeatedly cannot bypass the rate limit.
             if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
                 consumer.replay_to(seq);
             }
@@ -339,11 +340,14 @@ impl Catalog {
         let mut tokens = Tokens::of(&subject);
         let tokens: [&str; 10] = std::array::from_fn(|_| tokens.next().unwrap_or_default());
         let ["$JS", "ACK", stream, consumer, _, seq, number, _, _, ""] = tokens else { return None };
-        let id = self.consumer_id(stream, consumer).ok().filter(|id| !self.is_of_copy(*id))?;
+        let id = self.consumer_id(stream, consumer).ok()?;
+        if self.is_of_copy(id) {
+            return None;
+        }
         let seq = seq.parse().ok()?;
         let number = number.parse().ok()?;
         let open = self.consumer(id).ok()?.open().get(&seq).copied();
-        // An open message that no worker has got has the delivery number 0.
+        // An open message that has not been delivered to a worker has the delivery number 0.
         let latest = open.filter(|open| open.delivery == number && number != 0);
         Some(Delivery { consumer: id, seq, number, latest })
     }

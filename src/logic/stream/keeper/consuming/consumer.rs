@@ -27,37 +27,39 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) id: ConsumerId,
     pub(in crate::keeper) row: ConsumerRow,
     pub(in crate::keeper) filters: Arc<[RawFilter]>,
-    /// Client that has made it, if that was since the start.
+    /// Client that created the consumer, if it did so since the broker started.
     pub(in crate::keeper) creator: Option<AccountId>,
     pub(in crate::keeper) position: PositionRow,
-    /// Lower bound for the sequence of the first pending message. It is unknown if it is not above the position.
+    /// Lower bound for the sequence of the first pending message. A value at or below the position means "unknown".
     pub(in crate::keeper) next_match: u64,
     /// True while `next_match` awaits the end of a search.
     pub(in crate::keeper) is_seeking: bool,
     pub(in crate::keeper) chosen: Chosen,
     open: BTreeMap<u64, Open>,
-    /// Last message that was open when the consumer was loaded or changed. Up to it, open messages may not match the
-    /// filters.
+    /// Last message that was open when the consumer was loaded or changed. Open messages up to this sequence may not
+    /// match the current filters.
     pub(in crate::keeper) inherited: u64,
     pub(in crate::keeper) phases: Phases,
     pub(in crate::keeper) pulls: Pulls,
     pub(in crate::keeper) pin: Option<Box<Pin>>,
-    /// Batches for the copy to which the consumer belongs, while that copy asks.
+    /// Replication batches for the source or mirror that owns the consumer, while its request is active.
     pub(in crate::keeper) run: Option<Box<Run>>,
-    /// Time at which its rows were read, or 0 if it was created since.
+    /// Time at which the consumer's rows were loaded, or 0 if it was created afterwards.
     pub(in crate::keeper) loaded_ns: u64,
     /// Time of the last pull, delivery or acknowledgement.
     pub(in crate::keeper) used_at: Time,
-    /// Last delivery number before the consumer was created, moved or loaded. Names and sequences can repeat, but these
-    /// numbers do not. So only an earlier delivery above this floor can finish a message.
+    /// Last delivery number before the consumer was created, moved or loaded. Names and sequences can be reused, but
+    /// delivery numbers are not. A late acknowledgement can therefore finish a message only if its delivery number is
+    /// above this floor.
     pub(in crate::keeper) late_floor: u64,
-    /// Time of the last acknowledgement that came after the end of its lease.
+    /// Time of the last acknowledgement that arrived after its lease had expired.
     pub(in crate::keeper) late_at: Option<Time>,
-    /// Last sequence whose delivery is a repeat in any case, see [`crate::keeper::bounds::budget`]. It is not stored.
+    /// Last sequence whose delivery is always charged as a redelivery, see [`crate::keeper::bounds::budget`]. It is not
+    /// stored.
     pub(in crate::keeper) replay_end: u64,
-    /// Time from which the tenant's rates allow the next repeat.
+    /// Time from which the tenant's rate limits allow the next redelivery.
     pub(in crate::keeper) repeats_at: Time,
-    /// Time until which it pauses, because its dead letters and stored advisories are above the tenant's rate.
+    /// Time until which the consumer pauses, because its dead letters and stored advisories exceed the tenant's rate.
     pub(in crate::keeper) failures_paid_at: Time,
     /// Time of the last redelivery.
     pub(in crate::keeper) retried_at: Option<Time>,
@@ -66,11 +68,11 @@ pub(in crate::keeper) struct Consumer {
     pub(in crate::keeper) closed: u64,
     /// Number of messages that were moved to the dead letters since the consumer was loaded.
     pub(in crate::keeper) letters: u64,
-    /// Time at which it last gave a message up.
+    /// Time at which the consumer last produced a dead letter.
     pub(in crate::keeper) gave_up_at: Option<Time>,
-    /// Progress at the last survey, if that found a backlog.
+    /// Progress at the last survey, if that survey found a backlog.
     pub(in crate::keeper) surveyed: Option<Surveyed>,
-    /// Activity of its forward since the consumer was loaded.
+    /// Activity of the consumer's forward since the consumer was loaded.
     pub(super) forwarding: Option<Box<Forwarding>>,
     /// True if the consumer has no rows, see [`crate::config::ConsumerConfig::is_transient`].
     pub(in crate::keeper) is_transient: bool,
@@ -91,10 +93,10 @@ pub(in crate::keeper) struct Phases {
     /// Leased and delayed messages, by the end of that phase.
     pub(in crate::keeper) waiting: BTreeSet<(Time, u64)>,
     pub(in crate::keeper) due: BTreeSet<u64>,
-    /// Held messages by order, see [`Open::order`].
+    /// Held messages by ordering key (*order*), see [`Open::order`].
     pub(in crate::keeper) held: BTreeSet<(u32, u64)>,
     pub(in crate::keeper) dead: BTreeSet<u64>,
-    /// Number of active messages in each order.
+    /// Number of active messages for each ordering key.
     orders: BTreeMap<u32, u64>,
     /// Number of open messages that were not delivered yet.
     undelivered: u64,
@@ -137,7 +139,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the messages that the consumer has looked at and that are not done, by sequence.
+    /// Returns the messages that the consumer has reached but not finished, by sequence.
     pub(in crate::keeper) const fn open(&self) -> &BTreeMap<u64, Open> {
         &self.open
     }
@@ -161,7 +163,7 @@ impl Consumer {
         (self.open.len() - self.phases.dead.len()) as u64 - self.phases.undelivered
     }
 
-    /// Returns the number of waiting pulls or listeners. The request of a copy counts as one.
+    /// Returns the number of waiting pulls or listeners. A replication request counts as one.
     pub(in crate::keeper) fn waiting(&self) -> usize {
         self.pulls.queue.len() + usize::from(self.run.is_some())
     }
@@ -183,7 +185,7 @@ impl Consumer {
         if is_last_lease { Some(self.lease_end(open.deliveries, self.late_at?)) } else { None }
     }
 
-    /// Makes the next commit store all delays again. Their rows have times of the tenant's clock.
+    /// Makes the next commit rewrite all delays, because their rows contain times of the tenant's clock.
     pub(in crate::keeper) fn store_delays(&self, cache: &mut Cache) {
         cache.visit(1 + self.open.len());
         for (seq, open) in &self.open {
@@ -193,7 +195,7 @@ impl Consumer {
         }
     }
 
-    /// Returns true if an order has as many active messages as one subject may have.
+    /// Returns true if an ordering key has reached the limit of active messages for one subject.
     pub(in crate::keeper) fn must_hold(&self, order: u32) -> bool {
         let Some(max) = self.row.config.per_subject() else { return false };
         self.phases.orders.get(&order).is_some_and(|active| *active >= max.into())
@@ -235,7 +237,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the matching messages that the consumer has not looked at.
+    /// Returns the matching messages that the consumer has not reached yet.
     pub(in crate::keeper) const fn backlog(&self) -> Pending {
         Pending { messages: self.position.pending, from: self.next_match }
     }
@@ -261,7 +263,8 @@ impl Consumer {
         self.store_pending(cache);
     }
 
-    /// Changes an open message, or closes it with `None`. If that frees its order, the first held message becomes due.
+    /// Changes an open message, or closes it with `None`. If that unblocks its ordering key, the first held message
+    /// with that key becomes due.
     pub(in crate::keeper) fn set(&mut self, seq: u64, open: Option<Open>, cache: &mut Cache) {
         self.touch(Kind::Open, seq / OPEN_BLOCK, cache);
         self.chosen.sequences.remove(&seq);
@@ -274,7 +277,7 @@ impl Consumer {
             self.set(next, due, cache);
         }
 
-        // Dead messages take memory, and no client needs to finish them. So the oldest one is forgotten.
+        // Dead messages take memory, and clients need never finish them, so the oldest one is dropped from the list.
         if self.phases.dead.len() > DEAD_MESSAGES_MAX
             && let Some(&oldest) = self.phases.dead.first()
         {
@@ -313,7 +316,7 @@ impl Consumer {
         self.set_backlog(pending);
     }
 
-    /// Returns the present numbers for the tenant's totals.
+    /// Returns the consumer's current contribution to the tenant's totals.
     pub(in crate::keeper) fn count(&self) -> Counted {
         let run_bytes = self.run.as_ref().map_or(0, |run| run.bytes());
         Counted { chosen: self.chosen.sequences.len(), run_bytes, open: self.open.len(), pulls: self.pulls.queue.len() }
@@ -326,8 +329,8 @@ impl Consumer {
             phases.add(*seq, open);
         }
         findings.compare(format_args!("phases of {:?}", self.id), &self.phases, &phases);
-        let can_go_on = phases.held.iter().all(|(order, _)| phases.orders.contains_key(order));
-        findings.require(format_args!("each held message of {:?} waits for an active one", self.id), can_go_on);
+        let can_progress = phases.held.iter().all(|(order, _)| phases.orders.contains_key(order));
+        findings.require(format_args!("each held message of {:?} waits for an active one", self.id), can_progress);
     }
 }
 
@@ -361,7 +364,7 @@ impl Phases {
             && let Some(active) = self.orders.get_mut(&open.order)
         {
             *active -= 1;
-            // Each subject has its own order, so idle ones must not pile up.
+            // Each subject has its own ordering key, so idle keys are removed to limit memory.
             if *active == 0 {
                 self.orders.remove(&open.order);
             }

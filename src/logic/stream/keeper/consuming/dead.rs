@@ -1,4 +1,5 @@
-//! Dead letters: messages that a consumer has given up, and the redrive that delivers them again.
+//! Handles dead letters, the messages that a consumer has given up delivering, and the redrive that delivers them
+//! again.
 
 use glocal_core::jetstream::ApiError;
 use serde_json::{Value, json};
@@ -22,12 +23,13 @@ pub(in crate::keeper) struct Redrive {
     redriven: usize,
     /// Sequence of the next letter.
     next_seq: u64,
-    /// First refusal of a letter, after which the others are still tried.
+    /// First refusal of a dead letter. The remaining dead letters are still tried.
     refusal: Option<ApiError>,
 }
 
 impl Consumers<'_> {
-    /// Moves a message to the dead letters. If no stream takes it, it stays as a dead message, and an advisory says so.
+    /// Moves a message to the stream for dead letters. If no stream accepts it, it stays as a dead message, and an
+    /// advisory is published.
     pub(super) fn give_up(&mut self, id: ConsumerId, seq: u64, open: Open, reason: &[u8]) -> Result<(), StepError> {
         let is_new = open.phase != Phase::Dead;
         match self.move_to_dead_letters(id, seq, open, reason) {
@@ -61,11 +63,13 @@ impl Consumers<'_> {
             ("Glocal-Dead-Deliveries", &open.deliveries.to_string()),
             ("Glocal-Dead-Reason", &reason_text(reason)),
         ];
-        // A step that misses a row after the copy would be repeated, and store the letter twice.
+        // Load all rows first. A step that stopped for a missing row after the append would be retried, and store the
+        // dead letter twice.
         let is_deleted = self.prepare_finish(id, seq)?;
         let letter = self.admit_letter(id, message, &facts, !is_deleted)?;
 
-        // Letters may exceed the quota a little, so that a full tenant can still get rid of failed messages.
+        // Dead letters may exceed the quota a little, so that a full tenant can still move failed messages out of the
+        // way.
         self.check_capacity_of_moved(letter.stream(), letter.message(), Allowance::credit(DEAD_LETTER_RESERVE_BYTES))?;
         self.append(&letter, Entry::default())?;
         self.note_moved(letter.stream());
@@ -73,12 +77,16 @@ impl Consumers<'_> {
     }
 
     pub(in crate::keeper) fn list_dead(&mut self, id: ConsumerId, offset: usize) -> Result<Value, StepError> {
+        /// Maximum number of dead messages in one response.
+        const DEAD_PAGE_MAX: usize = 1024;
         self.visit(self.catalog().consumer(id)?.phases.dead.len());
         let consumer = self.catalog().consumer(id)?;
-        let item =
-            |seq: &u64| json!({ "seq": seq, "deliveries": consumer.open().get(seq).map(|open| open.deliveries) });
         let dead = &consumer.phases.dead;
-        Ok(self.page("messages", Page { total: dead.len(), offset, limit: 1024 }, dead.iter().skip(offset).map(item)))
+        let items = dead
+            .iter()
+            .skip(offset)
+            .map(|seq| json!({ "seq": seq, "deliveries": consumer.open().get(seq).map(|open| open.deliveries) }));
+        Ok(self.page("messages", Page { total: dead.len(), offset, limit: DEAD_PAGE_MAX }, items))
     }
 
     /// Makes the dead messages of a consumer due, one in each step. Their deliveries are counted from 1 again.
@@ -97,13 +105,13 @@ impl Consumers<'_> {
 
     /// Moves the dead letters of a stream back to their subjects, one in each step. Other messages stay.
     ///
-    /// A letter that is refused stays, too, and holds up no later one. The answer is then the first refusal.
+    /// A dead letter that is refused also stays, and does not block later ones. The response is then the first refusal.
     pub(in crate::keeper) fn redrive_letters(
         &mut self,
         name: &str,
         operation: &Operation,
     ) -> Result<Progress<Value>, StepError> {
-        // Letters that fail again during the redrive lie beyond its scope, so it ends.
+        // Messages that fail again during the redrive are outside its scope, so the redrive terminates.
         let Scope { stream, last } = self.scope(name)?;
         let cursor = self.redrive().next_seq;
         self.job().may_step_aside = true;
@@ -138,7 +146,7 @@ impl Consumers<'_> {
             Err(Stop::Waits(until)) => return self.pause_until(until),
         };
         let target = admission.stream();
-        // The limits of the target must see the effects of the letter before this one.
+        // The target's limits must reflect the previous redriven message.
         done!(self.settle(target)?);
         // The message is smaller than its letter, so the quota does not apply.
         self.check_capacity_of_moved(target, admission.message(), Allowance::credit(u64::MAX))?;

@@ -15,18 +15,18 @@ use crate::keeper::{Answer, ConsumerId, Deadline, Owner, Progress, StepError, Ta
 use crate::limits::{LEASE_MS_MIN, STREAM_RETRY_MS};
 use crate::rows::{Open, Phase};
 
-/// Longest time that a rate limit keeps a served pull with `no_wait` open, in milliseconds. Clients wait five times as
-/// long.
+/// Maximum time for which a rate limit keeps a partly served `no_wait` pull open, in milliseconds. Clients wait five
+/// times as long.
 const PACED_PULL_MS_MAX: u64 = 1000;
 
 /// Reason why a consumer delivers nothing now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IdleReason {
-    /// It has no pull, has no message that it may deliver, or is paused.
+    /// The consumer has no pull, has no deliverable message, or is paused.
     Idle,
-    /// It has a message, but each pull waits for credit or for a congested broker.
+    /// The consumer has a message, but each pull waits for credit or for a congested broker.
     Blocked,
-    /// It has a message that waits for the tenant's rate limit.
+    /// The consumer has a message that waits for the tenant's rate limit.
     Paced,
 }
 
@@ -39,7 +39,7 @@ struct Candidate {
 }
 
 impl Consumers<'_> {
-    /// Makes one step of a consumer's work. When all is done, returns the time of the next work.
+    /// Performs one step of a consumer's work. When all work is done, returns the time of the next work.
     pub(in crate::keeper) fn maintain_consumer(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         if self.catalog().is_of_copy(id) {
             return self.maintain_copy(id);
@@ -47,19 +47,19 @@ impl Consumers<'_> {
         let now = self.now();
         let Parts { catalog, cache, budget, output, clock, .. } = self.parts();
         let Ok(consumer) = catalog.consumer_mut(id) else { return Ok(Progress::Done(None)) };
-        // A pull counts as use until its end, so this comes before the expiry.
+        // A pull counts as activity until it expires, so `used_at` is updated before pulls are expired.
         if !consumer.pulls.queue.is_empty() {
             consumer.used_at = now;
         }
         let visited = consumer.pulls.expire(now, &consumer.position, budget, output);
         cache.visit(visited);
         let pause_ns = consumer.row.config.pause_ns();
-        let resumes_at = (pause_ns > clock.ns).then(|| clock.time_at(pause_ns));
+        let resumes_at = if pause_ns > clock.ns { Some(clock.time_at(pause_ns)) } else { None };
 
         self.beat(id)?;
         self.expire_pin(id)?;
 
-        // Leases end first, so that their messages are delivered before new ones.
+        // Leases are expired first, so that their messages are redelivered before new ones.
         let paid_at = Some(self.catalog().consumer(id)?.failures_paid_at).filter(|time| *time > now);
         if paid_at.is_none() {
             done!(self.end_wait(id)?);
@@ -72,7 +72,7 @@ impl Consumers<'_> {
         let Parts { catalog, cache, agenda, output, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         match idle_reason {
-            // Pulls with `no_wait` stay, because "no messages" would be wrong.
+            // Pulls with `no_wait` keep waiting, because the status "no messages" would be wrong.
             IdleReason::Blocked => {
                 agenda.blocked.insert(id);
             }
@@ -94,7 +94,8 @@ impl Consumers<'_> {
         // A worker may be busy with pulled messages, but a push consumer without listeners has no worker.
         let has_workers = has_pulls || (!config.is_push() && !consumer.phases.waiting.is_empty());
         let is_unused = config.is_ephemeral() && !has_workers && resumes_at.is_none();
-        let ends_at = is_unused.then(|| consumer.used_at.plus_micros(config.inactive_threshold / 1000));
+        let ends_at =
+            if is_unused { Some(consumer.used_at.plus_micros(config.inactive_threshold / 1000)) } else { None };
         if ends_at.is_some_and(|time| time <= now) {
             self.delete_consumer(id)?;
             return Ok(Progress::Done(None));
@@ -104,16 +105,17 @@ impl Consumers<'_> {
             consumer.pulls = Pulls::default();
         }
 
-        // Nothing wakes the consumer when others free memory.
-        let retries_at = (has_pulls && !has_memory).then(|| now.plus_millis(STREAM_RETRY_MS));
+        // Poll for memory, because nothing wakes the consumer when other consumers free some.
+        let retries_at = if has_pulls && !has_memory { Some(now.plus_millis(STREAM_RETRY_MS)) } else { None };
         let lease_end = match consumer.phases.waiting.first() {
             Some(_) if paid_at.is_some() => paid_at,
-            // A lease that is over waits for earlier operations.
+            // An expired lease is still here only if it waits for earlier operations, so check it again later.
             Some(&(end, _)) if end <= now => Some(now.plus_millis(LEASE_MS_MIN)),
             Some(&(end, _)) => Some(end),
             None => None,
         };
-        let repeats_at = paid_at.or((idle_reason == IdleReason::Paced).then_some(consumer.repeats_at));
+        let paced_until = if idle_reason == IdleReason::Paced { Some(consumer.repeats_at) } else { None };
+        let repeats_at = paid_at.or(paced_until);
         let pulls = &consumer.pulls;
         let pin_end = consumer.pin.as_ref().map(|pin| pin.until);
         let times = [
@@ -130,7 +132,7 @@ impl Consumers<'_> {
         Ok(Progress::Done(times.into_iter().flatten().min()))
     }
 
-    /// Ends the leases and delays that are over, one in each step.
+    /// Handles the leases and delays that have expired, one in each step.
     fn end_wait(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let Some(&(end, seq)) = consumer.phases.waiting.first() else { return Ok(Progress::Done(())) };
@@ -141,7 +143,7 @@ impl Consumers<'_> {
         let Some(&open) = consumer.open().get(&seq) else { return Ok(Progress::Done(())) };
 
         match consumer.grace_end(open) {
-            // Rows do not have the ends of leases, so this change needs no commit.
+            // The expiry times of leases are not stored, so this change needs no commit.
             Some(end) if end > self.now() => {
                 self.catalog_mut().consumer_mut(id)?.replace(seq, Some(Open { phase: Phase::Leased(end), ..open }));
             }
@@ -156,7 +158,7 @@ impl Consumers<'_> {
             return Ok(Progress::Done(IdleReason::Idle));
         }
         match self.serve_next(id) {
-            // Only the first pull ends. The next one may have other rights.
+            // Only the first pull is refused, because the next one may have different permissions.
             Err(StepError::Refused(error)) => {
                 self.end_pull(id, error.is(ErrorKind::NotPermitted), |pull| pull.refuse(&error))?;
                 Ok(Progress::More)
@@ -186,10 +188,13 @@ impl Consumers<'_> {
         match choice {
             Choice::Serve(first) => {
                 if consumer.row.config.priority_policy == PriorityPolicy::Prioritized {
-                    // The other pulls keep their order, which decides among those of one priority.
-                    (0..first).rev().for_each(|index| pulls.swap(index, index + 1));
+                    // Move the chosen pull to the front. The others keep their order, which breaks ties within a
+                    // priority.
+                    for index in (0..first).rev() {
+                        pulls.swap(index, index + 1);
+                    }
                 } else {
-                    // The blocked pulls go to the back, so that the next delivery need not pass them again.
+                    // The blocked pulls move to the back, so that the next delivery need not skip them again.
                     pulls.rotate_left(first);
                 }
                 self.deliver(id, candidate)?;
@@ -222,7 +227,7 @@ impl Consumers<'_> {
         Ok(Progress::Done(new.filter(|new| !consumer.is_repeat(new.seq, new.open))))
     }
 
-    /// Finds the next message of a consumer: first those that are due again, then new ones.
+    /// Finds the next message of a consumer. Redeliveries come before new messages.
     fn next_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let config = &consumer.row.config;
@@ -245,7 +250,7 @@ impl Consumers<'_> {
         self.next_new_message(id)
     }
 
-    /// Finds the first message that is not open, if the consumer has room for it.
+    /// Finds the first message that is not open, if the consumer has capacity for it.
     fn next_new_message(&mut self, id: ConsumerId) -> Result<Progress<Option<Candidate>>, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let config = &consumer.row.config;
@@ -265,7 +270,7 @@ impl Consumers<'_> {
         let seq = entry.seq;
         let open = Open { deliveries: 0, delivery: 0, order, phase: Phase::Held };
         if consumer.must_hold(order) {
-            // The consumer passes the message, so that a busy subject does not block the others.
+            // The consumer holds the message and moves on, so that a busy subject does not block the others.
             self.set_open(id, seq, Some(open))?;
             return Ok(Progress::More);
         }
@@ -276,7 +281,7 @@ impl Consumers<'_> {
     fn deliver(&mut self, id: ConsumerId, Candidate { seq, open }: Candidate) -> Result<(), StepError> {
         let consumer = self.catalog().consumer(id)?;
         let acknowledges = consumer.acknowledges();
-        // New messages are read in sequence, and repeated ones lie anywhere.
+        // Read-ahead helps only for new messages, which are sequential. Redeliveries are scattered.
         let ahead = if seq >= consumer.next_new() { READ_AHEAD } else { 1 };
         let mut message = match self.message(id.stream, seq, ahead) {
             Err(StepError::Refused(_)) => return self.pass_over_damaged(id, seq, open),
@@ -299,7 +304,7 @@ impl Consumers<'_> {
         }
 
         let deliveries = open.deliveries.saturating_add(1);
-        // A number that can be acknowledged must never repeat in the tenant, see `Consumer::late_floor`.
+        // A delivery number that can be acknowledged must be unique in the tenant, see `Consumer::late_floor`.
         let delivery = 1 + if acknowledges { self.catalog().tenant.delivery } else { consumer.position.delivery };
         let pending = if open.deliveries == 0 { consumer.pending() - 1 } else { consumer.pending() };
         let stream = &self.catalog().stream(id.stream)?.row.config.name;
@@ -380,7 +385,8 @@ impl Consumers<'_> {
     ) -> Result<(), StepError> {
         let Some(pull) = self.catalog_mut().consumer_mut(id)?.pulls.queue.pop_front() else { return Ok(()) };
         if self.push_config(id).is_some() {
-            self.note_unbound(id, &pull, is_forbidden.then(|| status(&pull)));
+            let refusal = if is_forbidden { Some(status(&pull)) } else { None };
+            self.note_unbound(id, &pull, refusal);
         } else {
             self.send(status(&pull));
         }
@@ -390,7 +396,9 @@ impl Consumers<'_> {
 
 /// Returns the short form of a delivery's reply subject.
 fn acknowledgement_subject(stream: &str, consumer: &str, numbers: [u64; 5]) -> String {
-    let mut subject = String::with_capacity(stream.len() + consumer.len() + 72);
+    /// Typical upper size of the prefix, the separators and the numbers. It only avoids a reallocation.
+    const OVERHEAD_BYTES: usize = 72;
+    let mut subject = String::with_capacity(stream.len() + consumer.len() + OVERHEAD_BYTES);
     subject.extend(["$JS.ACK.", stream, ".", consumer]);
     for number in numbers {
         subject.push('.');

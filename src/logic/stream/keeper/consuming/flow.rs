@@ -30,23 +30,23 @@ impl Session {
     }
 }
 
-/// Deliveries to one session for which there is no credit yet.
+/// Deliveries in flight to one session, for which no credit has returned yet.
 #[derive(Debug)]
 struct UnderWay {
     bytes: u64,
     /// Window of the pull that was served last.
     window_bytes: u64,
-    /// Time at which the count is given up, because credit may have been lost.
+    /// Time at which the count expires, because credit may have been lost.
     forgets_at: Time,
 }
 
-/// Obstacles to deliveries, and pulls that must end.
+/// Flow control state of a tenant: the windows of sessions, congested brokers, and pulls that must be cancelled.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Flow {
     sessions: BTreeMap<Session, UnderWay>,
-    /// Brokers that cannot take deliveries now.
+    /// Brokers that cannot accept deliveries now.
     congested: BTreeSet<BrokerIndex>,
-    /// Requesters that have gone. Their pulls end without a status.
+    /// Requesters that have disconnected. Their pulls are cancelled without a status.
     gone: BTreeSet<Address>,
     /// Brokers that have lost their route or have restarted.
     lost: BTreeSet<BrokerIndex>,
@@ -57,17 +57,17 @@ pub(in crate::keeper) struct Flow {
 impl Flow {
     /// Returns true if a pull may get a message now.
     pub(in crate::keeper) fn admits(&self, pull: &Pull) -> bool {
-        let under_way = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
-        // The last message may exceed the window. Otherwise one that is larger than the window could never be sent.
-        !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| under_way < window)
+        let in_flight_bytes = self.sessions.get(&Session::of(&pull.to)).map_or(0, |under_way| under_way.bytes);
+        // The last message may exceed the window. Otherwise a message larger than the window could never be sent.
+        !self.is_congested(pull.to.origin) && pull.window_bytes.is_none_or(|window| in_flight_bytes < window)
     }
 
-    /// Returns true if a broker cannot take deliveries now.
+    /// Returns true if a broker cannot accept deliveries now.
     pub(in crate::keeper) fn is_congested(&self, origin: BrokerIndex) -> bool {
         self.congested.contains(&origin)
     }
 
-    /// Makes the next step end the pulls and listeners of an address, without a status.
+    /// Makes the next step cancel the pulls and listeners of an address, without a status.
     pub(in crate::keeper) fn lose(&mut self, to: Address) {
         self.gone.insert(to);
     }
@@ -81,12 +81,12 @@ impl Flow {
         self.sessions.insert(session, UnderWay { bytes, window_bytes, forgets_at: now.plus_millis(WINDOW_IDLE_MS) });
     }
 
-    /// Forgets what was sent, after a failed commit has lost deliveries.
+    /// Resets all windows, after a failed commit has discarded deliveries.
     pub(in crate::keeper) fn forget_windows(&mut self) {
         self.sessions.clear();
     }
 
-    /// Returns true if the next step must end pulls.
+    /// Returns true if the next step must cancel pulls.
     pub(in crate::keeper) fn ends_pulls(&self) -> bool {
         !self.gone.is_empty() || !self.lost.is_empty() || !self.stalled.is_empty()
     }
@@ -98,8 +98,8 @@ impl Flow {
 }
 
 impl Consumers<'_> {
-    /// Handles a message under `$JS.FC.`. Those of a broker concern only the session that has sent them, so they need
-    /// no permission.
+    /// Handles a flow control message under `$JS.FC.`. A broker's messages affect only the session for which they are
+    /// sent, so they need no permission.
     pub(in crate::keeper) fn control_flow(&mut self, operation: &Operation) {
         let ended = operation.subject.strip_prefix(END_PREFIX);
         match (&*operation.subject, &operation.reply, ended) {
@@ -110,8 +110,8 @@ impl Consumers<'_> {
             (LISTEN_SUBJECT, ..) => self.listen(operation),
             (LEAVE_SUBJECT, ..) => self.leave(operation),
             (_, Some(from), Some(names)) => self.end_pulls_of(from, names),
-            // A client's answer to flow control has no reply subject. So it gets here even if its stream has the name
-            // `END`, and nobody waits for a refusal.
+            // A client's response to flow control has no reply subject. It therefore reaches this arm even if its
+            // stream is named `END`, and a refusal can be ignored.
             _ => drop(self.take_answer(operation)),
         }
     }
@@ -119,20 +119,21 @@ impl Consumers<'_> {
     fn credit(&mut self, session: Session, bytes: u64) {
         let now = self.now();
         let Some(under_way) = self.flow_mut().sessions.get_mut(&session) else { return };
-        // Credit can arrive for deliveries whose count was forgotten.
+        // Credit can arrive for deliveries whose count has expired.
         under_way.bytes = under_way.bytes.saturating_sub(bytes);
         under_way.forgets_at = now.plus_millis(WINDOW_IDLE_MS);
         self.wake_blocked();
     }
 
-    /// Ends the pulls with one reply subject at the consumer `<stream>.<consumer>`.
+    /// Cancels the pulls with one reply subject at the consumer `<stream>.<consumer>`.
     fn end_pulls_of(&mut self, from: &Address, names: &str) {
         let Parts { catalog, cache, agenda, now, .. } = self.parts();
         let Some((stream, consumer)) = names.split_once('.') else { return };
         let Ok(id) = catalog.consumer_id(stream, consumer) else { return };
-        let Some(consumer) = catalog.consumer_mut(id).ok().filter(|consumer| !consumer.row.config.is_push()) else {
+        let Ok(consumer) = catalog.consumer_mut(id) else { return };
+        if consumer.row.config.is_push() {
             return;
-        };
+        }
         let before = consumer.pulls.queue.len();
         cache.visit(before);
         consumer.pulls.queue.retain(|pull| pull.to != *from);
@@ -151,15 +152,16 @@ impl Consumers<'_> {
         }
     }
 
-    /// Makes the next step end the pulls from a lost broker. Their statuses arrive only if the broker is back soon.
+    /// Makes the next step cancel the pulls from a lost broker. Their statuses arrive only if the broker reconnects
+    /// soon.
     pub(super) fn lose_origin(&mut self, origin: BrokerIndex) {
         self.flow_mut().lost.insert(origin);
     }
 
-    /// Makes the next step end the pulls of a requester that has not received a delivery.
+    /// Makes the next step cancel the pulls of a requester that has not received a delivery.
     pub(super) fn lose_requester(&mut self, to: &Address) {
         self.flow_mut().lose(to.clone());
-        // No credit comes for that delivery.
+        // No credit will be returned for that delivery, so the window is reset.
         if self.flow_mut().sessions.remove(&Session::of(to)).is_some() {
             self.wake_blocked();
         }
@@ -172,7 +174,7 @@ impl Consumers<'_> {
         }
     }
 
-    /// Forgets the counts of idle sessions, and ends their pulls if their windows were full. Returns the time of the
+    /// Removes the counts of idle sessions, and cancels their pulls if their windows were full. Returns the time of the
     /// next call.
     pub(in crate::keeper) fn forget_idle_windows(&mut self) -> Option<Time> {
         let Parts { cache, flow, now, .. } = self.parts();
@@ -188,7 +190,7 @@ impl Consumers<'_> {
         sessions.values().map(|under_way| under_way.forgets_at).min()
     }
 
-    /// Ends the pulls of requesters, brokers and sessions that take no deliveries any more.
+    /// Cancels the pulls of requesters, brokers and sessions that no longer accept deliveries.
     pub(in crate::keeper) fn end_dead_pulls(&mut self) {
         if !self.flow().ends_pulls() {
             return;
@@ -200,30 +202,30 @@ impl Consumers<'_> {
         self.listeners_mut().forget(|to| lost.contains(&to.origin) || gone.contains(to));
         self.visit(self.catalog().consumers.len() + self.catalog().pulls + self.flow().len() + self.listeners().len());
         if !stalled.is_empty() {
-            // Their listeners stay, and have a new window.
+            // The listeners of stalled sessions stay, and continue with a new window.
             self.wake_blocked();
         }
 
         let Parts { catalog, agenda, output, quota, now, .. } = self.parts();
         for consumer in catalog.consumers.values_mut() {
-            // A copy asks again when it has a new route, or after a silence.
+            // A source or mirror sends a new request when it has a new route, or after a timeout.
             if let Some(run) = consumer.run.take_if(|run| lost.contains(&run.to.origin) || gone.contains(&run.to)) {
                 if run.may_rest() {
-                    // That silence would be long.
+                    // This requester's timeout would be long, so notify it now.
                     output.answers.extend(run.interruption(quota.payload_bytes));
                 }
-                // Its next step frees the charge for the run.
+                // The consumer's next step releases the memory that is charged for the run.
                 agenda.wake(Owner::Consumer(consumer.id), now);
             }
             let before = consumer.pulls.queue.len();
             let is_push = consumer.row.config.is_push();
             consumer.pulls.queue.retain(|pull| {
                 let is_lost = lost.contains(&pull.to.origin);
-                let is_told = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
-                if is_told {
+                let gets_status = !is_push && (is_lost || stalled.contains(&Session::of(&pull.to)));
+                if gets_status {
                     output.answers.push(pull.end(StatusLine::RequestTimeout));
                 }
-                !is_told && !is_lost && !gone.contains(&pull.to)
+                !gets_status && !is_lost && !gone.contains(&pull.to)
             });
             if consumer.pulls.queue.len() < before {
                 consumer.used_at = now;

@@ -1,7 +1,7 @@
-//! Tracks the consumers of `glocal forward`, so that the store itself can tell if messages reach their receiver.
+//! Tracks the consumers of `glocal forward`, so that the store itself can detect whether messages reach their receiver.
 //!
-//! A consumer belongs to a forward if a forward has created it, or has sent a note for it. Stalls and losses follow
-//! from acknowledgements and deletions alone. A note only adds the cause, and cannot end either.
+//! A consumer belongs to a forward if a forward has created it, or has sent a status note for it. Stalls and losses are
+//! derived from acknowledgements and deletions alone. A note only adds the cause, and cannot clear a stall or a loss.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +22,8 @@ use crate::rows::ForwardRow;
 pub(in crate::keeper) const STALLED_MS: u64 = 120_000;
 /// Time for which a loss is reported.
 pub(in crate::keeper) const MISSED_REPORT_MS: u64 = 24 * 3_600_000;
-/// Largest backlog of refused messages that is no stall. On a quiet stream, a bad payload stays pending until the next
-/// good one shows that the receiver works.
+/// Largest backlog of refused messages that does not count as a stall. On a quiet stream, a bad payload stays pending
+/// until the next good one shows that the receiver works.
 const REFUSED_MESSAGES_MAX: u64 = 9;
 /// Number of deleted messages for which a late acknowledgement still cancels the loss.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -33,7 +33,7 @@ const IN_FLIGHT_MAX: usize = 1024;
 pub struct ForwardReport {
     /// Time for which messages have waited without any progress, in milliseconds.
     pub waiting_ms: u64,
-    /// True if that has lasted too long.
+    /// True if `waiting_ms` is long enough to count as a stall.
     pub is_stalled: bool,
     /// The forward's own explanation, until it expires.
     pub note: Option<Note>,
@@ -64,14 +64,14 @@ pub(super) struct Forwarding {
 }
 
 impl ForwardReport {
-    /// Returns true if the operator must hear of this forward.
+    /// Returns true if this forward must be reported to the operator.
     pub const fn needs_attention(&self) -> bool {
         self.is_stalled || self.note.is_some() || self.missed > 0 || self.dead > 0
     }
 }
 
 impl Consumers<'_> {
-    /// Takes the note in a pull request without a reply subject. It is ignored unless its sender may pull.
+    /// Records the note in a pull request without a reply subject. The note is ignored unless its sender may pull.
     pub(super) fn take_forward_note(
         &mut self,
         stream: &str,
@@ -143,7 +143,8 @@ impl Consumer {
         }
     }
 
-    /// Counts a message that retention deletes, if a forward lacks it. The consumer must not have dropped it yet.
+    /// Counts a message that retention deletes, if the consumer's forward has not finished it. Must be called before
+    /// the consumer drops the message.
     pub(super) fn count_missed(&mut self, seq: u64, is_match: bool, clock_ns: u64, cache: &mut Cache) {
         if !self.is_of_forward() {
             return;
@@ -169,7 +170,7 @@ impl Consumer {
         }
     }
 
-    /// Counts a dead letter that the consumer drops from its full list.
+    /// Counts a dead letter that the consumer drops from its list because the list is full.
     pub(super) fn count_unlisted(&mut self, seq: u64, cache: &mut Cache) {
         if !self.is_of_forward() {
             return;
@@ -181,7 +182,7 @@ impl Consumer {
         row.unlisted += 1;
     }
 
-    /// Forgets these dead letters after a seek or a purge, which also ends the listed ones.
+    /// Resets the count of unlisted dead letters after a seek or a purge, which also clears the listed ones.
     pub(super) fn forget_unlisted(&mut self, cache: &mut Cache) {
         if self.forward_row().unlisted > 0 {
             self.forward_row_mut(cache).unlisted = 0;
@@ -190,7 +191,7 @@ impl Consumer {
 
     /// Returns the member `glocal_forward` of the consumer's info.
     pub(in crate::keeper) fn forward_info(&self) -> Option<Value> {
-        self.is_of_forward().then(|| json!({ "missed": self.forward_row().missed }))
+        if self.is_of_forward() { Some(json!({ "missed": self.forward_row().missed })) } else { None }
     }
 
     /// Returns the state of the consumer's forward, if it has one.
@@ -205,7 +206,11 @@ impl Consumer {
         let timeout_ms = STALLED_MS.max(self.row.config.lease_ns(1) / 1_000_000);
 
         let forwarding = self.forwarding.get_or_insert_default();
-        forwarding.waiting_since = (backlog > 0 && !is_paused).then(|| forwarding.waiting_since.unwrap_or(now));
+        if backlog > 0 && !is_paused {
+            forwarding.waiting_since.get_or_insert(now);
+        } else {
+            forwarding.waiting_since = None;
+        }
         let waiting_ms = forwarding.waiting_since.map_or(0, |since| now.micros_since(since) / 1000);
         let is_retrying = forwarding.refused_at.is_some_and(|at| now < at.plus_millis(QUEUE_STUCK_MS));
         let may_be_bad_payloads = is_retrying && has_tried_all && backlog <= REFUSED_MESSAGES_MAX;
@@ -216,15 +221,15 @@ impl Consumer {
             missed: row.recently_missed(clock_ns),
             missed_idle_ms: row.missed_idle_ms(clock_ns),
             dead: self.phases.dead.len() as u64 + row.unlisted,
-            unlisted_from: (row.unlisted > 0).then_some(row.unlisted_first),
+            unlisted_from: if row.unlisted > 0 { Some(row.unlisted_first) } else { None },
             refused_with: forwarding.refused_with,
         })
     }
 }
 
 impl ForwardRow {
-    /// The distance counts in both directions, so that a loss under a clock that was far ahead is not reported for
-    /// ever.
+    /// Returns the time since the last loss. It is an absolute difference, so that a loss that was recorded while the
+    /// clock was far ahead is not reported forever.
     const fn missed_idle_ms(&self, clock_ns: u64) -> u64 {
         clock_ns.abs_diff(self.missed_ns) / 1_000_000
     }

@@ -1,8 +1,9 @@
-//! Connects the consumers to the keeper. This file lists all that they can reach, because the field with the keeper is
-//! private to it.
+//! Connects the consumers to the keeper. This file lists everything that the consumers can access, which the compiler
+//! enforces because the `keeper` field is private to this file.
 //!
 //! The keeper and the consumers call each other within one step. For example, an acknowledgement deletes a message, and
-//! the deletion withdraws it from the other consumers. So [`Consumers`] borrows the keeper, and its state stays there.
+//! the deletion withdraws it from the other consumers. [`Consumers`] therefore borrows the keeper, which owns all
+//! state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl Keeper {
         Consumers { keeper: self }
     }
 
-    /// Ends the pulls of a requester that has gone, and cancels the delivery with the reply subject `reply`.
+    /// Cancels the pulls of a requester that has disconnected, and the delivery with the reply subject `reply`.
     pub(crate) fn undelivered(&mut self, to: &Address, reply: &str) {
         self.consumers().undelivered(to, reply);
     }
@@ -63,7 +64,7 @@ impl Keeper {
         self.consumers().set_congested(origin, is_congested);
     }
 
-    /// Makes the next step end the pulls from a lost broker.
+    /// Makes the next step cancel the pulls from a lost broker.
     pub(crate) fn lose_origin(&mut self, origin: BrokerIndex) {
         self.consumers().lose_origin(origin);
     }
@@ -86,7 +87,7 @@ impl Consumers<'_> {
         fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError>;
         fn page(&self, key: &str, page: Page, items: impl Iterator<Item = Value>) -> Value;
 
-        // The gate.
+        // Access to messages, with permission checks.
         fn find_consumer(&self, stream: &str, name: &str, permissions: &dyn Permissions) -> Result<ConsumerId, ApiError>;
         fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Locked, StepError>;
         fn release_to_worker(&mut self, id: ConsumerId, message: Locked, bytes: u64, is_repeat: bool)
@@ -119,7 +120,7 @@ impl Consumers<'_> {
         fn expire_before_delivery(&mut self, stream: StreamId, seq: u64) -> Result<Progress, StepError>;
         fn pass_over_damaged(&mut self, id: ConsumerId, seq: u64, open: Open) -> Result<(), StepError>;
 
-        // Advisories, and the end of an unused consumer.
+        // Advisories, and the deletion of an unused consumer.
         fn advise(&mut self, event: Event<'_>, id: ConsumerId, seq: u64, open: Open) -> Result<(), ApiError>;
         fn advise_about_consumer(&mut self, id: ConsumerId, token: &str, kind: &str, details: Value)
             -> Result<(), ApiError>;
@@ -174,7 +175,7 @@ impl Consumers<'_> {
         self.keeper.agenda.wake(owner, time);
     }
 
-    /// Charges the work of looking at some things in memory.
+    /// Charges the cost of visiting `count` items in memory.
     pub(super) const fn visit(&mut self, count: usize) {
         self.keeper.cache.visit(count);
     }

@@ -1,11 +1,11 @@
 //! Tracks *listeners*: the client sessions that subscribe to the deliver subject of a JetStream push consumer.
 //!
-//! The home announces each deliver subject. The broker of a session that subscribes to exactly this subject sends
-//! `$JS.FC.LISTEN`, repeats it, and sends `$JS.FC.LEAVE` at the end. The listener is then *bound* to each consumer with
-//! its subject and queue group: it waits there as a pull that never ends.
+//! The home announces each deliver subject. When a session subscribes to exactly this subject, its broker sends
+//! `$JS.FC.LISTEN`, refreshes it periodically, and sends `$JS.FC.LEAVE` at the end. The listener is *bound* to each
+//! consumer with its subject and queue group, where it acts as a pull that never expires.
 //!
-//! Listeners are kept apart from consumers. So a listener is bound at once to a further consumer with its subject, and
-//! again after a failed commit.
+//! Listeners are tracked separately from consumers. A listener can therefore be bound immediately to a new consumer
+//! with its subject, and bound again after a failed commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::config::ConsumerConfig;
 use crate::keeper::{Address, Answer, ConsumerId, Operation, Owner, Permissions};
 use crate::limits::{LISTENER_SILENT_MS_MAX, PLAIN_LISTENERS_MAX, SUBJECT_CONSUMERS_MAX, TENANT_PULLS_MAX};
 
-/// Identity of a listener. The listeners of one consumer are next to each other in this order.
+/// Identity of a listener. The listeners of one consumer are adjacent in the sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ListenerKey {
     subject: Arc<str>,
@@ -37,7 +37,7 @@ impl ListenerKey {
         Self { subject: Arc::clone(&to.inbox), group: group.into(), origin: to.origin, token: to.token }
     }
 
-    /// Reads a notice of a session's broker.
+    /// Parses the key from a notice that a session's broker has sent.
     fn of(operation: &Operation) -> Option<Self> {
         Some(Self::new(operation.reply.as_ref()?, std::str::from_utf8(&operation.payload).ok()?))
     }
@@ -50,11 +50,11 @@ impl ListenerKey {
 struct Listener {
     permissions: Arc<dyn Permissions>,
     window_bytes: Option<u64>,
-    /// Time at which the listener is forgotten, unless its broker repeats the notice.
+    /// Time at which the listener expires, unless its broker refreshes the notice.
     ends_at: Time,
     /// False if a consumer has refused the listener. The next notice tries again.
     is_bound: bool,
-    /// True if the client has got the status for a missing permission.
+    /// True if the client has been sent the status for a missing permission.
     is_told: bool,
 }
 
@@ -70,7 +70,7 @@ pub(in crate::keeper) struct Listeners {
     all: BTreeMap<ListenerKey, Listener>,
     /// Push consumers by deliver subject.
     consumers: BTreeMap<Arc<str>, Vec<ConsumerId>>,
-    /// Subjects that may have got their first consumer or lost their last one, and are not announced yet.
+    /// Subjects that may have gained their first consumer or lost their last one, and are not announced yet.
     changed: BTreeSet<Arc<str>>,
 }
 
@@ -79,17 +79,18 @@ impl Listeners {
         self.all.len()
     }
 
-    /// Returns true if an address belongs to a deliver subject. Push clients would take a status there for a message.
+    /// Returns true if an address belongs to a deliver subject. Push clients would mistake a status there for a
+    /// message.
     pub(in crate::keeper) fn has_subject(&self, to: &Address) -> bool {
         self.consumers.contains_key(&to.inbox) || self.changed.contains(&to.inbox)
     }
 
-    /// Forgets the consumers, before the keeper reads them again.
+    /// Clears the index of consumers, before the keeper reloads them.
     pub(in crate::keeper) fn forget_consumers(&mut self) {
         self.changed.extend(std::mem::take(&mut self.consumers).into_keys());
     }
 
-    /// Forgets the listeners whose sessions have gone. The caller removes their pulls.
+    /// Removes the listeners whose sessions have closed. The caller must remove their pulls.
     pub(in crate::keeper) fn forget(&mut self, is_gone: impl Fn(&Address) -> bool) {
         self.all.retain(|key, _| !is_gone(&key.address()));
     }
@@ -166,7 +167,7 @@ impl Consumers<'_> {
         }
     }
 
-    /// Forgets the listeners whose brokers have fallen silent. Returns the time of the next call.
+    /// Expires the listeners whose brokers have stopped refreshing them. Returns the time of the next call.
     pub(in crate::keeper) fn forget_silent_listeners(&mut self) -> Option<Time> {
         // A notice that has arrived in time may still be in the queue.
         let now = self.undecided_since().unwrap_or(self.now());
@@ -191,16 +192,17 @@ impl Consumers<'_> {
         }
     }
 
-    /// Returns the bound listeners of a consumer for a search, if the consumer has the group of a listener.
+    /// Returns a consumer's bound listeners, if its queue group matches that of `key`. Charges the cost of searching
+    /// them.
     fn pulls_for(&mut self, id: ConsumerId, key: &ListenerKey) -> Option<&mut Pulls> {
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id).ok()?;
         cache.visit(1 + consumer.pulls.queue.len());
-        (consumer.row.config.deliver_group == *key.group).then_some(&mut consumer.pulls)
+        if consumer.row.config.deliver_group == *key.group { Some(&mut consumer.pulls) } else { None }
     }
 
-    /// Binds a listener to a consumer that does not have it, if there is room and the listener may read all its
-    /// messages.
+    /// Binds a listener to a consumer to which it is not bound yet, if the limits allow it and the listener may read
+    /// all the consumer's messages.
     fn bind(&mut self, id: ConsumerId, key: &ListenerKey) {
         let now = self.now();
         let Some(listener) = self.listeners().all.get(key) else { return };
@@ -208,7 +210,7 @@ impl Consumers<'_> {
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let bound = consumer.pulls.queue.len();
         let is_crowded = self.catalog().pulls >= TENANT_PULLS_MAX || !self.has_memory();
-        // As with pulls, each consumer may have one.
+        // As with pulls, each consumer may have one listener even if the tenant is at its limit.
         if (is_crowded && bound > 0) || (key.group.is_empty() && bound >= PLAIN_LISTENERS_MAX) {
             self.count_refused_request();
             return self.note_refused(key, None);
@@ -219,7 +221,7 @@ impl Consumers<'_> {
 
         let Ok(consumer) = self.catalog_mut().consumer_mut(id) else { return };
         if bound == 0 {
-            // Requests of flow control for earlier listeners get no answer.
+            // Reset flow control, because requests that were sent to earlier listeners will get no response.
             consumer.pulls = Pulls::default();
             consumer.pulls.signals.note_activity(&consumer.row.config, now);
         }
@@ -227,7 +229,7 @@ impl Consumers<'_> {
         self.note_bound(id);
     }
 
-    /// Notes that the listeners of a consumer have changed.
+    /// Records that the listeners of a consumer have changed.
     fn note_bound(&mut self, id: ConsumerId) {
         let now = self.now();
         if let Ok(consumer) = self.catalog_mut().consumer_mut(id) {
@@ -237,28 +239,33 @@ impl Consumers<'_> {
         self.wake(Owner::Consumer(id), now);
     }
 
-    /// Notes that a consumer has refused a listener. The client is told once if it lacks a permission.
+    /// Records that a consumer has refused a listener. If a permission is missing, the client gets `denial` once.
     fn note_refused(&mut self, key: &ListenerKey, denial: Option<Answer>) {
         let Some(listener) = self.listeners_mut().all.get_mut(key) else { return };
         listener.is_bound = false;
-        if let Some(denial) = denial.filter(|_| !listener.is_told) {
+        if !listener.is_told
+            && let Some(denial) = denial
+        {
             listener.is_told = true;
             self.send(denial);
         }
     }
 
-    /// Notes that the caller has removed the pull of a listener from a consumer, because its next message has failed.
+    /// Records that the caller has removed a listener's pull from a consumer, because its next delivery failed.
     pub(super) fn note_unbound(&mut self, id: ConsumerId, pull: &Pull, denial: Option<Answer>) {
         let Ok(consumer) = self.catalog().consumer(id) else { return };
         let key = ListenerKey::new(&pull.to, &consumer.row.config.deliver_group);
         self.note_refused(&key, denial);
     }
 
-    /// Announces the deliver subject of a consumer without listeners, and binds those that are known. Ignores a pull
-    /// consumer.
+    /// Announces the deliver subject of a consumer that has no listeners yet, and binds the known listeners. Ignores a
+    /// pull consumer.
     pub(in crate::keeper) fn open_push(&mut self, id: ConsumerId) {
         let is_closed = self.catalog().stream(id.stream).is_ok_and(|stream| stream.row.is_closed());
-        let Some(config) = self.push_config(id).filter(|_| !is_closed) else { return };
+        if is_closed {
+            return;
+        }
+        let Some(config) = self.push_config(id) else { return };
         let subject: Arc<str> = config.deliver_subject.as_str().into();
         let known = self.listeners().matching(config);
         self.listeners_mut().consumers.entry(Arc::clone(&subject)).or_default().push(id);
@@ -289,7 +296,8 @@ impl Consumers<'_> {
 
     /// Returns the configuration of a consumer, if it is a push consumer.
     pub(super) fn push_config(&self, id: ConsumerId) -> Option<&ConsumerConfig> {
-        self.catalog().consumer(id).ok().map(|consumer| &consumer.row.config).filter(|config| config.is_push())
+        let config = &self.catalog().consumer(id).ok()?.row.config;
+        if config.is_push() { Some(config) } else { None }
     }
 
     /// Returns true if the session of an address listens to a consumer.

@@ -1,8 +1,8 @@
-//! Tracks the messages that each consumer has yet to deliver: their number, and the place of the next one.
+//! Tracks the messages that each consumer has yet to deliver: their number, and the position of the next one.
 //!
-//! One row has these two figures for the consumers in a block of numbers. It overrides their position rows, so a
-//! publish or a deletion writes one row for up to [`PENDING_BLOCK`] consumers. Stores of earlier releases have only the
-//! position rows.
+//! One row holds these two figures for a block of consumers with adjacent numbers. It overrides their position rows, so
+//! a publish or a deletion writes one row for up to [`PENDING_BLOCK`] consumers. Stores of earlier releases have only
+//! the position rows.
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +17,8 @@ use crate::key::Key;
 use crate::rows::{Entry, PENDING_BLOCK, Pending, decode_pending, encode_pending};
 use crate::summary::SPAN;
 
-/// Time after which a consumer looks for its next match if that was deleted. A limit may delete many more meanwhile.
+/// Delay before a consumer searches for its next match after that match was deleted, in milliseconds. A limit may
+/// delete many more messages in the meantime.
 const LOOK_AHEAD_DELAY_MS: u64 = 1000;
 
 impl Consumers<'_> {
@@ -37,7 +38,7 @@ impl Consumers<'_> {
         }
     }
 
-    /// Takes a deleted message away from the consumers at which it is pending or open.
+    /// Removes a deleted message from the consumers at which it is pending or open.
     pub(in crate::keeper) fn withdraw(&mut self, stream: StreamId, entry: &Entry, is_schedule: bool, by: DeletedBy) {
         let Parts { catalog, cache, agenda, clock, now, .. } = self.parts();
         let hasher = catalog.hasher();
@@ -91,8 +92,8 @@ impl Consumers<'_> {
         })
     }
 
-    /// Returns the first matching message that a consumer has chosen or not looked at. No later call repeats any part
-    /// of this search.
+    /// Returns the first matching message that a consumer has chosen or not reached yet. The search position is saved,
+    /// so later calls repeat no part of it.
     pub(in crate::keeper) fn next_match(&mut self, id: ConsumerId) -> Result<Progress<Option<Entry>>, StepError> {
         if let Some(&seq) = self.catalog().consumer(id)?.chosen.sequences.first() {
             let entry = self.entry(id.stream, seq)?.ok_or_else(ApiError::damaged)?;
@@ -124,8 +125,8 @@ impl Consumers<'_> {
         result
     }
 
-    /// Finds the next match of a consumer that has passed or lost it. Otherwise `METRICS` might have to search for all
-    /// consumers at once.
+    /// Finds the next match of a consumer whose previous match was delivered or deleted. Otherwise a `METRICS` request
+    /// might have to search for all consumers at once.
     pub(super) fn look_ahead(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let consumer = self.catalog().consumer(id)?;
         let has_moved = consumer.next_match <= consumer.position.looked;
@@ -150,18 +151,21 @@ impl Catalog {
         Some(encode_pending(pending.filter(|(_, pending)| pending.messages > 0)))
     }
 
-    /// Takes a stored row of pending messages. Returns `None` if it is damaged.
+    /// Loads a stored row of pending messages. Returns `None` if it is damaged.
     pub(in crate::keeper) fn load_pending(&mut self, key: Key, value: &[u8]) -> Option<()> {
         let stored = decode_pending(value)?;
         for (id, consumer) in self.consumers.range_mut(block_ids(key)?) {
-            let own = stored.iter().find(|(number, _)| *number == id.number);
-            consumer.set_backlog(own.map_or_else(Pending::default, |(_, pending)| *pending));
+            let pending = match stored.iter().find(|(number, _)| *number == id.number) {
+                Some((_, pending)) => *pending,
+                None => Pending::default(),
+            };
+            consumer.set_backlog(pending);
         }
         Some(())
     }
 }
 
-/// Returns the consumers that a row of pending messages can have.
+/// Returns the range of consumer ids that a row of pending messages covers.
 fn block_ids(key: Key) -> Option<RangeInclusive<ConsumerId>> {
     let stream = StreamId::of(key);
     let first = u32::try_from(key.a).ok()?.checked_mul(PENDING_BLOCK)?;

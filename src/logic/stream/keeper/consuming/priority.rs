@@ -1,7 +1,7 @@
 //! Implements JetStream's priority groups: rules by which a consumer chooses among its waiting pull requests.
 //!
-//! A pin is not stored. After a restart of the home, the worker that had it gets the status 423, and all workers
-//! compete again.
+//! A *pin* reserves all messages of a consumer for one worker. Pins are not stored. After a restart of the home, the
+//! pinned worker gets the status 423, and all workers compete again.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::time::Time;
@@ -16,10 +16,10 @@ use crate::config::{PriorityPolicy, is_group_name};
 use crate::keeper::requests::answers::merged;
 use crate::keeper::{ConsumerId, Owner};
 
-/// Header of a delivery with the id that its worker must name in further pulls.
+/// Header of a delivery with the pin id that the worker must include in further pulls.
 pub(in crate::keeper) const PIN_HEADER: &str = "Nats-Pin-Id";
 
-/// Claims of a pull. Each priority policy looks at some of them.
+/// Priority parameters of a pull. Each priority policy uses some of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct PullPriority {
     pub(in crate::keeper) min_pending: u64,
@@ -28,7 +28,7 @@ pub(in crate::keeper) struct PullPriority {
     pub(in crate::keeper) pin: Option<u64>,
 }
 
-/// Right of one worker to get all messages of a consumer.
+/// Reservation of all messages of a consumer for one worker.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) struct Pin {
     id: u64,
@@ -40,11 +40,11 @@ pub(in crate::keeper) struct Pin {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::keeper) enum Choice {
     Serve(usize),
-    /// This pull names a pin that is over.
+    /// This pull names a pin that is no longer valid.
     Reject(usize),
-    /// The pulls that may have a message wait for credit, or for a congested broker.
+    /// The eligible pulls wait for credit, or for a congested broker.
     Blocked,
-    /// No pull may have a message now.
+    /// No pull is eligible for a message now.
     Nobody,
 }
 
@@ -86,7 +86,7 @@ impl Consumer {
     /// Extends the pin for a new pull of its worker. Returns false if the pull names another pin.
     pub(in crate::keeper) fn renew_pin(&mut self, standing: PullPriority, now: Time) -> bool {
         let until = self.pin_end(now);
-        let Some((pin, named)) = self.pin.as_mut().zip(standing.pin) else { return true };
+        let (Some(pin), Some(named)) = (&mut self.pin, standing.pin) else { return true };
         if pin.id == named {
             pin.until = until;
         }
@@ -97,7 +97,7 @@ impl Consumer {
         now.plus_micros(self.row.config.priority_timeout.unsigned_abs() / 1000)
     }
 
-    /// Returns the value of `priority_groups` in the information. All groups of a consumer share one pin.
+    /// Returns the value of `priority_groups` in the consumer's info. All groups of a consumer share one pin.
     pub(in crate::keeper) fn groups_info(&self) -> Option<Value> {
         let pin = self.pin.as_deref();
         let state = json!({
@@ -109,17 +109,20 @@ impl Consumer {
 }
 
 impl Consumers<'_> {
-    /// Returns the pin under which a consumer makes its next delivery. A new one holds only after [`Self::pin`].
+    /// Returns the pin id for a consumer's next delivery. A new id takes effect only with [`Self::pin`].
     pub(super) fn next_pin(&self, consumer: &Consumer) -> Option<u64> {
         if consumer.row.config.priority_policy != PriorityPolicy::PinnedClient {
             return None;
         }
-        let new =
-            || self.catalog().hash(format!(" {} {}", self.clock().ns, self.catalog().tenant.delivered)).high.max(1);
-        Some(consumer.pin.as_ref().map_or_else(new, |pin| pin.id))
+        if let Some(pin) = &consumer.pin {
+            return Some(pin.id);
+        }
+        // The id 0 is reserved for pulls with an invalid id.
+        let hash = self.catalog().hash(format!(" {} {}", self.clock().ns, self.catalog().tenant.delivered));
+        Some(hash.high.max(1))
     }
 
-    /// Pins the first pull, which has got a message with this id.
+    /// Pins the worker of the first pull, which has received a message with this pin id.
     pub(super) fn pin(&mut self, id: ConsumerId, pin: u64) -> Result<(), ApiError> {
         let Parts { catalog, clock, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
@@ -134,13 +137,13 @@ impl Consumers<'_> {
         self.advise_about_consumer(id, "PINNED", "consumer_group_pinned", details)
     }
 
-    /// Ends the pin of a worker that has not pulled in time.
+    /// Removes the pin of a worker that has not pulled in time.
     pub(super) fn expire_pin(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let is_over = self.catalog().consumer(id)?.pin.as_ref().is_some_and(|pin| pin.until <= self.now());
         if is_over { self.unpin(id, "timeout") } else { Ok(()) }
     }
 
-    /// Answers `CONSUMER.UNPIN`.
+    /// Handles `CONSUMER.UNPIN`.
     pub(in crate::keeper) fn unpin_on_request(&mut self, id: ConsumerId, group: &str) -> Result<Value, ApiError> {
         if !is_group_name(group) {
             return Err(ErrorKind::InvalidGroupName.into());

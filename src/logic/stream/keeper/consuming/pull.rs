@@ -41,7 +41,7 @@ struct Request {
     id: String,
 }
 
-/// Waiting pulls of one consumer. Those of a push consumer are its listeners.
+/// Waiting pulls of one consumer. The pulls of a push consumer represent its listeners.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Pulls {
     /// Pulls in the order in which they are served.
@@ -56,13 +56,14 @@ pub(in crate::keeper) struct Pulls {
 /// Waiting request for messages.
 pub(in crate::keeper) struct Pull {
     pub(in crate::keeper) to: Address,
-    /// Rights of the requester. They are checked for each message, because rules and filters can change meanwhile.
+    /// Permissions of the requester. They are checked for each message, because rules and filters can change while the
+    /// pull waits.
     pub(in crate::keeper) permissions: Arc<dyn Permissions>,
     /// Number of messages that are still wanted.
     pub(in crate::keeper) messages: u64,
     /// Size in bytes that is still wanted.
     pub(in crate::keeper) bytes: Option<u64>,
-    /// Size of the deliveries that its session may have under way, see [`super::flow`].
+    /// Number of bytes that may be in flight to the pull's session, see [`super::flow`].
     pub(in crate::keeper) window_bytes: Option<u64>,
     pub(in crate::keeper) standing: PullPriority,
     expires: Option<Time>,
@@ -71,7 +72,7 @@ pub(in crate::keeper) struct Pull {
     heartbeat: Option<Heartbeat>,
 }
 
-/// Status messages that tell an idle client that its pull still waits.
+/// Timer for the status messages that inform an idle client that its pull is still waiting.
 #[derive(Clone, Copy, Debug)]
 struct Heartbeat {
     period_micros: u64,
@@ -108,7 +109,7 @@ impl Consumers<'_> {
         Ok(())
     }
 
-    /// Adds a pull to those that wait at a consumer.
+    /// Validates a pull, and adds it to a consumer's queue.
     pub(super) fn pull(&mut self, id: ConsumerId, operation: &Operation, body: &[u8]) -> Result<(), StepError> {
         let Some(to) = operation.reply.clone() else { return Ok(()) };
         if self.push_config(id).is_some() {
@@ -143,10 +144,12 @@ impl Consumers<'_> {
         let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
         let heartbeat = positive(request.idle_heartbeat).map(|ns| Heartbeat::new(ns, now));
         let pulls = &mut consumer.pulls;
-        // Each consumer may have one pull. Otherwise open messages that fill the memory could never be finished.
+        // Each consumer may have one pull even at the limit. Otherwise open messages that fill the memory could never
+        // be finished.
         let max = if is_crowded { 1 } else { consumer.row.config.max_waiting.unsigned_abs() };
         if pulls.queue.len() as u64 >= max {
-            // A client with heartbeats notices their absence. After a status, it would pull again at once.
+            // A client with heartbeats gets no status, because it would pull again at once. It notices the missing
+            // heartbeats instead.
             if heartbeat.is_none() {
                 output.answers.push(Answer::status(to, StatusLine::MaxWaiting.line()));
             }
@@ -169,7 +172,8 @@ impl Consumers<'_> {
         pulls.has_no_wait |= pull.no_wait;
         let wanted = pull.messages;
         pulls.queue.push_back(pull);
-        // A pull of a higher priority may be right behind this one, and would find nothing.
+        // Wait briefly if this pull would take all messages, because a pull with a higher priority may be about to
+        // arrive.
         let is_prioritized = consumer.row.config.priority_policy == PriorityPolicy::Prioritized;
         let yields = is_prioritized && standing.priority > 0 && (1..=wanted).contains(&consumer.pending());
         catalog.recount(id);
@@ -197,14 +201,15 @@ impl Consumers<'_> {
     }
 }
 
-/// Returns the window that the session's broker has given a pull. Even the smallest one admits one message.
+/// Returns the window that the session's broker has given a pull. Even the smallest window admits one message.
 pub(in crate::keeper) fn window_bytes(operation: &Operation) -> Option<u64> {
     let text = std::str::from_utf8(raw_value(&operation.headers, WINDOW_HEADER)?).ok()?;
     text.parse().ok().map(|bytes: u64| bytes.max(1))
 }
 
 impl Request {
-    /// Reads a request: nothing, a number of messages, or an object. The error is the status for the client.
+    /// Parses a request body, which is empty, a number of messages, or a JSON object. The error is the status for the
+    /// client.
     fn read(body: &[u8], config: &ConsumerConfig) -> Result<Self, String> {
         let number = std::str::from_utf8(body.trim_ascii()).ok().and_then(|text| text.parse().ok());
         let request = match number {
@@ -255,14 +260,14 @@ impl Request {
             min_pending: number(self.min_pending),
             min_ack_pending: number(self.min_ack_pending),
             priority: number(self.priority),
-            // No pin has the id 0.
-            pin: (!self.id.is_empty()).then(|| u64::from_str_radix(&self.id, 16).unwrap_or(0)),
+            // An invalid id becomes 0, which matches no pin.
+            pin: if self.id.is_empty() { None } else { Some(u64::from_str_radix(&self.id, 16).unwrap_or(0)) },
         }
     }
 }
 
 impl Pulls {
-    /// Ends expired pulls, and sends the heartbeats that are due. Returns the number of visited pulls.
+    /// Removes expired pulls, and sends the heartbeats that are due. Returns the number of visited pulls.
     pub(in crate::keeper) fn expire(
         &mut self,
         now: Time,
@@ -296,12 +301,12 @@ impl Pulls {
         visited
     }
 
-    /// Ends the pulls with `no_wait`, because there is no message. Returns the number of visited pulls.
+    /// Completes the pulls with `no_wait`, because no message is available. Returns the number of visited pulls.
     pub(in crate::keeper) fn end_no_wait(&mut self, output: &mut Output) -> usize {
         if !self.has_no_wait {
             return 0;
         }
-        // A pull that stays can end here only after it was served, and `serve` sets the flag again.
+        // A remaining pull can be completed here only after it has been served, and `serve` sets the flag again.
         self.has_no_wait = false;
         let visited = self.queue.len();
         self.queue.retain(|pull| {
@@ -316,8 +321,8 @@ impl Pulls {
         visited
     }
 
-    /// Lets the served pulls with `no_wait` end at a time, so that their clients need not wait for a whole batch at a
-    /// low rate. Returns the number of visited pulls.
+    /// Makes the partly served pulls with `no_wait` expire at `end`, so that their clients need not wait for a whole
+    /// batch at a low rate. Returns the number of visited pulls.
     pub(in crate::keeper) fn limit_no_wait(&mut self, end: Time) -> usize {
         if !self.has_no_wait {
             return 0;
@@ -329,7 +334,7 @@ impl Pulls {
         self.queue.len()
     }
 
-    /// Counts a message for the first pull. If it wants more, it waits behind the other pulls.
+    /// Counts a delivery to the first pull. If the pull wants more messages, it moves to the back of the queue.
     pub(in crate::keeper) fn serve(&mut self, bytes: u64, now: Time) {
         let Some(mut pull) = self.queue.pop_front() else { return };
         pull.messages -= 1;
@@ -378,9 +383,9 @@ impl Pull {
         Answer::status(self.to.clone(), &format!("{} {}", error.code, error.description))
     }
 
-    /// Returns the refusal of a pull whose client may not read the next message. It names the sequence, so that
-    /// somebody can delete the message or move the consumer, but not the subject. NATS clients show only the status
-    /// line.
+    /// Returns the refusal of a pull whose client may not read the next message. It includes the sequence, so that an
+    /// administrator can delete the message or move the consumer, but hides the subject. NATS clients show only the
+    /// status line.
     pub(super) fn blocked_at(&self, seq: u64) -> Answer {
         let line = StatusLine::PermissionDenied.line();
         Answer::status(self.to.clone(), &format!("{line}: this client may not read message {seq}"))

@@ -1,11 +1,12 @@
-//! Adds what a JetStream push consumer needs beyond a pull consumer: delivery to several subscribers (*listeners*),
-//! heartbeats, flow control, and changes of its deliver subject.
+//! Implements the features of a JetStream push consumer beyond those of a pull consumer: delivery to several
+//! subscribers (*listeners*), heartbeats, flow control, and changes of its deliver subject.
 //!
-//! With a queue group, each message goes to one listener. Without one, it goes to all, and the slowest sets the speed.
+//! With a queue group, each message goes to one listener. Without one, it goes to all listeners, and the slowest sets
+//! the speed.
 //!
 //! The window of a session protects its broker. Flow control protects the client, whose library reads the socket long
-//! before the program takes a message: the consumer puts a request between its messages, and the client answers when it
-//! has got that far.
+//! before the application processes a message. The consumer inserts a flow control request between its messages, and
+//! the client responds when it has processed all messages before the request.
 
 use glocal_core::home::FLOW_PREFIX;
 use glocal_core::jetstream::ApiError;
@@ -22,38 +23,39 @@ use crate::keeper::{Answer, ConsumerId, Operation, Owner};
 use crate::limits::UNANSWERED_BYTES_MIN;
 use crate::rows::{Open, Phase, PositionRow};
 
-/// Size to which answers double this amount, in bytes. Clients buffer at least twice as much.
+/// Upper limit for the unconfirmed deliveries of flow control, in bytes. The allowed amount doubles with each response
+/// until it reaches this limit. Clients buffer at least twice as much.
 const UNANSWERED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Heartbeats and flow control of a consumer, while it has listeners.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Signals {
     pub(in crate::keeper) heartbeat_at: Option<Time>,
-    /// Size of the deliveries that no answer has covered.
+    /// Size of the deliveries that no flow control response has confirmed.
     unanswered_bytes: u64,
-    /// Number of answers so far.
+    /// Number of flow control responses so far.
     answers: u32,
     request: Option<Request>,
 }
 
-/// Request of flow control that waits for its answer.
+/// Flow control request that awaits its response.
 #[derive(Debug)]
 struct Request {
-    /// Subject of the answer.
+    /// Subject of the response.
     reply: String,
     /// Size of the deliveries before the request.
     bytes: u64,
 }
 
 impl Signals {
-    /// Puts off the next heartbeat.
+    /// Postpones the next heartbeat.
     pub(in crate::keeper) fn note_activity(&mut self, config: &ConsumerConfig, now: Time) {
         let period_ns = u64::try_from(config.idle_heartbeat).ok().filter(|ns| *ns > 0);
         self.heartbeat_at = period_ns.map(|ns| now.plus_micros(ns / 1000));
     }
 
-    /// Returns the size of the deliveries that may be unanswered. It grows, so that a long round trip does not limit
-    /// the speed.
+    /// Returns the number of bytes that may be unconfirmed. It grows, so that a long round trip does not limit the
+    /// throughput.
     fn unanswered_bytes_max(&self) -> u64 {
         UNANSWERED_BYTES_MIN.saturating_mul(2_u64.saturating_pow(self.answers)).min(UNANSWERED_BYTES_MAX)
     }
@@ -65,7 +67,8 @@ impl Consumer {
         self.row.config.is_push() && self.row.config.deliver_group.is_empty()
     }
 
-    /// Returns true if the consumer waits for an answer to flow control, or for one of the listeners that need a copy.
+    /// Returns true if the consumer waits for a flow control response, or for a blocked listener that must get every
+    /// message.
     pub(in crate::keeper) fn is_stalled(&self, flow: &Flow) -> bool {
         let signals = &self.pulls.signals;
         signals.unanswered_bytes > signals.unanswered_bytes_max()
@@ -89,8 +92,8 @@ impl Consumer {
 }
 
 impl Consumers<'_> {
-    /// Does the work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last answer in the
-    /// output, and its listener the last one in the queue.
+    /// Performs the extra work of a push consumer after a delivery of `bytes` bytes. That delivery must be the last
+    /// message in the output, and its listener must be the last in the queue.
     pub(super) fn after_push(&mut self, id: ConsumerId, seq: u64, bytes: u64) -> Result<(), ApiError> {
         let now = self.now();
         let consumer = self.catalog_mut().consumer_mut(id)?;
@@ -108,7 +111,7 @@ impl Consumers<'_> {
         self.request_answer(id)
     }
 
-    /// Gives the last answer to all listeners but the last one, which has it already.
+    /// Copies the latest delivery to all listeners except the last one, which already has it.
     fn copy_delivery(&mut self, id: ConsumerId, seq: u64, bytes: u64) -> Result<(), ApiError> {
         let Some(delivery) = self.output().answers.last().cloned() else { return Ok(()) };
         for _ in 1..self.catalog().consumer(id)?.pulls.queue.len() {
@@ -123,7 +126,7 @@ impl Consumers<'_> {
         Ok(())
     }
 
-    /// Sends a request of flow control when half of the allowed size is unanswered, so that a fast client never waits.
+    /// Sends a flow control request when half of the allowed size is unconfirmed, so that a fast client never waits.
     fn request_answer(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let consumer = self.catalog().consumer(id)?;
         let signals = &consumer.pulls.signals;
@@ -141,11 +144,11 @@ impl Consumers<'_> {
         Ok(())
     }
 
-    /// Handles a client's answer to flow control: `$JS.FC.<stream>.<consumer>.<token>`.
+    /// Handles a client's flow control response: `$JS.FC.<stream>.<consumer>.<token>`.
     pub(super) fn take_answer(&mut self, operation: &Operation) -> Result<(), ApiError> {
         let mut names = operation.subject.split('.').skip(2);
         let id = self.catalog().consumer_id(names.next().unwrap_or_default(), names.next().unwrap_or_default())?;
-        // The token can be guessed.
+        // The token can be guessed, so check that the sender may read from this consumer.
         self.check_reader(id, operation)?;
         let signals = &mut self.catalog_mut().consumer_mut(id)?.pulls.signals;
         let Some(request) = signals.request.take_if(|request| home_form(&request.reply) == *operation.subject) else {
@@ -169,7 +172,7 @@ impl Consumers<'_> {
         let PositionRow { delivery, delivered, .. } = consumer.position;
         let mut status =
             format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {delivery}\r\nNats-Last-Stream: {delivered}");
-        // The client answers at once, so a lost request or answer heals.
+        // The client responds to this header at once, which recovers from a lost request or response.
         if let Some(request) = &signals.request {
             status.push_str("\r\nNats-Consumer-Stalled: ");
             status.push_str(&request.reply);
@@ -181,9 +184,11 @@ impl Consumers<'_> {
         self.tell_listeners(id, &status, "")
     }
 
-    /// Sends a status to the listeners, after their messages. One without `reply` skips congested brokers. Unlike the
-    /// heartbeat of a pull, it waits for the commit of these messages: a client that has not got the delivery that a
-    /// heartbeat names takes it for lost.
+    /// Sends a status to the listeners, after their messages. A status without `reply` is not sent to congested
+    /// brokers.
+    ///
+    /// Unlike the heartbeat of a pull, the status waits for the commit of these messages. A client assumes that a
+    /// delivery is lost if a heartbeat mentions it before it arrives.
     fn tell_listeners(&mut self, id: ConsumerId, status: &str, reply: &str) -> Result<(), ApiError> {
         let Parts { catalog, cache, flow, output, .. } = self.parts();
         for pull in &catalog.consumer(id)?.pulls.queue {
@@ -209,18 +214,21 @@ impl Consumers<'_> {
         Ok(true)
     }
 
-    /// Ends the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery
-    /// continues, because its end would give the message up.
+    /// Expires the leases that the listeners of an old deliver subject hold. The lease of a last allowed delivery
+    /// continues, because its expiry would turn the message into a dead letter.
     fn end_leases(&mut self, id: ConsumerId) -> Result<(), ApiError> {
         let Parts { catalog, cache, now, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
         cache.visit(4 * consumer.open().len());
         let config = &consumer.row.config;
-        let ends = |open: &Open| matches!(open.phase, Phase::Leased(_)) && !config.is_last(open.deliveries);
-        let leased: Vec<_> =
-            consumer.open().iter().filter(|(_, open)| ends(open)).map(|(seq, open)| (*seq, *open)).collect();
+        let mut leased = Vec::new();
+        for (&seq, &open) in consumer.open() {
+            if matches!(open.phase, Phase::Leased(_)) && !config.is_last(open.deliveries) {
+                leased.push((seq, open));
+            }
+        }
         for (seq, open) in leased {
-            // Rows do not have the ends of leases, so this change needs no commit.
+            // The expiry times of leases are not stored, so this change needs no commit.
             consumer.replace(seq, Some(Open { phase: Phase::Leased(now), ..open }));
         }
         Ok(())

@@ -63,7 +63,8 @@ impl Shape {
             }
         }
         let (high, low) = hasher.finish128().as_u64();
-        (tokens.next().is_some() == self.has_tail).then_some(Hash { high, low })
+        let has_more_tokens = tokens.next().is_some();
+        if has_more_tokens == self.has_tail { Some(Hash { high, low }) } else { None }
     }
 }
 
@@ -154,7 +155,7 @@ impl Routes {
 
 /// Returns shape and hash of each filter of a consumer. A consumer without filters counts as one with the filter `>`.
 fn hashes(consumer: &Consumer, hasher: SipHasher13) -> impl Iterator<Item = (Shape, Hash)> {
-    let all = consumer.filters.is_empty().then_some(">");
+    let all = if consumer.filters.is_empty() { Some(">") } else { None };
     let filters = consumer.filters.iter().map(|filter| filter.as_str()).chain(all);
     filters.filter_map(move |filter| {
         let shape = Shape::of(filter);

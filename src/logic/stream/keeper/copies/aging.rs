@@ -1,13 +1,13 @@
 //! Expires the messages of a mirror despite clock skew between the mirror and its *origin*, the stream that it
 //! replicates.
 //!
-//! Its messages have the times of the origin, whose clock may differ from the mirror's by any amount. So a message
-//! expires only when both clocks say so. Each batch has the origin's clock, and during a network partition the
-//! monotonic clock carries it on.
+//! A mirror's messages carry the origin's timestamps, and the origin's clock may differ from the mirror's by any
+//! amount. A message therefore expires only when it has expired by both clocks. Each batch includes the origin's time,
+//! which the mirror extrapolates with its monotonic clock during a network partition.
 //!
-//! After a start during a partition, a mirror has only its own clock. It notes the latest end of a message that it has
-//! expired. If the origin's clock is still before that at the next contact, the mirror is not current. If the
-//! difference is large, an empty mirror or that of a bucket copies its origin again.
+//! If a mirror starts during a partition, it has only its own clock. It records the latest expiry time among the
+//! messages that it has expired. If the origin's clock is still before that time at the next contact, the mirror is not
+//! current. If the difference is large, an empty mirror or the mirror of a bucket replicates its origin again.
 
 use glocal_core::jetstream::ApiError;
 use glocal_core::time::Time;
@@ -20,21 +20,21 @@ use crate::key::Kind;
 use crate::limits::{CLOCK_AHEAD_NS_MAX, COPY_IDLE_MS};
 use crate::rows::Entry;
 
-/// Longest time for which a mirror waits until its origin expires what the mirror has expired, in nanoseconds. A slow
-/// link can delay a batch as long.
+/// Maximum time by which a mirror may expire messages before its origin without replicating again, in nanoseconds. A
+/// slow link can delay a batch by this much.
 const MIRROR_EARLY_NS_MAX: u64 = 60_000_000_000;
 
-/// Knowledge of a mirror about the clock of its origin. It is not stored.
+/// A mirror's estimate of its origin's clock. It is not stored.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keeper) struct Aging {
     /// Clock of the origin at the last contact, with the time of this contact.
     pub(in crate::keeper) heard: Option<(u64, Time)>,
-    /// Latest end of a message that the mirror has expired, or 0 once the origin's clock has passed it.
+    /// Latest expiry time among the messages that the mirror has expired, or 0 once the origin's clock has passed it.
     pub(in crate::keeper) expired_ns: u64,
 }
 
 impl Copies<'_> {
-    /// Notes that a message expires, if its stream is a mirror.
+    /// Records that a message expires, if its stream is a mirror.
     pub(in crate::keeper) fn note_expired(&mut self, id: StreamId, entry: &Entry) -> Result<(), ApiError> {
         let Parts { catalog, cache, now, .. } = self.parts();
         let stream = catalog.stream_mut(id)?;
@@ -42,10 +42,11 @@ impl Copies<'_> {
         if config.mirror.is_none() {
             return Ok(());
         }
-        let by_age = (config.max_age != 0).then(|| entry.ns.saturating_add(config.max_age));
-        let end_ns = by_age.into_iter().chain(Some(entry.due_ns).filter(|ns| *ns != 0)).min().unwrap_or(0);
+        let by_age = if config.max_age == 0 { None } else { Some(entry.ns.saturating_add(config.max_age)) };
+        let by_ttl = if entry.due_ns == 0 { None } else { Some(entry.due_ns) };
+        let end_ns = by_age.into_iter().chain(by_ttl).min().unwrap_or(0);
         stream.aging.expired_ns = stream.aging.expired_ns.max(end_ns);
-        // With a contact the origin expires the message, too, so the row can stay as it is.
+        // While the mirror is in contact, the origin expires the message too, so the row needs no update.
         let has_contact = stream.aging.heard.is_some_and(|(_, at)| now < at.plus_millis(2 * COPY_IDLE_MS));
         if !has_contact && stream.row.expired_ns < end_ns {
             stream.row.expired_ns = end_ns;
@@ -54,15 +55,17 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Takes the clock of a copy's origin. A mirror that has expired messages far too early by this clock begins again,
-    /// if it is empty or mirrors a bucket.
+    /// Records the time of a mirror's origin. A mirror that has expired messages far too early by this clock restarts
+    /// its replication, if it is empty or mirrors a bucket.
     pub(super) fn hear_clock(&mut self, id: SourceId, ns: u64) -> Result<(), ApiError> {
         let stream = self.catalog().stream(id.stream)?;
         if stream.row.config.mirror.is_none() {
             return Ok(());
         }
-        // The timer of the next expiry was computed from the earlier estimate of this clock.
-        if ns.min(self.clock().ns).saturating_sub(stream.aging_ns(self.clock())) >= 1_000_000_000 {
+        // The timer of the next expiry was computed from the earlier estimate of this clock, so a significant
+        // correction requires a new timer.
+        const CORRECTION_NS_MIN: u64 = 1_000_000_000;
+        if ns.min(self.clock().ns).saturating_sub(stream.aging_ns(self.clock())) >= CORRECTION_NS_MIN {
             self.wake(Owner::Stream(id.stream), self.now());
         }
         let Parts { catalog, cache, sources, now, .. } = self.parts();
@@ -83,23 +86,26 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Makes the mirrors of buckets begin again at their next contact, if they can have expired values by a clock that
-    /// was ahead, and do not know the clock of their origin. Until then they keep the rest.
+    /// Makes the mirrors of buckets restart replication at their next contact, if they may have expired values by a
+    /// clock that was ahead, without an estimate of the origin's clock. Until then they keep their remaining values.
     pub(in crate::keeper) fn distrust_expiry(&mut self) {
         self.visit(self.sources().all.len());
         let expires_alone = |stream: &Stream| {
             stream.aging.heard.is_none() && (stream.row.config.max_age != 0 || stream.row.config.allow_msg_ttl)
         };
         let of_buckets = self.sources().all.iter().filter(|(_, source)| source.mirrors_bucket()).map(|(id, _)| *id);
-        for id in of_buckets.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_alone)).collect::<Vec<_>>()
-        {
+        let affected: Vec<_> =
+            of_buckets.filter(|id| self.catalog().stream(id.stream).is_ok_and(expires_alone)).collect();
+        for id in affected {
             self.void_position(id);
         }
     }
 
     fn void_position(&mut self, id: SourceId) {
         let position = self.sources_mut().source_mut(id).ok().and_then(|source| source.row.position.as_mut());
-        if let Some(position) = position.filter(|position| !position.is_void()) {
+        if let Some(position) = position
+            && !position.is_void()
+        {
             position.void();
             self.touch(id.key());
             self.pause_source(id, self.now());

@@ -1,7 +1,7 @@
-//! Checks the copies between a [confined site](glocal_core::access::bundle::Confinement) and other stores.
+//! Authorises replication between a [confined site](glocal_core::access::bundle::Confinement) and other stores.
 //!
-//! The edge has let the requests and batches pass unread. The site's name comes from the broker at which they have
-//! entered, and never from their payload.
+//! The edge forwards replication requests and batches without inspecting them, so the checks happen here. The site's
+//! name is derived from the broker at which they entered the mesh, and never from their payload.
 
 use bytes::Bytes;
 use glocal_core::access::bundle::Region;
@@ -19,12 +19,12 @@ use crate::keeper::state::catalog::Stream;
 use crate::keeper::{Owner, Permissions, Sites, SourceId};
 use crate::protocol::{Message, Mode, Request, RequestPurpose};
 
-/// Reason why a store serves the request of a copy.
+/// Authority under which a store serves a replication request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::keeper) enum Warrant {
-    /// The rights of the creator that it names.
+    /// The permissions of the creator that the request names.
     Creator,
-    /// The home has told the confined site to mirror this bucket. That allows one copy.
+    /// The home's definition requires the confined site to mirror this bucket. That authorises one mirror.
     Definition,
 }
 
@@ -38,14 +38,18 @@ impl Copies<'_> {
     ) -> Result<Warrant, ApiError> {
         let Some(region) = self.sites().confined_asker(&request.store, sender)? else { return Ok(Warrant::Creator) };
         let stream = self.catalog().stream_id(origin).and_then(|id| self.catalog().stream(id));
-        let marked = stream.ok().map(|stream| &stream.row.config).filter(|config| config.is_at_sites());
-        let marked = marked.filter(|_| self.site().is_none() && request.stream == origin);
+        let marked = match stream {
+            Ok(stream) if stream.row.config.is_at_sites() && self.site().is_none() && request.stream == origin => {
+                Some(&stream.row.config)
+            }
+            _ => None,
+        };
         match request.want {
             RequestPurpose::End => Ok(Warrant::Creator),
             RequestPurpose::Messages if request.mode == Mode::Bucket && marked.is_some_and(StreamConfig::is_bucket) => {
                 Ok(Warrant::Definition)
             }
-            // The site asks for the author of the definition, and learns only yes or no.
+            // The site makes the request on behalf of the definition's author, and learns only whether it is allowed.
             RequestPurpose::Claim if marked.is_some() => Ok(Warrant::Creator),
             RequestPurpose::Messages | RequestPurpose::Purge { .. } | RequestPurpose::Claim
                 if region.has_client(&request.creator) =>
@@ -58,17 +62,17 @@ impl Copies<'_> {
         }
     }
 
-    /// Ends the runs of copies at sites that have just become confined. They would get messages until their next
-    /// request is due.
+    /// Stops active replication to sites that have just become confined. Otherwise they would keep receiving messages
+    /// until their next request.
     pub(super) fn end_unwarranted_runs(&mut self, before: &Sites) {
         let Parts { catalog, cache, agenda, answers, sites, quota, now, .. } = self.parts();
         cache.visit(catalog.consumers.len());
         for consumer in catalog.consumers.values_mut() {
             let Some(copy) = &consumer.row.copy else { continue };
             let is_new = sites.confined(&copy.store).is_some() && before.confined(&copy.store).is_none();
-            if let Some(run) = consumer.run.take_if(|_| is_new) {
+            if is_new && let Some(run) = consumer.run.take() {
                 answers.extend(run.interruption(quota.payload_bytes));
-                // Its next step frees the charge for the run.
+                // The consumer's next step releases the memory that is charged for the run.
                 agenda.wake(Owner::Consumer(consumer.id), now);
             }
         }
@@ -76,21 +80,22 @@ impl Copies<'_> {
 }
 
 impl Sites {
-    /// Checks that a confined site asks under its own name. Returns its region, or `None` for any other sender.
+    /// Checks that a confined site makes a request under its own name. Returns its region, or `None` for any other
+    /// sender.
     pub(in crate::keeper) fn confined_asker(
         &self,
         store: &str,
         sender: &dyn Permissions,
     ) -> Result<Option<Region<'_>>, ApiError> {
-        let site = self.confinement.as_ref().and_then(|_| sender.site());
-        let Some((site, region)) = site.and_then(|site| self.confined(site.as_str()).map(|region| (site, region)))
-        else {
+        if self.confinement.is_none() {
             return Ok(None);
-        };
+        }
+        let Some(site) = sender.site() else { return Ok(None) };
+        let Some(region) = self.confined(site.as_str()) else { return Ok(None) };
         if site.as_str() == store { Ok(Some(region)) } else { Err(ApiError::not_permitted()) }
     }
 
-    /// At a confined site, refuses a new copy that its origin would not serve.
+    /// At a confined site, refuses a new source or mirror that its origin would not serve.
     pub(super) fn check_served(
         &self,
         config: &StreamConfig,
@@ -98,14 +103,15 @@ impl Sites {
         creator: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let own = self.own_name();
-        let Some(region) = self.own_region().filter(|_| store != own && !config.is_at_sites()) else {
+        let Some(region) = self.own_region() else { return Ok(()) };
+        if store == own || config.is_at_sites() {
             return Ok(());
-        };
+        }
         self.check_reached(store)?;
         if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
     }
 
-    /// At a confined site, refuses a copy from another site. The edge would drop its requests.
+    /// At a confined site, refuses replication from another site, because the edge would drop its requests.
     pub(super) fn check_reached(&self, store: &str) -> Result<(), ApiError> {
         let own = self.own_name();
         if self.own_region().is_none() || store == own || store == SiteName::HOME {
@@ -119,20 +125,22 @@ impl Sites {
         self.confined(from).is_none_or(|region| literal(subject).is_some_and(|name| region.may_store(name)))
     }
 
-    /// Returns a message of the store `from` without a sender or an origin that a confined site may not claim.
+    /// Removes from a message of the store `from` any sender or origin header that a confined site may not claim.
     pub(super) fn without_false_claims(&self, from: &str, message: Message) -> Message {
         let Some(region) = self.confined(from) else { return message };
-        let forged = sender::without(&message.headers).filter(|_| !sender::names_only(region, &message.headers));
-        let headers = forged.map_or(message.headers, Into::into);
+        let headers: Bytes = match sender::without(&message.headers) {
+            Some(stripped) if !sender::names_only(region, &message.headers) => stripped.into(),
+            _ => message.headers,
+        };
         Message { headers: with_own_origin(&headers, &message.subject, from, region), ..message }
     }
 }
 
 impl CopiesView<'_> {
-    /// Checks the subject of a message that a copy has got from a confined site.
+    /// Checks the subject of a message that was replicated from a confined site.
     ///
-    /// The site may have acknowledged it under older rules. So a refused message waits or is set aside, and is never
-    /// dropped.
+    /// The site may have acknowledged the message under older rules. A refused message therefore waits or is
+    /// quarantined, and is never dropped.
     pub(super) fn check_copied(&self, id: SourceId, message: &Message) -> Result<(), ApiError> {
         let source = self.sources.source(id)?;
         let from = source.store(self.sites);
@@ -157,21 +165,22 @@ impl CopiesView<'_> {
     }
 }
 
-/// Returns true if a stream at every site takes a subject from a confined one. Its readers need permissions only for
-/// its own subjects, so any other one could block them, also one that an update has just removed.
+/// Returns true if a stream at every site accepts a subject from a confined site. Its readers need permissions only for
+/// the stream's own subjects, so any other subject could block them. That includes a subject that an update has just
+/// removed.
 fn collects(stream: &Stream, subject: &str) -> bool {
     literal(subject).is_some_and(|name| stream.subjects().iter().any(|own| subject_takes(own, name)))
 }
 
 /// Returns headers whose origin, if they have one, names the confined `site` and a subject that its clients may write.
-/// The message's own `subject` is checked later, so a message that is set aside keeps its identity.
+/// The message's own `subject` is checked later, so a quarantined message keeps its identity.
 fn with_own_origin(block: &Bytes, subject: &str, site: &str, region: Region<'_>) -> Bytes {
     let rest = without(block, &[ORIGIN_HEADER]);
     let is_own = |stamp: &Stamp<'_>| {
         stamp.subject == subject || literal(stamp.subject).is_some_and(|name| region.may_store(name))
     };
     match Stamp::of(block).filter(is_own) {
-        // Another name is no reason to change the identity, because the site may have been renamed.
+        // A different store name is corrected rather than dropped, because the site may have been renamed.
         Some(stamp) => rewrite(&rest, &[(ORIGIN_HEADER, &Stamp { store: site, ..stamp }.to_string())], &[]),
         None => rest,
     }

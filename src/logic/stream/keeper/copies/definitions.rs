@@ -1,17 +1,17 @@
-//! Keeps a stream at every site. The home's stream has a mark, and the home sends its *definition* to each site. A site
-//! makes a log that the home collects, or the mirror of a bucket.
+//! Maintains a stream at every site. The home's stream has a mark, and the home sends its *definition* to each site. A
+//! site creates either a log that the home collects, or the mirror of a bucket.
 //!
 //! | file | store | job |
 //! | --- | --- | --- |
-//! | `offer` | home | sends each definition until the site has it, and shows the answers |
-//! | `take` | site | makes or changes its stream, with the rights of the definition's author |
-//! | `moves` | both | changes streams that exchange subjects together |
-//! | `trim` | site | makes room by deleting messages that the home has |
-//! | `gaps` | both | finds what the operator must know |
+//! | `offer` | home | sends each definition until the site has applied it, and reports the responses |
+//! | `take` | site | creates or updates its stream, with the permissions of the definition's author |
+//! | `moves` | both | updates streams that exchange subjects together |
+//! | `trim` | site | frees space by deleting messages that the home has collected |
+//! | `gaps` | both | finds differences that must be reported to the operator |
 //!
-//! A definition has the time of its last change, and a site ignores one that is older than its own, as from a restored
-//! home. A change that this keeper has seen itself is the latest, whatever the clocks have said. So the home then
-//! offers it again with a later time.
+//! A definition carries the time of its last change. A site ignores a definition that is older than its own, such as
+//! one from a restored home. But a change that this keeper has processed itself is the latest, regardless of the
+//! clocks, so the home then offers it again with a later time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,17 +33,18 @@ pub use offer::DefinitionState;
 /// Estimated memory of one stream's offer to one site, in bytes.
 pub(in crate::keeper) const OFFER_BYTES: u64 = 384;
 
-/// State in memory. After a start, the home offers all definitions again.
+/// In-memory state of the distribution of definitions. After a restart, the home offers all definitions again.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Definitions {
     offers: BTreeMap<StreamId, BTreeMap<SiteName, offer::Offer>>,
-    /// Offers that a site has not taken, by the time of their next request.
+    /// Offers that a site has not accepted, by the time of their next request.
     due: BTreeSet<(Time, StreamId, SiteName)>,
-    /// Streams whose definition a client has stated since the start.
+    /// Streams whose definition a client has set since the start.
     stated: BTreeSet<StreamId>,
-    /// At a site: true unless the last search has found no message that the home has.
+    /// At a site: false if the last search found no message that the home has collected.
     may_trim: bool,
-    /// At a site: streams that the home has copied from before and asks for in vain, with the time of its last request.
+    /// At a site: missing streams that the home has replicated before and still requests, with the time of its last
+    /// request.
     expected: BTreeMap<String, Time>,
 }
 
@@ -54,7 +55,7 @@ impl Definitions {
 }
 
 impl Copies<'_> {
-    /// Makes one step. When it must wait, returns the time of its next work.
+    /// Performs one step of work on definitions. When no work is due, returns the time of the next work.
     pub(in crate::keeper) fn maintain_definitions(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         if self.site().is_some() { self.trim_copied() } else { Ok(self.send_next_offer()) }
     }

@@ -1,9 +1,9 @@
-//! Connects the copies to the keeper. This file lists all that they can reach, because the field with the keeper is
-//! private to it.
+//! Connects the replication code (the *copies*: sources and mirrors) to the keeper. This file lists everything that the
+//! copies can access, which the compiler enforces because the `keeper` field is private to this file.
 //!
 //! The keeper and the copies call each other within one step. For example, a definition creates a stream, and the new
-//! stream plans its sources. So [`Copies`] borrows the keeper, and its state stays there, unlike that of the session
-//! store.
+//! stream schedules its sources. [`Copies`] therefore borrows the keeper, which owns all state. The session store, in
+//! contrast, owns its state.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) struct Parts<'k> {
     pub(super) now: Time,
 }
 
-/// Answers questions about the copies. It changes nothing, and reads no rows.
+/// Read-only view of the replication state. It reads no rows.
 pub(in crate::keeper) struct CopiesView<'k> {
     pub(super) catalog: &'k Catalog,
     pub(super) sources: &'k Sources,
@@ -74,7 +74,7 @@ impl Keeper {
         CopiesView { catalog, sources, definitions, sites, clock, now: *now }
     }
 
-    /// Tells the keeper its own store and the tenant's sites.
+    /// Sets the identity of the keeper's own store and the tenant's sites.
     pub(crate) fn set_sites(&mut self, sites: Sites) {
         if self.sites == sites {
             return;
@@ -83,18 +83,19 @@ impl Keeper {
         self.copies().follow_sites(&before);
     }
 
-    /// Notes if a route leads to a store.
+    /// Records whether a store is reachable.
     pub(crate) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
         self.set_peer_reachable(site, is_reachable);
         self.copies().set_reachable(site, is_reachable);
     }
 
-    /// Notes the pace of the first edge on the route to a store.
+    /// Records the pace of the first edge on the route to a store.
     pub(crate) fn set_pace(&mut self, site: Option<&SiteName>, pace: Pace) {
         self.copies().set_pace(site, pace);
     }
 
-    /// Takes a message that the store `from` has sent to the reply key of a peer session, a claim or a copy.
+    /// Handles a message that the store `from` has sent to the reply key of a peer session, a claim, a source or a
+    /// mirror.
     pub(crate) fn copied(&mut self, from: Option<&SiteName>, key: &str, headers: &[u8], payload: Bytes) {
         if self.answer_peer(from, key, &payload) || self.answer_claim(from, key, &payload) {
             return;
@@ -102,7 +103,7 @@ impl Keeper {
         self.copies().take_reply(from, key, headers, payload);
     }
 
-    /// Returns the sums of all copies, and the `max` most urgent ones.
+    /// Returns the totals of all sources and mirrors, and the `max` most urgent of them.
     pub(crate) fn survey_copies(&self, max: usize, now: Time) -> CopySurvey {
         self.copies_view().survey_copies(max, now)
     }
@@ -112,12 +113,12 @@ impl Keeper {
         self.copies_view().survey_gaps(max, now)
     }
 
-    /// Returns the `max` streams that have set the most messages aside.
+    /// Returns the `max` streams with the most quarantined messages.
     pub(crate) fn survey_quarantines(&self, max: usize) -> Vec<QuarantineReport> {
         self.copies_view().survey_quarantines(max)
     }
 
-    /// Returns the number of copies.
+    /// Returns the number of sources and mirrors.
     pub(crate) fn copy_count(&self) -> usize {
         self.sources.all.len()
     }
@@ -126,7 +127,7 @@ impl Keeper {
 /// Methods of the keeper that the copies may call.
 impl Copies<'_> {
     lend! {
-        // The store, its room, and the current operation.
+        // The store, its capacity, and the current operation.
         fn site(&self) -> Option<&str>;
         fn used_bytes(&self) -> u64;
         fn capacity_bytes(&self) -> u64;
@@ -135,7 +136,7 @@ impl Copies<'_> {
         fn job(&mut self) -> &mut Job;
         fn resume_paused(&mut self);
 
-        // The gate.
+        // Access to messages, with permission checks.
         fn admit_copy(&mut self, id: SourceId, message: Stored) -> Result<Admission, Stop>;
         fn message(&mut self, stream: StreamId, seq: u64, ahead: u64) -> Result<Locked, StepError>;
         fn judge_claim(&mut self, claim: &Request, operation: &Operation) -> Result<Progress, StepError>;
@@ -198,7 +199,7 @@ impl Copies<'_> {
         fn pause_until<T>(&mut self, time: Time) -> Result<Progress<T>, StepError>;
         fn page_bytes(&self) -> usize;
 
-        // The session store, whose peers send their requests as copies do.
+        // The session store, whose peers use the same requests as replication.
         fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>>;
     }
 
@@ -259,7 +260,7 @@ impl Copies<'_> {
         self.keeper.cache.touch(key);
     }
 
-    /// Charges the work of looking at some things in memory.
+    /// Charges the cost of visiting `count` items in memory.
     pub(super) const fn visit(&mut self, count: usize) {
         self.keeper.cache.visit(count);
     }

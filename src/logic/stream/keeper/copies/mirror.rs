@@ -34,16 +34,16 @@ impl Copies<'_> {
         let config = &self.catalog().stream(stream)?.row.config;
         let allows_rollups = config.allow_rollup_hdrs;
         let ttl = Ttl::of_copy(&Directives::parse(&message.headers), config);
-        // The time 0 stands for no message.
+        // The timestamp 0 is reserved to mean "no message".
         let ns = message.ns.max(1);
         let stored = Stored { subject, ns, headers: message.headers.clone(), payload: message.payload.clone() };
         let admission = match self.admit_copy(id, stored) {
             Ok(admission) => admission,
             Err(stop) => return stop.into_outcome(),
         };
-        // The gate removes a roll-up that would reach too far.
+        // The header is read after admission, because the gate removes a roll-up that would delete too much.
         let rollup =
-            allows_rollups.then(|| Directives::parse(&admission.message().headers).text(Header::Rollup)).flatten();
+            if allows_rollups { Directives::parse(&admission.message().headers).text(Header::Rollup) } else { None };
         let (replaces_subject, replaces_all) = (rollup == Some("sub"), rollup == Some("all"));
         let shape = Shape::of_copied(admission.message(), &message.headers);
         let allowance = Allowance { is_rollup: replaces_subject || replaces_all, ..Allowance::default() };
@@ -67,7 +67,7 @@ impl Copies<'_> {
         if seq == self.state(stream)?.last + 1 {
             return Ok(());
         }
-        // The append must miss no row after this change.
+        // Load the index block now, because the append must not stop for a missing row after this change.
         self.cache().block(stream, seq)?;
         if self.catalog().stream(stream)?.is_loaded {
             self.resume(stream)?;
@@ -87,17 +87,17 @@ impl Copies<'_> {
         range: &RangeInclusive<u64>,
     ) -> Result<Progress, StepError> {
         let first = self.entries(stream, *range.start())?.first().map(|entry| entry.seq);
-        match first.filter(|seq| range.contains(seq)) {
-            Some(seq) => self.remove(stream, seq).map(|_| Progress::More),
-            None => Ok(Progress::Done(())),
+        match first {
+            Some(seq) if range.contains(&seq) => self.remove(stream, seq).map(|_| Progress::More),
+            _ => Ok(Progress::Done(())),
         }
     }
 
-    /// Empties a mirror whose origin has another history, and returns its new copy.
+    /// Empties a mirror whose origin has a different history, and returns the new id of its source.
     ///
-    /// The sequences come again, and the old rows go only step by step. So a new stream with the same name takes the
-    /// place of the mirror. Durable consumers begin again with it. All others are deleted, which tells watchers that
-    /// their values are void.
+    /// Sequences will be reused, and the old rows can be deleted only step by step. A new stream with the same name
+    /// therefore replaces the mirror. Durable consumers restart on the new stream. All other consumers are deleted,
+    /// which signals to watchers that their values are invalid.
     pub(super) fn reset_mirror(&mut self, id: SourceId) -> Result<SourceId, StepError> {
         let stream = StreamId(self.catalog_mut().next_number()?);
         let consumers = self.renew_consumers(id.stream, stream)?;
@@ -128,8 +128,8 @@ impl Copies<'_> {
         Ok(id)
     }
 
-    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls end with a
-    /// status after which clients pull again.
+    /// Returns successors in the stream `new` for the durable consumers of the stream `old`. Their pulls get a status
+    /// that makes clients pull again.
     fn renew_consumers(&mut self, old: StreamId, new: StreamId) -> Result<Vec<Consumer>, ApiError> {
         let Parts { catalog, cache, answers, now, .. } = self.parts();
         let mut successors = Vec::new();
@@ -148,41 +148,50 @@ impl Copies<'_> {
         Ok(successors)
     }
 
-    /// Returns the name of the mirror that answers direct gets for a stream that this store lacks.
+    /// Returns the name of the mirror that serves direct gets for a stream that this store lacks.
     pub(in crate::keeper) fn direct_mirror(&mut self, name: &str) -> Option<String> {
         if self.sources().all.is_empty() || self.catalog().stream_id(name).is_ok() {
             return None;
         }
         self.visit(self.catalog().streams.len());
-        let mut configs = self.catalog().streams.values().filter(|one| !one.row.is_deleted).map(|one| &one.row.config);
-        let mirror =
-            configs.find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|of| of.name == name));
+        let streams = self.catalog().streams.values().filter(|stream| !stream.row.is_deleted);
+        let mut configs = streams.map(|stream| &stream.row.config);
+        let mirror = configs
+            .find(|config| config.mirror_direct && config.mirror.as_ref().is_some_and(|origin| origin.name == name));
         mirror.map(|config| config.name.clone())
     }
 }
 
 impl CopiesView<'_> {
-    /// Returns the streams whose messages a mirror has, as `stream@site` and the farthest first. Other streams have
-    /// none.
+    /// Returns the chain of streams from which a mirror's messages come, as `stream@site`, starting with the farthest.
+    /// The list is empty for a stream that is not a mirror.
     pub(super) fn upstream(&self, stream: StreamId) -> Vec<String> {
         let is_mirror = self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.mirror.is_some());
-        let Some((_, source)) = self.sources.of(stream).next().filter(|_| is_mirror) else { return Vec::new() };
+        if !is_mirror {
+            return Vec::new();
+        }
+        let Some((_, source)) = self.sources.of(stream).next() else { return Vec::new() };
         let too_far = (source.upstream.len() + 1).saturating_sub(COPY_PATH_MAX);
         source.upstream.iter().skip(too_far).cloned().chain([source.origin_name(self.sites)]).collect()
     }
 
-    /// Refuses a search of a bucket's mirror for subjects with the mirror's own name, if it has those of another one.
-    /// NATS clients derive the subjects from the name, and would take the bucket for empty.
+    /// Refuses a search of a bucket's mirror for subjects that are derived from the mirror's own name, if its messages
+    /// have the subjects of a differently named origin. NATS clients derive the subjects from the name, and would
+    /// otherwise see an empty bucket.
     pub(in crate::keeper) fn check_bucket_name(&self, stream: StreamId, filters: &[RawFilter]) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.name != config.name) else { return Ok(()) };
+        let Some(origin) = &config.mirror else { return Ok(()) };
+        if origin.name == config.name {
+            return Ok(());
+        }
         let Some(subjects) = origin.bucket_subjects() else { return Ok(()) };
         let is_own = |filter: &RawFilter| stream_of_bucket(filter.as_str()).is_some_and(|name| name == config.name);
-        let has_own = || {
-            let is_namesake = |full: &String| full.rsplit_once('@').is_some_and(|(name, _)| name == config.name);
-            origin.rules().any(|(_, renamed)| !renamed.is_empty()) || self.upstream(stream).iter().any(is_namesake)
-        };
-        if !filters.iter().any(is_own) || has_own() {
+        if !filters.iter().any(is_own) {
+            return Ok(());
+        }
+        let renames = origin.rules().any(|(_, renamed)| !renamed.is_empty());
+        let is_namesake = |full: &String| full.rsplit_once('@').is_some_and(|(name, _)| name == config.name);
+        if renames || self.upstream(stream).iter().any(is_namesake) {
             return Ok(());
         }
         Err(ApiError::stream_config(format!(
@@ -210,11 +219,14 @@ impl Stream {
         let Some(subjects) = self.row.config.mirror.as_ref().and_then(|origin| origin.bucket_subjects()) else {
             return false;
         };
-        self.filters.iter().any(|filter| if filter.as_str() == ">" { &subjects } else { filter }.overlaps(wanted))
+        self.filters.iter().any(|filter| {
+            let effective = if filter.as_str() == ">" { &subjects } else { filter };
+            effective.overlaps(wanted)
+        })
     }
 
-    /// Returns the time from which the age of a message counts. A mirror has the times of another clock, which may be
-    /// ahead.
+    /// Returns the time from which the age of a message counts. A mirror's timestamps come from its origin's clock,
+    /// which may be ahead.
     pub(in crate::keeper) const fn born_ns(&self, clock: &Clock, ns: u64) -> u64 {
         if self.row.config.mirror.is_some() { ns } else { clock.past(ns) }
     }

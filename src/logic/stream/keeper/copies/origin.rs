@@ -1,21 +1,21 @@
 //! Serving side of replication: sends a stream's messages to a source or mirror (the *copy*). [`crate::protocol`] has
 //! the rules.
 //!
-//! A copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so
-//! retention, quotas and lists treat it like any other consumer. Batches change no row: a *run* in memory knows what is
-//! under way.
+//! Each copy has a consumer without open messages. Its position is the last sequence that the copy has confirmed, so
+//! retention, quotas and lists treat it like any other consumer. Sending a batch changes no row: an in-memory *run*
+//! tracks the batches in flight.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | this one | takes a request, and finds or makes the consumer |
-//! | `history` | finds the place at which a copy continues |
+//! | this one | handles a request, and finds or creates the consumer |
+//! | `history` | finds the position at which a copy continues |
 //! | `run` | state of a run, and its window |
-//! | `confirm` | moves the consumer over confirmed messages, and counts deleted ones |
+//! | `confirm` | advances the consumer over confirmed messages, and counts deleted ones |
 //! | `recount` | finds the missed messages when that count is lost |
 //! | `send` | fills and sends batches |
-//! | `origin_state` | tells the copy the origin's clock and lives, and what a restore has left |
-//! | `deletions` | notes and reports deletions for the mirror of a bucket |
-//! | `permissions` | checks the agent for which a copy acts |
+//! | `origin_state` | reports the origin's clock and lives to the copy, and the state after a restore |
+//! | `deletions` | records and reports deletions for the mirror of a bucket |
+//! | `rights` | checks the permissions of the agent for which a copy acts |
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ use history::Continuation;
 use rights::Creator;
 pub(in crate::keeper) use run::Run;
 
-/// Request that has passed the checks of rights.
+/// Replication request that has passed the permission checks.
 struct AuthorisedRequest<'a> {
     request: &'a Request,
     stream: StreamId,
@@ -127,8 +127,8 @@ impl Copies<'_> {
         ApiError::new(ErrorKind::StreamNotFound, description)
     }
 
-    /// Purges a subject for a client of a bucket's mirror. That client has decided by the contents of the mirror, so
-    /// messages which the mirror does not have yet stay.
+    /// Purges a subject for a client of a bucket's mirror. The client based its request on the contents of the mirror,
+    /// so messages that the mirror does not have yet are kept.
     fn purge_for_mirror(
         &mut self,
         consumer: Option<ConsumerId>,
@@ -158,12 +158,13 @@ impl Copies<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Takes a request as the confirmation of batches. Returns false if it belongs to no run.
+    /// Handles a request as the confirmation of batches. Returns false if it belongs to no run.
     fn continue_run(&mut self, id: ConsumerId, asked: &AuthorisedRequest<'_>) -> Result<bool, ApiError> {
         let now = self.now();
         let consumer = self.catalog_mut().consumer_mut(id)?;
-        let run = consumer.run.as_mut().filter(|run| run.number == asked.request.number && run.to == *asked.to);
-        if !run.is_some_and(|run| run.renew(asked.request, asked.creator, now)) {
+        let Some(run) = &mut consumer.run else { return Ok(false) };
+        let is_same_run = run.number == asked.request.number && run.to == *asked.to;
+        if !is_same_run || !run.renew(asked.request, asked.creator, now) {
             return Ok(false);
         }
         self.note_request(id, asked.request)?;
@@ -218,11 +219,13 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Tells a mirror that it must begin again.
+    /// Notifies a mirror that it must restart its replication.
     fn tell_restart(&mut self, asked: &AuthorisedRequest<'_>, from: Continuation) -> Result<(), ApiError> {
         let position = asked.request.position.as_ref();
         let mut origin_state = self.origin_state(asked.stream, asked.request.number)?;
-        if let Some(origin_state) = origin_state.as_mut().filter(|_| asked.request.mode == Mode::Mirror) {
+        if asked.request.mode == Mode::Mirror
+            && let Some(origin_state) = &mut origin_state
+        {
             origin_state.lives = self.all_lives(asked.stream)?;
         }
         let notice = CopyBatch {
@@ -239,7 +242,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Returns the sequence after which a copy begins that has nothing of this stream.
+    /// Returns the sequence after which replication starts, for a copy that has no message of this stream yet.
     fn start_of(
         &mut self,
         asked: &AuthorisedRequest<'_>,
@@ -248,7 +251,7 @@ impl Copies<'_> {
         let Request { start, position, .. } = asked.request;
         let stream = self.catalog().stream(asked.stream)?;
         let last = stream.state.last;
-        // Nobody else could take the jobs before the start.
+        // No other consumer could process the jobs before the start position.
         if *start != Start::First && stream.row.config.retention == Retention::WorkQueue {
             let reason = "the copy of a work queue begins at its first message: remove the start sequence or time";
             return Err(ApiError::new(ErrorKind::QueueDeliverAll, reason).into());
@@ -258,12 +261,16 @@ impl Copies<'_> {
             Start::Time(ns) => done!(self.find_first(asked.stream, 0, &[], ns)?).map_or(last, |seq| seq - 1),
             Start::First | Start::Sequence(_) => 0,
         };
-        // The messages since the first request count, even if the answer to that request was lost.
-        let consumer = fitting.and_then(|id| self.catalog().consumer(id).ok());
-        Ok(Progress::Done(consumer.map_or(after, |consumer| after.min(consumer.position.looked))))
+        // Messages since the first request are included, even if the response to that request was lost.
+        if let Some(id) = fitting
+            && let Ok(consumer) = self.catalog().consumer(id)
+        {
+            return Ok(Progress::Done(after.min(consumer.position.looked)));
+        }
+        Ok(Progress::Done(after))
     }
 
-    /// Makes the consumer of a copy that has the messages up to the sequence `after`. It takes the place of `old`.
+    /// Creates the consumer for a copy that has the messages up to the sequence `after`. It replaces `old`.
     fn add_copy(
         &mut self,
         asked: &AuthorisedRequest<'_>,
@@ -272,7 +279,7 @@ impl Copies<'_> {
     ) -> Result<Progress<ConsumerId>, StepError> {
         let stream = asked.stream;
         let retention = self.catalog().stream(stream)?.row.config.retention;
-        // A stream with retention by interest must not be without a consumer for one step.
+        // A stream with interest retention must not be without a consumer, even for one step.
         if retention != Retention::Interest {
             self.delete_predecessors(asked, None)?;
         }
@@ -314,7 +321,10 @@ impl Copies<'_> {
     ) -> StepError {
         let StepError::Refused(refusal) = &error else { return error };
         let is_taken = refusal.is(ErrorKind::QueueNotUnique) || refusal.is(ErrorKind::QueueFilterNotUnique);
-        let mut others = self.catalog().consumers_of(asked.stream).filter(|other| is_taken && Some(other.id) != own);
+        if !is_taken {
+            return error;
+        }
+        let mut others = self.catalog().consumers_of(asked.stream).filter(|other| Some(other.id) != own);
         let Some(first) = others.next() else { return error };
         let more = if others.next().is_some() { " and others" } else { "" };
         let description = format!(
@@ -357,7 +367,7 @@ impl Copies<'_> {
         self.put_consumer(consumer);
     }
 
-    /// Deletes the consumer `old`, and those of earlier streams with the name and store of the asking one.
+    /// Deletes the consumer `old`, and the consumers of earlier streams with the same name and store as the requester.
     fn delete_predecessors(&mut self, asked: &AuthorisedRequest<'_>, old: Option<ConsumerId>) -> Result<(), StepError> {
         let Parts { catalog, cache, .. } = self.parts();
         let Request { store, stream, created_ns, .. } = asked.request;
@@ -376,14 +386,15 @@ impl Copies<'_> {
         ended.into_iter().try_for_each(|id| self.delete_consumer(id))
     }
 
-    /// Returns a number that follows `before`, and that the same rows do not give again after a restore.
+    /// Returns a new id to succeed `before`. It depends on the time, so the same rows do not produce it again after a
+    /// restore.
     fn fresh_id(&self, id: ConsumerId, before: u64) -> u64 {
         self.catalog().hash(format!(" {} {} {before}", id.number, self.clock().ns)).high
     }
 }
 
 impl CopiesView<'_> {
-    /// Returns true if a stream keeps messages without interest, because its first copy may still come.
+    /// Returns true if a stream keeps messages without interest, because its first replication may still begin.
     pub(in crate::keeper) fn awaits_copy(&self, stream: StreamId) -> Result<bool, ApiError> {
         Ok(self.sites.own.is_some() && !self.catalog.stream(stream)?.row.was_copied)
     }
@@ -406,14 +417,14 @@ impl Catalog {
 }
 
 impl AuthorisedRequest<'_> {
-    /// Returns true if a consumer was made for the copy as it is now.
+    /// Returns true if a consumer matches the copy's current identity, mode and filters.
     fn fits(&self, consumer: &Consumer) -> bool {
         let is_same = |copy: &CopyRow| copy.created_ns == self.request.created_ns && copy.mode == self.request.mode;
         *consumer.filters == *self.filters && consumer.row.copy.as_deref().is_some_and(is_same)
     }
 
-    /// Returns the configuration that clients see. It inherits no `inactive_threshold`, because a cut may last for any
-    /// time.
+    /// Returns the configuration that clients see. It inherits no `inactive_threshold`, because an outage may last
+    /// indefinitely.
     fn config(&self) -> Result<ConsumerConfig, ApiError> {
         let Request { store, stream, mode, filters, .. } = self.request;
         let kind = if *mode == Mode::Source { "source" } else { "mirror" };

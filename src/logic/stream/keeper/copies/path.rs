@@ -1,8 +1,9 @@
 //! Prevents loops in replication by recording the streams that a message has passed. It also handles the other headers
 //! that only stores write.
 //!
-//! A source adds its origin to the header `Glocal-Path`, and skips a message that has passed its own stream. So two
-//! streams can copy each other, and each has every message once. A stream that republishes a message adds itself.
+//! A source adds its origin to the header `Glocal-Path`, and skips a message that has already passed its own stream.
+//! Two streams can therefore replicate each other, and each has every message once. A stream that republishes a message
+//! adds itself.
 
 use bytes::Bytes;
 use glocal_core::home::{EXPECTED_SITE_HEADER, PATH_HEADER, SOURCE_HEADER};
@@ -20,12 +21,12 @@ use crate::keeper::requests::answers::rewrite;
 const STAMPS: [&str; 3] = [ORIGIN_HEADER, SOURCE_HEADER, PATH_HEADER];
 /// Size of a header's line without its name and value.
 const LINE_FRAME_BYTES: usize = ": \r\n".len();
-/// Header of a copied message whose own headers have left no room for the path.
+/// Header that marks a replicated message whose own headers were dropped to make space for the path.
 const DROPPED_HEADER: &str = "Glocal-Headers-Dropped";
 /// Text between two streams of a path. No name has a space.
 const SEPARATOR: &str = ", ";
 
-/// Streams that a message has passed, each as `stream@site` and the first one first.
+/// Streams that a message has passed, each as `stream@site`, starting with the first.
 #[derive(Debug)]
 pub(in crate::keeper) struct Path(Vec<String>);
 
@@ -61,12 +62,12 @@ impl Path {
 
     /// Returns the value of the header.
     pub(in crate::keeper) fn text(&self) -> String {
-        // An origin chooses parts of the path, and must not begin a new line with them.
+        // An origin controls parts of the path, so control characters are replaced to prevent header injection.
         self.0.join(SEPARATOR).replace(char::is_control, " ")
     }
 
-    /// Returns the stream and the store at which the last `count` entries begin. A confined site can invent the entries
-    /// before its own.
+    /// Returns the stream and the store at which the last `count` entries begin. The search stops at a confined site,
+    /// because that site can forge the entries before its own.
     pub(in crate::keeper) fn beginning(&self, count: usize, sites: &Sites) -> Option<(&str, &str)> {
         let mut first = None;
         for (stream, store) in self.0.iter().rev().take(count).map_while(|place| split_place(place)) {
@@ -78,19 +79,20 @@ impl Path {
         first
     }
 
-    /// Adds the path and the origin to the headers of a copied message. `place` is the value of `Nats-Stream-Source`.
+    /// Adds the path and the origin to the headers of a replicated message. `place` is the value of
+    /// `Nats-Stream-Source`.
     pub(in crate::keeper) fn stamp(&self, block: &Bytes, place: &str, origin: Stamp<'_>) -> Bytes {
         let own = without(block, &STAMPS);
         let (origin, path) = (origin.to_string(), self.text());
         let [origin, place, path] = [(ORIGIN_HEADER, &*origin), (SOURCE_HEADER, place), (PATH_HEADER, &*path)];
-        // The origin says nearly all that the place says, so the place gives way before the publisher's headers do.
+        // `place` is nearly redundant with the origin, so it is omitted before any of the publisher's headers are.
         for facts in [&[origin, place, path][..], &[origin, path]] {
             let added: usize = facts.iter().map(|(name, value)| name.len() + value.len() + LINE_FRAME_BYTES).sum();
             if own.len() + added <= HEADERS_BYTES_MAX {
                 return rewrite(&own, facts, &[]);
             }
         }
-        // Stopping the copy instead would let any publisher hold up all later messages.
+        // Drop the publisher's headers. Stopping replication instead would let any publisher block all later messages.
         let dropped = (DROPPED_HEADER, "true");
         let kept = sender::read(block).and_then(|name| sender::with(&[], name)).unwrap_or_default();
         let short = rewrite(&kept, &[origin, place, path, dropped], &[]);

@@ -1,12 +1,14 @@
-//! Sets aside the replicated messages that a stream refuses for good, so that the later ones can follow.
+//! Quarantines the replicated messages that a stream permanently refuses, so that replication can continue with the
+//! later messages.
 //!
 //! A *quarantine* is a hidden stream for the messages of one site that one stream has refused. The catalog does not
-//! index its name, so no consumer, get or copy reaches it. As a stream, it is encrypted, checked, backed up and billed
-//! like any other. It exists only while it has messages.
+//! index its name, so no consumer, get, source or mirror can access it. Like any other stream, it is encrypted,
+//! checked, backed up and billed. It exists only while it has messages.
 //!
-//! A message enters in the commit that moves its source's position, and leaves in the commit that stores it in its
-//! stream. So a crash neither loses nor duplicates it. It has its subject at the site, and the headers of a replicated
-//! message, including its identity. `requests` lists, releases and discards the messages.
+//! A message enters the quarantine in the commit that advances its source's position, and leaves in the commit that
+//! stores it in its stream. A crash therefore neither loses nor duplicates it. It keeps its subject from the site, and
+//! has the headers of a replicated message, including its identity. `requests` lists, releases and discards the
+//! messages.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,12 +30,13 @@ mod requests;
 
 pub(in crate::keeper) use requests::{Action, Sweep};
 
-/// Part of the tenant's quota that one site may fill in all streams together. A stolen site must leave room for others.
+/// Percentage of the tenant's quota that one site's quarantines may use in all streams together. A stolen site must
+/// leave capacity for the others.
 const SITE_QUOTA_PERCENT: u64 = 10;
-/// Part of the quota that all sites may fill together. One wrong rule can affect all of them.
+/// Percentage of the quota that the quarantines of all sites may use together. One wrong rule can affect every site.
 const ALL_QUOTA_PERCENT: u64 = 25;
 
-/// Messages that one stream has set aside.
+/// Counts of the messages that one stream has quarantined.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuarantineReport {
     /// Name of the stream.
@@ -51,7 +54,7 @@ impl QuarantineReport {
 }
 
 impl Copies<'_> {
-    /// Puts a message of a source into the quarantine. Fails if that is full, which stops only this source.
+    /// Puts a message of a source into the quarantine. Fails if the quarantine is full, which stops only this source.
     pub(super) fn set_aside(&mut self, id: SourceId, message: Stored) -> Result<Outcome, StepError> {
         let source = self.sources().source(id)?;
         let site = source.store(self.sites());
@@ -85,7 +88,7 @@ impl Copies<'_> {
         }
         let quota_bytes = self.quota().bytes;
         let limit_bytes = stream.row.config.quarantine_bytes().unwrap_or(0);
-        // A log that deletes old messages for the quota keeps that full for ever, and must not stop for it.
+        // A rolling log keeps the quota permanently full, which must not block its quarantine.
         let credit_bytes = if self.rolls(stream) { DEAD_LETTER_RESERVE_BYTES } else { 0 };
         let limit = if own_bytes > limit_bytes {
             format!("the stream's setting of {limit_bytes} bytes")
@@ -122,12 +125,15 @@ impl Copies<'_> {
     /// Deletes the quarantines of a stream.
     pub(in crate::keeper) fn discard_quarantines(&mut self, stream: StreamId) -> Result<(), StepError> {
         let own: Vec<_> = self.catalog().quarantines_of(stream).map(|(id, ..)| id).collect();
-        own.into_iter().try_for_each(|id| self.discard_stream(id))
+        for id in own {
+            self.discard_stream(id)?;
+        }
+        Ok(())
     }
 }
 
 impl CopiesView<'_> {
-    /// Returns true if a stream sets aside the messages that it refuses.
+    /// Returns true if a stream quarantines the messages that it refuses.
     pub(super) fn sets_aside(&self, stream: StreamId) -> bool {
         self.catalog.stream(stream).is_ok_and(|stream| stream.row.config.quarantine_bytes().is_some())
     }
@@ -141,7 +147,7 @@ impl CopiesView<'_> {
         })
     }
 
-    /// Returns the figures of each site for the information about a stream, or `None` if nothing is set aside.
+    /// Returns the figures of each site for a stream's info, or `None` if no message is quarantined.
     pub(in crate::keeper) fn quarantine_info(&self, stream: StreamId) -> Option<Value> {
         let mut sites = BTreeMap::<&str, (u64, u64)>::new();
         for (_, held, state) in self.catalog.quarantines_of(stream) {
@@ -149,11 +155,16 @@ impl CopiesView<'_> {
             *messages += state.messages;
             *bytes += state.bytes;
         }
-        let item = |(site, (messages, bytes))| json!({ "site": site, "messages": messages, "bytes": bytes });
-        (!sites.is_empty()).then(|| sites.into_iter().map(item).collect())
+        if sites.is_empty() {
+            return None;
+        }
+        let items = sites
+            .into_iter()
+            .map(|(site, (messages, bytes))| json!({ "site": site, "messages": messages, "bytes": bytes }));
+        Some(items.collect())
     }
 
-    /// Returns the `max` streams that have set the most messages aside.
+    /// Returns the `max` streams with the most quarantined messages.
     pub(super) fn survey_quarantines(&self, max: usize) -> Vec<QuarantineReport> {
         let mut streams = BTreeMap::<&str, BTreeMap<String, u64>>::new();
         for (_, held, state) in self.catalog.quarantines() {

@@ -1,19 +1,19 @@
 //! Implements the receiving side of stream replication. A *copy* is the state for one replicated stream, its *origin*.
-//! A mirror has one copy, and a source has one for each *site* (a further store of the tenant) that it stands for.
+//! A mirror has one copy, and a source has one for each *site* (a further store of the tenant) that it covers.
 //!
-//! A copy asks its origin by the [protocol](crate::protocol). Only the row of a copy is stored. After a restart each
-//! copy asks again from its position, without any client.
+//! A copy sends requests to its origin according to the [protocol](crate::protocol). Only the row of a copy is stored.
+//! After a restart, each copy resumes from its position without any client action.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `plan` | makes and ends copies as the configurations say |
-//! | `requests` | asks, and takes the answers |
-//! | `arrivals` | unpacks them |
+//! | `plan` | creates and removes copies according to the configurations |
+//! | `requests` | sends requests, and handles the responses |
+//! | `arrivals` | decompresses the responses |
 //! | `batches` | stores the messages, those of a mirror through [`super::mirror`] |
 //! | `stamps` | writes the headers that a source adds |
-//! | `lives` | remembers the lives of the origin, for its restore |
-//! | `purges` | passes the purges of a bucket's mirror on to its origin |
-//! | `report` | shows the states |
+//! | `lives` | remembers the lives of the origin, in case it is restored |
+//! | `purges` | forwards the purges of a bucket's mirror to its origin |
+//! | `report` | reports the states |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -54,14 +54,14 @@ const ITEM_BYTES: u64 = 128;
 /// Entry of a configuration, in the form that its copies use.
 #[derive(Debug)]
 pub(in crate::keeper) struct Plan {
-    /// Place of the entry in the configuration.
+    /// Index of the entry in the configuration.
     pub(in crate::keeper) index: usize,
     pub(in crate::keeper) origin: Origin,
     pub(in crate::keeper) transforms: Vec<Transform>,
     pub(in crate::keeper) mode: Mode,
 }
 
-/// Reason why a copy does not get on.
+/// Reason why a copy makes no progress.
 #[derive(Clone, Debug)]
 pub(in crate::keeper) struct Fault {
     pub(in crate::keeper) state: CopyState,
@@ -71,50 +71,50 @@ pub(in crate::keeper) struct Fault {
 /// Activity of a copy.
 #[derive(Debug)]
 pub(in crate::keeper) enum Activity {
-    /// It asks at this time.
+    /// The copy sends its next request at this time.
     Paused(Time),
-    /// It asks when its stream has room for this message, and at the latest at this time.
+    /// The copy sends its next request when its stream has capacity for this message, or at this time at the latest.
     Full(Shape, Time),
     Running(Box<Run>),
 }
 
-/// Latest request of a copy, with the batches that it has brought and that are not stored yet.
+/// Latest request of a copy, with the received batches that are not stored yet.
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Run {
     pub(in crate::keeper) number: u64,
     pub(in crate::keeper) began: Time,
     /// Time of the last message from the origin.
     pub(in crate::keeper) answered_at: Option<Time>,
-    /// Time at which the request is repeated if no message comes.
+    /// Time at which the request is retransmitted if no message arrives.
     pub(in crate::keeper) repeats_at: Time,
     /// Time of the last request.
     asked_at: Time,
     pub(in crate::keeper) assembly: Assembly,
-    /// Batches from the first packed one on. They follow `batches`.
+    /// Batches from the first compressed one onwards. They follow `batches`.
     arrivals: VecDeque<arrivals::Arrival>,
     pub(in crate::keeper) batches: VecDeque<CopyBatch>,
-    /// Estimated memory of both in bytes.
+    /// Estimated memory of `arrivals` and `batches`, in bytes.
     pub(in crate::keeper) batch_bytes: u64,
-    /// Number of the messages or ranges of the first batch that are done.
+    /// Number of messages or ranges of the first batch that have been processed.
     pub(in crate::keeper) done: usize,
-    /// Time since which the stream has had no room for the next message.
+    /// Time since which the stream has had no capacity for the next message.
     pub(in crate::keeper) blocked_since: Option<Time>,
-    /// True if a message has come since the last step.
+    /// True if a message has arrived since the last step.
     pub(in crate::keeper) has_news: bool,
     /// Clock of the origin in the latest batch since the last step.
     pub(in crate::keeper) clock_ns: Option<u64>,
     pub(in crate::keeper) refusal: Option<ApiError>,
-    /// True if an answer was lost, dropped or a refusal. The run ends after the batches before it.
+    /// True if a response was lost, was dropped, or was a refusal. The run ends after the preceding batches.
     pub(in crate::keeper) has_hole: bool,
-    /// True if an answer was dropped for lack of memory.
+    /// True if a response was dropped for lack of memory.
     pub(in crate::keeper) has_overflowed: bool,
-    /// True if the run began although the stream had no room for the next message.
+    /// True if the run began although the stream had no capacity for the next message.
     pub(in crate::keeper) began_full: bool,
-    /// True if a batch has followed the position.
+    /// True if a batch has continued from the copy's position.
     pub(in crate::keeper) has_followed: bool,
-    /// Time of the first of the batches in a row that had no news.
+    /// Time of the first of the consecutive batches that contained nothing new.
     pub(in crate::keeper) idle_since: Option<Time>,
-    /// True while the copy holds back its next request until `repeats_at`, and so awaits no answer.
+    /// True while the copy delays its next request until `repeats_at`, and therefore expects no response.
     pub(in crate::keeper) is_resting: bool,
 }
 
@@ -123,8 +123,8 @@ impl Run {
         self.number & Request::METERED != 0
     }
 
-    /// Notes a stored batch. Returns true if the next request can wait, because the edge is calm and the origin has
-    /// long been idle.
+    /// Records a stored batch. Returns true if the next request can be delayed, because the edge is calm and the origin
+    /// has been idle for a long time.
     fn rests_after(&mut self, has_news: bool, now: Time) -> bool {
         self.idle_since = if has_news { None } else { self.idle_since.or(Some(now)) };
         let is_long_idle = self.idle_since.is_some_and(|since| now >= since.plus_millis(CALM_COPY_IDLE_MS));
@@ -160,27 +160,28 @@ impl Run {
 #[derive(Debug)]
 pub(in crate::keeper) struct Source {
     pub(in crate::keeper) row: SourceRow,
-    /// `None` while the site has left the bundle. The position stays, so that its return repeats nothing.
+    /// `None` while the site is not in the bundle. The position is kept, so that no message is duplicated if the site
+    /// returns.
     pub(in crate::keeper) plan: Option<Arc<Plan>>,
     pub(in crate::keeper) activity: Activity,
     pub(in crate::keeper) fault: Option<Fault>,
     /// Number of refusals since the last batch.
     pub(in crate::keeper) refusals: u32,
-    /// Number of runs since the last batch whose answers were unreadable, or did not follow the position.
+    /// Number of runs since the last batch whose responses were unreadable, or did not continue from the position.
     pub(in crate::keeper) fruitless_runs: u32,
-    /// Time of the last answer that was no refusal.
+    /// Time of the last response that was not a refusal.
     pub(in crate::keeper) heard_at: Option<Time>,
     /// Time at which the copy was made or loaded.
     pub(in crate::keeper) since: Time,
     /// Number of messages that the origin had left for the copy at the last contact.
     pub(in crate::keeper) lag: u64,
-    /// True if the mirror has expired messages whose time is not over at the origin.
+    /// True if the mirror has expired messages that have not yet expired at the origin.
     pub(in crate::keeper) has_expired_early: bool,
     /// True if the mirror of a bucket has messages whose deletion the origin has yet to report.
     pub(in crate::keeper) has_surplus: bool,
     /// Streams of which the origin is a mirror, see [`CopyBatch::upstream`].
     pub(in crate::keeper) upstream: Vec<String>,
-    /// Part of [`Sources::held_bytes`].
+    /// This copy's contribution to [`Sources::held_bytes`].
     counted_bytes: u64,
 }
 
@@ -231,7 +232,7 @@ impl Source {
         if let Activity::Running(run) = &mut self.activity { Some(run) } else { None }
     }
 
-    /// Returns the memory of the answers that the copy holds, in bytes.
+    /// Returns the memory of the responses that the copy buffers, in bytes.
     pub(in crate::keeper) fn held_bytes(&self) -> u64 {
         self.run().map_or(0, |run| run.batch_bytes + run.assembly.bytes() as u64)
     }
@@ -253,11 +254,11 @@ pub(in crate::keeper) fn batch_bytes(batch: &CopyBatch) -> u64 {
 #[derive(Debug, Default)]
 pub(in crate::keeper) struct Sources {
     pub(in crate::keeper) all: BTreeMap<SourceId, Box<Source>>,
-    /// Memory of the answers that are not stored yet, in bytes.
+    /// Memory of the responses that are not stored yet, in bytes.
     pub(in crate::keeper) held_bytes: u64,
-    /// Running copies that are behind. They share the memory for answers.
+    /// Running copies that are behind. They share the memory for responses.
     pub(in crate::keeper) busy: BTreeSet<SourceId>,
-    /// Names of the stores to which no route leads.
+    /// Names of the unreachable stores.
     pub(in crate::keeper) unreachable: BTreeSet<String>,
     /// Pace of the first edge on the route to each store, unless it is fast.
     pub(in crate::keeper) paces: BTreeMap<String, Pace>,
@@ -302,14 +303,15 @@ impl Sources {
         }
     }
 
-    /// Returns what outlives the state of a keeper: the routes, the numbers that were used, and the clients that wait.
+    /// Returns the state that survives a reset of the keeper: the routes, the run numbers that were used, and the
+    /// waiting clients.
     pub(in crate::keeper) fn after_reset(self) -> Self {
         let Self { unreachable, paces, last_run, purges, .. } = self;
         Self { unreachable, paces, last_run, purges, ..Self::default() }
     }
 
-    /// Recounts the memory of the answers. With `is_at_rest`, the tenant's figures must have the latest changes of the
-    /// copies.
+    /// Recounts the memory of the responses. With `is_at_rest`, the tenant's figures must also reflect the latest
+    /// changes of the copies.
     pub(in crate::keeper) fn audit(&self, is_at_rest: bool, findings: &mut Findings) {
         let counted_bytes = self.all.values().map(|source| source.counted_bytes).sum();
         findings.compare("memory of the answers to copies", self.held_bytes, counted_bytes);
@@ -340,9 +342,11 @@ impl Copies<'_> {
         Ok(&mut self.sources_mut().source_mut(id)?.row)
     }
 
-    /// Stores the lag of a copy, so that it still knows of missing messages after a restart in a cut.
+    /// Stores the lag of a copy, so that missing messages are still reported after a restart during an outage.
     fn save_lag(&mut self, id: SourceId) {
-        if let Some(source) = self.sources_mut().all.get_mut(&id).filter(|source| source.row.lag != source.lag) {
+        if let Some(source) = self.sources_mut().all.get_mut(&id)
+            && source.row.lag != source.lag
+        {
             source.row.lag = source.lag;
             self.touch(id.key());
         }

@@ -1,10 +1,12 @@
 //! Checks that the creator of a stream may capture its subjects.
 //!
-//! A stream gets all messages of its subjects, so its creator must be allowed to read them. A stream of a site also
-//! takes them away from the home. If the home has a stream for them, the creator needs the right to update that stream.
+//! A stream captures all messages of its subjects, so its creator must be allowed to read them. A stream at a site also
+//! diverts these messages from the home. If the home has a stream for them, the creator needs the permission to update
+//! that stream.
 //!
-//! Only the home knows the names of its streams, so the site asks it. Without an answer, the site refuses all subjects
-//! that it remembers of the home, unless the creator may update every stream.
+//! Only the home knows the names of its streams, so the site sends it a *claim*: a request to approve the subjects.
+//! Without a response, the site refuses all subjects that overlap the last known subjects of the home, unless the
+//! creator may update every stream.
 
 use glocal_core::home::{subject_overlaps, subjects_collide};
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -18,16 +20,16 @@ use crate::keeper::requests::advisory::reason_text;
 use crate::keeper::{Answer, Keeper, Operation, Permissions, Progress, StepError, Target, done};
 use crate::protocol::{Request, RequestPurpose, refusal};
 
-/// Longest time that a site waits for the home's consent to the subjects of a stream, in milliseconds. Clients wait for
-/// 5 s.
+/// Maximum time that a site waits for the home to approve the subjects of a stream, in milliseconds. It is shorter than
+/// the clients' timeout of 5 s.
 const CLAIM_WAIT_MS_MAX: u64 = 3_000;
 
-/// Answer of a home that has no objection.
+/// Response with which the home approves a claim.
 const GRANTED: &str = r#"{"success":true}"#;
-/// Beginning of the reply key of a claim. No copy has the number 0.
+/// Prefix of the reply key of a claim. No source or mirror has the number 0, so the keys cannot collide.
 const KEY_PREFIX: &str = "0-0-";
 
-/// State of a site's question to the home about the subjects in a request.
+/// State of a site's claim to the home for the subjects in a request.
 #[derive(Debug, Default)]
 pub(in crate::keeper) enum Claim {
     #[default]
@@ -36,7 +38,7 @@ pub(in crate::keeper) enum Claim {
         number: u64,
         until: Time,
     },
-    /// The home is out of reach, or has a release that knows no claims.
+    /// The home is unreachable, or runs a release that does not support claims.
     Unanswered,
     Decided(Result<(), ApiError>),
 }
@@ -49,7 +51,7 @@ pub(in crate::keeper) struct ClaimCheck {
 }
 
 impl Keeper {
-    /// Checks that an agent may give the stream `name` these subjects, which it does not have yet.
+    /// Checks that an agent may add these subjects to the stream `name`.
     pub(in crate::keeper) fn check_claim(
         &mut self,
         name: &str,
@@ -102,7 +104,7 @@ impl Keeper {
         Ok(paused)
     }
 
-    /// Decides a claim by the subjects that this broker remembers of the home.
+    /// Decides a claim without the home, from the last known subjects of the home.
     fn judge_alone(&mut self, subjects: &[RawFilter]) -> Result<Progress, StepError> {
         let known = self.subjects_of_home();
         let known: Vec<_> = known.iter().collect();
@@ -118,13 +120,18 @@ impl Keeper {
         Ok(Progress::Done(()))
     }
 
-    /// Takes the answer of the store `from` to the request with this key. Returns false if that is no claim.
+    /// Handles the response of the store `from` to the request with this key. Returns false if the key is not that of a
+    /// claim.
     pub(in crate::keeper) fn answer_claim(&mut self, from: Option<&SiteName>, key: &str, payload: &[u8]) -> bool {
         let Some(answered) = key.strip_prefix(KEY_PREFIX).and_then(|number| number.parse::<u64>().ok()) else {
             return false;
         };
+        if from.is_some() {
+            // Only the home may decide a claim.
+            return true;
+        }
         let is_answered = |claim: &Claim| matches!(claim, Claim::Asked { number, .. } if *number == answered);
-        let Some(job) = self.aside.all_jobs_mut().find(|job| from.is_none() && is_answered(&job.claim)) else {
+        let Some(job) = self.aside.all_jobs_mut().find(|job| is_answered(&job.claim)) else {
             return true;
         };
         job.claim = match refusal(payload) {
@@ -138,7 +145,7 @@ impl Keeper {
         true
     }
 
-    /// Answers the claim of a site, with one subject in each step.
+    /// At the home: decides the claim of a site, with one subject in each step.
     pub(in crate::keeper) fn judge_claim(
         &mut self,
         claim: &Request,
@@ -166,13 +173,16 @@ impl Keeper {
     }
 }
 
-/// Checks a mirror that is to answer the direct gets for its origin. One with a part of the messages would hide the
-/// others.
+/// Checks a mirror that would serve the direct gets for its origin. A filtered mirror would hide the remaining
+/// messages, so it requires the permission to update the origin.
 pub(in crate::keeper) fn check_direct_mirror(
     config: &StreamConfig,
     permissions: &dyn Permissions,
 ) -> Result<(), ApiError> {
-    let Some(origin) = config.mirror.as_ref().filter(|_| config.mirror_direct) else { return Ok(()) };
+    if !config.mirror_direct {
+        return Ok(());
+    }
+    let Some(origin) = &config.mirror else { return Ok(()) };
     let all = origin.bucket_subjects();
     let is_whole =
         |rule: &Transform| rule.from.as_str() == ">" || all.as_ref().is_some_and(|all| rule.from.covers(all));
@@ -184,7 +194,7 @@ pub(in crate::keeper) fn check_direct_mirror(
     Err(ApiError::new(ErrorKind::NotPermitted, reason))
 }
 
-/// Refuses a subject that would take messages which the brokers exchange for MQTT clients.
+/// Refuses a subject that would capture the messages that brokers exchange for MQTT clients.
 fn check_unreserved(subject: &RawFilter) -> Result<(), ApiError> {
     let is_taken = |prefix: &&str| {
         RawFilter::parse(format!("{prefix}>").as_bytes()).is_ok_and(|reserved| subject_overlaps(subject, &reserved))

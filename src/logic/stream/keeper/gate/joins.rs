@@ -1,16 +1,17 @@
-//! Authorises effects on a *joined* subject: one under which a transform stores the messages of several names.
+//! Authorises effects on a *joined* subject: a subject under which a transform stores the messages of several published
+//! subjects (*names*).
 //!
-//! With the rule `in.*` to `joined`, a header that acts on "the message's own subject" reaches the messages of all
-//! writers of `in.*`. So it needs the right to write all these names.
+//! With the rule `in.*` to `joined`, a header that acts on "the message's own subject" affects the messages of all
+//! writers of `in.*`. Such a header therefore needs the permission to write all these names.
 //!
-//! | effect on a joined subject | without that right |
+//! | effect on a joined subject | without that permission |
 //! | --- | --- |
 //! | roll-up, which is also the purge of a key | refused, unless the sender may purge the stream |
 //! | expected sequence of the subject | refused, unless the sender may read the subject |
 //! | message id | counts only for the name that the sender has used, see [`crate::keeper::publishing::duplicates`] |
-//! | roll-up in a mirror, also that of a marker | removed: a mirror knows no sender |
+//! | roll-up in a mirror, including that of a marker | removed, because a mirror cannot identify the sender |
 //!
-//! An increment, a time to live and a batch concern only their own messages. Limits per subject are the choice of the
+//! An increment, a time to live and a batch affect only their own messages. Limits per subject are the choice of the
 //! stream's owner. A stream with a transform has no schedules and no sources. Sourced and republished messages and dead
 //! letters lose their roll-ups, and their agents may write the new subjects, like any other publisher there.
 
@@ -22,25 +23,25 @@ use crate::config::{Transform, literal};
 use crate::keeper::Keeper;
 
 impl Keeper {
-    /// Returns true if names that the sender of a publish may not write are stored under its subject, too.
+    /// Returns true if the subject of a publish also stores names that its sender may not write.
     pub(in crate::keeper) fn joins_others(&self, publish: &Publish<'_>) -> Result<bool, ApiError> {
         let stream = self.catalog.stream(publish.stream())?;
         let Some(transform) = stream.renaming() else { return Ok(false) };
         let stored = publish.subject();
-        let direct = RawFilter::parse(stored.as_bytes()).ok().filter(|_| !transform.matches(stored));
+        let direct = if transform.matches(stored) { None } else { RawFilter::parse(stored.as_bytes()).ok() };
         let origins = transform.origins(stored).into_iter().chain(direct);
         let mut names =
             origins.flat_map(|names| stream.subjects().iter().filter_map(move |subject| common(&names, subject)));
         Ok(names.any(|names| names.as_str() != publish.name() && !publish.permissions().writes_all(&names)))
     }
 
-    /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right` is the
-    /// alternative.
+    /// Checks that the sender of a publish may write all names that are stored under its subject. `other_right`
+    /// describes the alternative permission in the error message.
     pub(super) fn check_joined(&self, publish: &Publish<'_>, header: &str, other_right: &str) -> Result<(), ApiError> {
         if !self.joins_others(publish)? {
             return Ok(());
         }
-        // The names are a part of the stream's configuration, which the sender may not be allowed to see.
+        // The error omits the names, because the sender may not be allowed to see the stream's configuration.
         let reason = format!(
             "permission denied: the stream stores several names under one subject, so '{header}' needs the right \
              to write them all, or to {other_right}"
@@ -52,10 +53,12 @@ impl Keeper {
 /// Returns true if the rules of a mirror can store the messages of several names under a subject.
 pub(super) fn is_joined(transforms: &[Transform], subject: &str) -> bool {
     let mut origins = transforms.iter().filter_map(|transform| transform.origins(subject));
-    origins.next().is_some_and(|first| literal(first.as_str()).is_none() || origins.any(|other| other != first))
+    let Some(first) = origins.next() else { return false };
+    let has_wildcard = literal(first.as_str()).is_none();
+    has_wildcard || origins.any(|other| other != first)
 }
 
-/// Returns the names that both filters match. `names` has no `>`.
+/// Returns the intersection of two filters. `names` must not contain `>`.
 fn common(names: &RawFilter, subject: &RawFilter) -> Option<RawFilter> {
     if !names.overlaps(subject) {
         return None;

@@ -21,10 +21,11 @@ use crate::key::Kind;
 use crate::rows::{Entry, Stored};
 
 impl Keeper {
-    /// Makes the sender of a request the agent of a consumer's dead letters. [`Self::check_reach`] must have checked
-    /// its rights.
+    /// Makes the sender of a request the agent on whose behalf a consumer writes dead letters. [`Self::check_reach`]
+    /// must have checked its permissions.
     ///
-    /// A request that changes nothing takes them over only from an agent that may not write them any more.
+    /// A request that changes nothing replaces the previous agent only if that agent has lost the necessary
+    /// permissions.
     pub(in crate::keeper) fn adopt_letters(
         &mut self,
         id: ConsumerId,
@@ -32,15 +33,19 @@ impl Keeper {
         is_changed: bool,
     ) -> Result<(), ApiError> {
         let row = &self.catalog.consumer(id)?.row;
-        let former = row.letters_by.as_deref().filter(|_| !is_changed).and_then(|name| self.gate.agent(name).ok());
+        let former = match row.letters_by.as_deref() {
+            Some(name) if !is_changed => self.gate.agent(name).ok(),
+            _ => None,
+        };
         let subject = row.config.dead_letter();
-        let may_write =
-            |agent: &Arc<dyn Permissions>| subject.is_some_and(|subject| check_write(&**agent, subject).is_ok());
         let agent = subject.map(|_| Box::from(name_of(permissions)));
         if row.letters_by == agent {
             return Ok(());
         }
-        if former.filter(may_write).is_some_and(|former| self.consumers().check_permissions(id, &*former).is_ok()) {
+        if let (Some(former), Some(subject)) = (former, subject)
+            && check_write(&*former, subject).is_ok()
+            && self.consumers().check_permissions(id, &*former).is_ok()
+        {
             return Ok(());
         }
         let consumer = self.catalog.consumer_mut(id)?;
@@ -49,8 +54,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Admits a message that a consumer has given up, as a dead letter with these `facts` in its headers. `stays` is
-    /// true if its stream keeps the message, too.
+    /// Admits a message that a consumer has given up delivering, as a dead letter with these `facts` in its headers.
+    /// `stays` is true if the original stream also keeps the message.
     pub(in crate::keeper) fn admit_letter(
         &mut self,
         id: ConsumerId,
@@ -60,25 +65,25 @@ impl Keeper {
     ) -> Result<Admission, ApiError> {
         let row = &self.catalog.consumer(id)?.row;
         let subject: Arc<str> = row.config.dead_letter().unwrap_or_default().into();
-        // Releases up to 0.6.0 have checked the creator of a consumer only once, and have not stored its name.
+        // Releases up to 0.6.0 checked the creator of a consumer only once, and did not store its name.
         let agent = row.letters_by.as_deref().map(|name| self.gate.agent(name)).transpose()?;
         if let Some(agent) = &agent {
             check_subject(&**agent, &message.subject)?;
             check_move(&**agent, &subject, &message.headers)?;
         }
-        // A letter in its own stream could fail again, without end.
+        // A dead letter in its original stream could fail again, in an endless loop.
         let stream = self.stream_of_publish(&subject).filter(|stream| *stream != id.stream);
         let stream = stream.ok_or_else(ApiError::stream_not_found)?;
 
         let mut facts = facts.to_vec();
-        // Another agent's redrive would store the message a second time, so a reader could replay what it may not
-        // write.
+        // Another agent's redrive would store the message a second time, which would let a reader replay messages that
+        // it may not write.
         if stays && agent.as_ref().is_some_and(|agent| !writes(&**agent, &message.subject)) {
             facts.push((Header::DeadRedrive.name(), "denied"));
         }
         let headers = if self.catalog.stream(stream)?.row.config.stores_sender() {
-            // Readers of this stream trust that the named sender has written to the message's subject. The original
-            // publisher has not.
+            // Readers of this stream trust that the named sender wrote to the message's subject. The original publisher
+            // did not, so the consumer's agent is named instead.
             let mover = agent.as_ref().and_then(|agent| agent.sender());
             facts.extend(mover.as_deref().map(|mover| (SENDER_HEADER, mover)));
             facts.push((Header::DeadSender.name(), sender::read(&message.headers).unwrap_or_default()));
@@ -94,8 +99,8 @@ impl Keeper {
         Ok(Admission::new(stream, message, Payment::Afterwards(Work::Failure, Some(id))))
     }
 
-    /// Admits the message in a dead letter of the stream `from` to its old place. Returns `None` if it is no letter
-    /// that may go back.
+    /// Admits the message in a dead letter of the stream `from` to its original subject. Returns `None` if the message
+    /// is not a dead letter that may be redriven.
     pub(in crate::keeper) fn admit_redriven(
         &mut self,
         from: StreamId,
@@ -104,7 +109,7 @@ impl Keeper {
         permissions: &dyn Permissions,
     ) -> Result<Option<Admission>, Stop> {
         let row = &self.catalog.stream(from)?.row;
-        // Another server has let any client write these headers.
+        // Migrated messages come from another server, which let any client write these headers.
         let is_migrated = seq <= row.foreign_seq();
         let facts = Directives::parse(&letter.headers);
         if is_migrated || facts.has_line(Header::DeadRedrive) {
@@ -137,7 +142,8 @@ impl Keeper {
         Ok(Some(Admission::new(stream, message, payment)))
     }
 
-    /// Returns true if a stream takes a letter back although no publish to `subject` would bring it there as it is.
+    /// Returns true if a stream accepts a redriven message although a publish to `subject` would not store it there
+    /// unchanged.
     fn takes_back(&mut self, id: StreamId, subject: &str, from: StreamId, permissions: &dyn Permissions) -> bool {
         let Ok(stream) = self.catalog.stream(id) else { return false };
         let config = &stream.row.config;
@@ -147,8 +153,8 @@ impl Keeper {
         if !(has_sources || renames || is_advisory) || !self.takes_any_payload(id) {
             return false;
         }
-        // Releases up to 0.6.0 have let any client name the stream. So the letter must lie where that stream's letters
-        // go.
+        // Releases up to 0.6.0 let any client set the header with the stream's name. The dead letter must therefore be
+        // in a stream to which that stream's consumers send dead letters.
         let sends_letters = self.catalog.consumers_of(id).any(|consumer| {
             self.cache.visit(4);
             let target = consumer.row.config.dead_letter().and_then(literal);
@@ -159,7 +165,9 @@ impl Keeper {
 
     /// Returns the stream that would store a client's publish, if the store may move messages there.
     fn stream_of_publish(&mut self, subject: &str) -> Option<StreamId> {
-        literal(subject).filter(|name| may_be_stored(*name))?;
+        if !may_be_stored(literal(subject)?) {
+            return None;
+        }
         self.stream_for(subject).filter(|stream| self.takes_any_payload(*stream))
     }
 
@@ -186,7 +194,7 @@ impl Keeper {
         Ok(Admission { writer, ..Admission::new(stream, message, payment) })
     }
 
-    /// Admits a message that a source or mirror has got. Its origin has checked the right to read it.
+    /// Admits a message that a source or mirror has received. Its origin has checked the permission to read it.
     pub(in crate::keeper) fn admit_copy(&mut self, id: SourceId, message: Stored) -> Result<Admission, Stop> {
         let creator = &self.sources.source(id)?.row.creator;
         if self.gate.agent(creator).and_then(|agent| check_write(&*agent, &message.subject)).is_err() {
@@ -196,7 +204,10 @@ impl Keeper {
             );
             return Err(ApiError::new(ErrorKind::NotPermitted, reason).into());
         }
-        let transforms = self.sources.source(id)?.plan.as_ref().map_or(&[][..], |plan| &plan.transforms);
+        let transforms: &[Transform] = match &self.sources.source(id)?.plan {
+            Some(plan) => &plan.transforms,
+            None => &[],
+        };
         let rolls_up = || Directives::parse(&message.headers).text(Header::Rollup) == Some("sub");
         let headers = if self.catalog.stream(id.stream)?.row.config.mirror.is_none() {
             headers::of_sourced(&message.headers)
@@ -211,15 +222,15 @@ impl Keeper {
         Ok(Admission::new(id.stream, message, payment))
     }
 
-    /// Admits the marker that takes the place of an expired message.
+    /// Admits the marker that replaces an expired message.
     pub(in crate::keeper) fn admit_marker(&self, stream: StreamId, expired: &Entry, headers: Bytes) -> Admission {
         let message =
             Stored { subject: Arc::clone(&expired.subject), ns: self.clock.ns, headers, payload: Bytes::new() };
         Admission::new(stream, message, Payment::Included)
     }
 
-    /// Admits an advisory, if a stream stores its subject. One about a failed delivery names its consumer. A request
-    /// has paid for any other.
+    /// Admits an advisory, if a stream stores its subject. For an advisory about a failed delivery, `failed` is the
+    /// consumer that is charged. Any other advisory is covered by the charge for a request.
     pub(in crate::keeper) fn admit_advisory(
         &mut self,
         subject: &str,

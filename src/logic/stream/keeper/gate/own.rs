@@ -1,10 +1,11 @@
-//! Keeps a client with a rule by purpose to its own consumers of a bucket, and to the names of its own streams.
+//! Restricts a client with a rule by purpose to its own consumers of a bucket, and to the names of its own streams.
 //!
-//! Libraries make up the names of the consumers with which they watch a bucket, so the rule must allow every name. Such
-//! a *watcher* finds only the consumers that it has made, and can make no durable one. The creator is not stored: after
-//! a restart, a watcher finds none, and makes a new one, as it does after any loss of its consumer.
+//! Client libraries generate the names of the consumers with which they watch a bucket, so the rule must allow every
+//! name. Such a *watcher* can access only the consumers that it has created, and cannot create a durable one. The
+//! creator is not stored. After a restart, a watcher finds no consumer and creates a new one, as it does after any loss
+//! of its consumer.
 //!
-//! No rule limits the number of these names. So this file limits how many consumers a watcher has, and how long they
+//! No rule limits the number of these names, so this file limits how many consumers a watcher has, and how long they
 //! outlive it.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
@@ -14,10 +15,10 @@ use crate::config::{ConsumerConfig, limit};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{ConsumerId, Keeper, Permissions, StepError};
 
-/// Longest time for which a watcher's unused consumer stays, and its longest lease, in nanoseconds. Libraries ask for
-/// five minutes.
+/// Maximum inactivity threshold and lease of a watcher's consumer, in nanoseconds. Client libraries request five
+/// minutes.
 const WATCHER_IDLE_NS_MAX: u64 = 600 * 1_000_000_000;
-/// Maximum number of consumers that one watcher has in a store. A program may watch many keys one by one.
+/// Maximum number of consumers that one watcher has in a store. An application may watch many keys individually.
 const WATCHER_CONSUMERS_MAX: u64 = 128;
 
 impl Keeper {
@@ -33,8 +34,8 @@ impl Keeper {
         if is_hidden { Err(ErrorKind::ConsumerNotFound.into()) } else { Ok(id) }
     }
 
-    /// Refuses a watcher a durable consumer, and the name of another's. `old` is the consumer that has this name
-    /// already.
+    /// Refuses a watcher's request for a durable consumer, or for the name of another client's consumer. `old` is the
+    /// existing consumer with this name.
     pub(in crate::keeper) fn check_watcher(
         &self,
         stream: &str,
@@ -51,7 +52,7 @@ impl Keeper {
         Err(ApiError::new(ErrorKind::NotPermitted, reason))
     }
 
-    /// Shortens each time that would keep a watcher's consumer alive without its client.
+    /// Caps each duration that would keep a watcher's consumer alive without its client.
     pub(in crate::keeper) fn limit_watcher_times(
         &self,
         stream: &str,
@@ -73,8 +74,8 @@ impl Keeper {
 
     /// Keeps a watcher that adds a consumer within its share of the quota.
     ///
-    /// Libraries leave a consumer behind for each listing of keys. So at the limit, the client's longest unused one is
-    /// deleted.
+    /// Client libraries leave a consumer behind each time they list keys. At the limit, the client's least recently
+    /// used idle consumer is therefore deleted.
     pub(in crate::keeper) fn make_room_for_watcher(
         &mut self,
         stream: &str,
@@ -93,23 +94,25 @@ impl Keeper {
         let is_bucket = |id| self.catalog.stream(id).is_ok_and(|stream| stream.row.config.is_bucket());
         let consumers = self.catalog.consumers.values();
         let watches: Vec<_> =
-            consumers.filter(|one| !one.row.config.is_durable() && is_bucket(one.id.stream)).collect();
-        let own: Vec<_> = watches.iter().filter(|one| one.creator == creator).collect();
-        let in_bucket: Vec<_> = own.iter().copied().filter(|one| one.id.stream == stream_id).collect();
+            consumers.filter(|consumer| !consumer.row.config.is_durable() && is_bucket(consumer.id.stream)).collect();
+        let own: Vec<_> = watches.iter().filter(|consumer| consumer.creator == creator).collect();
+        let in_bucket: Vec<_> = own.iter().copied().filter(|consumer| consumer.id.stream == stream_id).collect();
+        // One client's share is a quarter of a limit.
         let has_share = |count: usize, max: u64| count as u64 >= (max / 4).clamp(1, WATCHER_CONSUMERS_MAX);
         let (candidates, cause) = if has_share(in_bucket.len(), bucket_max) {
             (in_bucket, "this client has its share of the bucket's watchers")
         } else if has_share(own.len(), quota) {
             (own, "this client has its share of the tenant's watchers")
         } else if watches.len() as u64 >= quota - quota / 8 {
-            // A stolen site can invent client names.
+            // All watchers together must leave an eighth of the quota free, because a stolen site can forge client
+            // identities.
             (own, "the rest of the tenant's consumers_max is kept for readers of streams")
         } else {
             return Ok(());
         };
 
-        let unused = candidates.into_iter().filter(|one| one.pulls.queue.is_empty());
-        let Some(oldest) = unused.min_by_key(|one| one.used_at).map(|one| one.id) else {
+        let unused = candidates.into_iter().filter(|consumer| consumer.pulls.queue.is_empty());
+        let Some(oldest) = unused.min_by_key(|consumer| consumer.used_at).map(|consumer| consumer.id) else {
             let reason =
                 format!("maximum consumers limit reached: {cause}; stop a watcher, or watch several keys with one");
             return Err(ApiError::new(ErrorKind::TooManyConsumers, reason).into());
@@ -117,10 +120,11 @@ impl Keeper {
         self.delete_consumer(oldest)
     }
 
-    /// A client whose other rules let it move this consumer is no mere watcher.
+    /// Returns true if a client is restricted to its own consumers of a bucket. A client whose other rules let it reset
+    /// this consumer is not restricted.
     fn is_watcher(&self, stream: &str, consumer: &str, permissions: &dyn Permissions) -> bool {
-        let found = || self.catalog.stream_id(stream).and_then(|id| self.catalog.stream(id));
-        found().is_ok_and(|stream| stream.row.config.is_bucket())
+        let found = self.catalog.stream_id(stream).and_then(|id| self.catalog.stream(id));
+        found.is_ok_and(|stream| stream.row.config.is_bucket())
             && permissions.keeps_to_own()
             && !writes(permissions, &format!("$JS.API.CONSUMER.RESET.{stream}.{consumer}"))
     }
@@ -130,8 +134,8 @@ impl Keeper {
     }
 }
 
-/// Returns a test for the streams whose names a client may list. Libraries look for the stream of a subject in this
-/// list.
+/// Returns a predicate for the streams whose names a client may list. Client libraries search this list for the stream
+/// of a subject.
 pub(in crate::keeper) fn listed_for(permissions: &dyn Permissions) -> impl Fn(&str) -> bool {
     let sees_all = !permissions.keeps_to_own() || writes(permissions, "$JS.API.STREAM.LIST");
     move |stream| sees_all || may_request(permissions, "INFO", stream)

@@ -59,8 +59,8 @@ impl<'o> Publish<'o> {
         !self.operation.payload.is_empty()
     }
 
-    /// Returns true if answers may depend on the stored messages of the subject. The right to write it is no right to
-    /// read it.
+    /// Returns true if responses may depend on the stored messages of the subject. The permission to write a subject
+    /// does not imply the permission to read it.
     pub(in crate::keeper) fn is_of_reader(&self) -> bool {
         sees(self.permissions(), self.subject())
     }
@@ -90,7 +90,7 @@ pub(in crate::keeper) fn check_retained_publish(
 }
 
 impl Keeper {
-    /// Checks the rights for a publish that has just arrived. Its broker has checked the subject.
+    /// Checks the permissions for a publish that has just arrived. The sender's broker has checked the subject.
     pub(in crate::keeper) fn clear_publish<'o>(
         &mut self,
         stream: StreamId,
@@ -108,7 +108,8 @@ impl Keeper {
         Ok(publish)
     }
 
-    /// Checks the rights for a message that has waited for the end of its batch. The rules may have changed meanwhile.
+    /// Checks the permissions for a message that has waited for the end of its batch, because the rules may have
+    /// changed in the meantime.
     pub(in crate::keeper) fn clear_staged<'o>(
         &mut self,
         stream: StreamId,
@@ -119,13 +120,14 @@ impl Keeper {
         self.clear_publish(stream, operation, directives)
     }
 
-    /// Checks the right for the effect of one header. A refusal depends only on the rules, never on what is stored.
+    /// Checks the permission for the effect of one header. A refusal depends only on the rules, never on the stored
+    /// data.
     fn check_header(&mut self, publish: &Publish<'_>, header: Header) -> Result<(), ApiError> {
         let Publish { stream, directives, .. } = *publish;
         let permissions = publish.permissions();
         let value = directives.text(header);
         match header {
-            // Even a condition that holds tells something about its subject.
+            // Even a condition that holds reveals information about its subject.
             Header::ExpectedSubject => match value.filter(|other| **other != **publish.subject()) {
                 Some(other) => {
                     let filter = RawFilter::parse(other.as_bytes()).map_err(|_| ApiError::bad_request())?;
@@ -133,7 +135,7 @@ impl Keeper {
                 }
                 None => Ok(()),
             },
-            // The right to write some subjects is no right to delete the other subjects.
+            // The permission to write some subjects does not allow deleting the other subjects.
             Header::Rollup if value == Some("all") => check_purge(permissions, &self.catalog.stream(stream)?.row.config.name),
             Header::Rollup | Header::Schedule if value.is_some() && self.deletes_history(publish, header)? => {
                 let name = &self.catalog.stream(stream)?.row.config.name;
@@ -156,7 +158,8 @@ impl Keeper {
                 let is_blind = is_own && !publish.is_of_reader();
                 if is_blind { self.check_joined(publish, header.name(), "read that subject") } else { Ok(()) }
             }
-            // A schedule would outlive the grant of its sender. A value that is no subject is refused later, by name.
+            // A schedule would outlive the grant of its sender. A value that is not a subject gets a specific error
+            // later.
             Header::ScheduleTarget | Header::Scheduler => match value.filter(|subject| literal(subject).is_some()) {
                 Some(subject) => check_own(permissions).and_then(|()| check_write(permissions, subject)),
                 None => Ok(()),
@@ -166,7 +169,7 @@ impl Keeper {
                 let mut subjects = directives.texts(header).filter(|subject| literal(subject).is_some());
                 subjects.try_for_each(|subject| check_write(permissions, subject))
             }
-            // These concern only the message's own subject. An id counts within the sender's rights, see `duplicates`.
+            // These headers affect only the message's own subject. For the scope of an id, see `duplicates`.
             Header::MessageId
             | Header::ExpectedStream
             | Header::ExpectedSequence
@@ -195,15 +198,15 @@ impl Keeper {
         }
     }
 
-    /// Returns true if a roll-up or a schedule would delete messages that the stream keeps from its writers.
+    /// Returns true if a roll-up or a schedule would delete messages that the stream protects from its writers.
     fn deletes_history(&self, publish: &Publish<'_>, header: Header) -> Result<bool, ApiError> {
         let config = &self.catalog.stream(publish.stream)?.row.config;
-        // A stream without schedules refuses them later, by name.
+        // A stream without schedules refuses them later, with a specific error.
         let has_effect = header == Header::Rollup || config.takes_schedules();
         Ok(has_effect && config.guards_history_of(publish.subject()))
     }
 
-    /// Checks the rights for the header `Glocal-Acks`.
+    /// Checks the permissions for the header `Glocal-Acks`.
     pub(in crate::keeper) fn clear_acknowledgements(
         &mut self,
         operation: &Operation,
@@ -239,8 +242,8 @@ impl Keeper {
         if directives.has_line(Header::Acks) {
             message.headers = headers::dropping(&message.headers, &[ACKS_HEADER]);
         }
-        // A redrive puts a letter into this stream even if no publish could. An agent that may update the stream could
-        // arrange that.
+        // A redrive can put a dead letter into the named stream even if no publish could. The header is therefore kept
+        // only for an agent that may update that stream, and so has this power anyway.
         let may_enter = |name: &str| may_request(permissions, "UPDATE", name);
         if directives.has_line(Header::DeadStream) && !directives.texts(Header::DeadStream).all(may_enter) {
             message.headers = headers::dropping(&message.headers, &[Header::DeadStream.name()]);
@@ -256,7 +259,7 @@ impl Keeper {
         })
     }
 
-    /// Admits a message that a store has republished. It was checked and paid for when it left, see
+    /// Admits a message that a store has republished. It was checked and charged when it was sent, see
     /// [`Self::release_republished`].
     pub(in crate::keeper) fn admit_republished(
         &mut self,
@@ -273,7 +276,7 @@ impl Keeper {
         Ok(Admission::new(stream, message, Payment::ByOperation))
     }
 
-    /// Admits a message of another server. `target` is that of its schedule.
+    /// Admits a message that is migrated from another server. `target` is the target of its schedule, if it has one.
     pub(in crate::keeper) fn admit_migrated(
         &self,
         stream: StreamId,
@@ -286,9 +289,11 @@ impl Keeper {
             return Err(ApiError::new(ErrorKind::BadRequest, "no stream can store its subject"));
         }
         check_write(administrator, &message.subject)?;
-        target.map_or(Ok(()), |target| check_write(administrator, target))?;
+        if let Some(target) = target {
+            check_write(administrator, target)?;
+        }
         let is_import = self.catalog.stream(stream)?.row.migration.as_ref().is_some_and(|moved| moved.import.is_some());
-        let importer = administrator.sender().filter(|_| is_import);
+        let importer = if is_import { administrator.sender() } else { None };
         let headers = match importer.as_deref().and_then(|name| name.split_once('/')) {
             Some((tenant, _)) => headers::of_imported(&message.headers, tenant),
             None => headers::of_migrated(&message.headers),
@@ -311,10 +316,16 @@ impl Keeper {
     /// Returns the subject that `subject_transform` gives a message, or `None` if the subject stays.
     pub(super) fn rename(&mut self, stream: StreamId, subject: &Arc<str>) -> Result<Option<Arc<str>>, ApiError> {
         let stream = self.catalog.stream(stream)?;
-        let Some(transform) = stream.renaming().filter(|transform| transform.matches(subject)) else { return Ok(None) };
-        let unusable =
-            || ApiError::new(ErrorKind::BadRequest, "'subject_transform' gives no subject that can be stored");
-        let renamed = transform.apply(subject).ok_or_else(unusable)?;
+        let Some(transform) = stream.renaming() else { return Ok(None) };
+        if !transform.matches(subject) {
+            return Ok(None);
+        }
+        let Some(renamed) = transform.apply(subject) else {
+            return Err(ApiError::new(
+                ErrorKind::BadRequest,
+                "'subject_transform' gives no subject that can be stored",
+            ));
+        };
 
         let may_move = self
             .gate
@@ -342,7 +353,7 @@ fn check_own(permissions: &dyn Permissions) -> Result<(), ApiError> {
 fn acknowledged_subjects(directives: &Directives<'_>) -> Result<Vec<String>, ApiError> {
     let mut subjects = Vec::new();
     for value in directives.texts(Header::Acks) {
-        // The name of a consumer may contain a comma, too.
+        // A consumer's name may contain commas, so only a comma before the next subject is a separator.
         let spaced = value.replace(&format!(",{ACK_PREFIX}"), &format!(" {ACK_PREFIX}"));
         let words = spaced.split_whitespace().map(|word| word.trim_end_matches(','));
         let named = words.filter(|word| !word.is_empty()).take(PUBLISH_ACKS_MAX + 1);

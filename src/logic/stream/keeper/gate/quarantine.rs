@@ -11,8 +11,8 @@ use crate::keeper::reading::search::check_subject;
 use crate::keeper::{Keeper, Owner, Permissions, SourceId, StreamId};
 use crate::rows::Stored;
 
-/// Proof that the tenant's rate allows a source to set one message aside. That needs no permission, because no reader
-/// gets the message.
+/// Proof that the tenant's rate limit allows a source to quarantine one message. No permission is needed, because no
+/// reader gets the message.
 #[derive(Debug)]
 pub(in crate::keeper) struct QuarantineTurn(Payment);
 
@@ -31,8 +31,8 @@ impl Keeper {
         self.await_turn(Work::Copy, Owner::Source(id), id.stream, message.size()).map(QuarantineTurn)
     }
 
-    /// Admits a quarantined message to a stream. It keeps sender and identity, and loses the headers that would act
-    /// there or in a mirror.
+    /// Admits a quarantined message to a stream. It keeps its sender and identity, and loses the headers that would
+    /// take effect there or in a mirror.
     pub(in crate::keeper) fn admit_released(
         &mut self,
         stream: StreamId,

@@ -43,7 +43,7 @@ impl Locked {
         self.0.size()
     }
 
-    /// Forgets the payload, for a reader that wants only headers.
+    /// Discards the payload, for a reader that wants only headers.
     pub(in crate::keeper) fn drop_payload(&mut self) {
         self.0.payload = Bytes::new();
     }
@@ -65,13 +65,13 @@ impl Keeper {
             return Err(ApiError::damaged().into());
         };
         self.cache.cost += message.size() / READ_BYTES_PER_COST;
-        // Stores of earlier releases can hold messages with a status, or with a sender that their publisher has
-        // written.
+        // Stores of earlier releases can hold messages with a status, or with an unverified sender header that their
+        // publisher wrote.
         let headers = without_status(&message.headers);
         Ok(Locked(Stored { headers: if has_sender { headers } else { without_sender(headers) }, ..message }))
     }
 
-    /// Opens a message for the answer to a request. That answer then waits for the tenant's rate, see
+    /// Opens a message for the response to a request. That response then waits for the tenant's rate limit, see
     /// [`Self::charge_get`].
     pub(in crate::keeper) fn release_to_request(
         &mut self,
@@ -84,7 +84,7 @@ impl Keeper {
     }
 
     /// Opens a message for the first pull of a consumer. `bytes` is the size of the delivery. Returns `None` if the
-    /// pull has no room for it.
+    /// delivery exceeds the pull's byte limit.
     pub(in crate::keeper) fn release_to_worker(
         &mut self,
         id: ConsumerId,
@@ -105,7 +105,8 @@ impl Keeper {
         Ok(Some(message))
     }
 
-    /// Returns a delivery of this size for a further listener of its consumer, unless that may not read it.
+    /// Returns a copy of a delivery of `bytes` bytes for another listener of its consumer, or `None` if that listener
+    /// may not read it.
     pub(in crate::keeper) fn release_to_listener(
         &mut self,
         delivery: &Answer,
@@ -120,10 +121,11 @@ impl Keeper {
         Some(Answer { target, ..delivery.clone() })
     }
 
-    /// Opens a message for a source or mirror. The copy's own store pays for it, and its window stops the origin
-    /// meanwhile.
+    /// Opens a message for a source or mirror. The rate limit is charged at the receiving store, whose window throttles
+    /// the origin.
     pub(in crate::keeper) fn release_to_copy(Locked(message): Locked, creator: &dyn Permissions) -> Option<Stored> {
-        check_subject(creator, &message.subject).is_ok().then_some(message)
+        check_subject(creator, &message.subject).ok()?;
+        Some(message)
     }
 
     /// Returns a republished message for the subscribers of its new subject. With `may_wait`, it waits for the tenant's
@@ -143,8 +145,8 @@ impl Keeper {
         }
         self.budget.use_turn(Work::Republish, Owner::Outbox, bytes, self.now);
 
-        // The author has not written to the new subject. Other tenants may read it, so the agent's name stays hidden,
-        // too.
+        // The original sender did not write to the new subject. Other tenants may read that subject, so the header
+        // names only the agent's tenant.
         let headers = if sender::read(headers).is_some() {
             let name = agent.sender().unwrap_or_default();
             let tenant = name.split('/').next().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Authorises the retained and queued messages of MQTT sessions. These messages wait in the store, so the rights to
-//! them are checked again on their way.
+//! Authorises the retained and queued messages of MQTT sessions. These messages wait in the store, so the permissions
+//! are checked again when they are passed on or delivered.
 
 use glocal_core::home::may_be_stored;
 use glocal_core::jetstream::ApiError;
@@ -13,9 +13,10 @@ use crate::keeper::{Keeper, StepError, StreamId};
 use crate::rows::Stored;
 
 impl Keeper {
-    /// Admits a retained message. Its own broker has checked the publisher, or [`Self::may_pass_on`] has.
+    /// Admits a retained message. Its publisher has been checked by the publisher's broker, or by
+    /// [`Self::may_pass_on`].
     pub(in crate::keeper) fn admit_retained(stream: StreamId, message: Stored) -> Result<Admission, ApiError> {
-        // Readers of stored messages are not checked for the ownership of inboxes.
+        // Inbox subjects must not be stored, because readers of stored messages are not checked for inbox ownership.
         if !literal(ruled_name(&message.subject)).is_some_and(may_be_stored) {
             return Err(ApiError::not_permitted());
         }
@@ -39,7 +40,7 @@ impl Keeper {
         self.gate.store.as_ref().is_some_and(|store| store.may_have_published(message, published))
     }
 
-    /// Returns true if the client with this credential may read a name.
+    /// Returns true if the client with this credential may read a subject.
     pub(in crate::keeper) fn may_receive(&self, credential: &[u8], name: &str) -> bool {
         self.gate.store.as_ref().is_some_and(|store| store.may_receive(credential, name))
     }

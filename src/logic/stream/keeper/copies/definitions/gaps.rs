@@ -13,32 +13,32 @@ use crate::protocol::Request;
 /// Difference between the streams of the home and those of a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Gap {
-    /// At the home: a site has answered, and has not taken a definition.
+    /// At the home: a site has responded, but has not applied a definition.
     NotTaken {
         /// Name of the stream.
         stream: String,
         /// The site.
         site: SiteName,
-        /// State of the definition there.
+        /// State of the definition at the site.
         state: DefinitionState,
-        /// The site's answer.
+        /// Reason that the site has given.
         cause: String,
     },
-    /// At a site: the home has copied from this stream before and still asks for it, but it does not exist.
+    /// At a site: the home has replicated this stream before and still requests it, but it does not exist.
     Expected(String),
-    /// At a site: this stream has the mark, but the home's stream is gone or has none.
+    /// At a site: this stream has the mark, but the home's stream is deleted or has no mark.
     Orphaned(String),
 }
 
 impl Copies<'_> {
-    /// Notes a request for a stream that does not exist.
+    /// Records a replication request for a stream that does not exist.
     pub(in crate::keeper::copies) fn note_missing_origin(
         &mut self,
         name: &str,
         request: &Request,
         operation: &Operation,
     ) {
-        // The home brings a marked stream back by itself.
+        // The loss of a marked stream is not reported, because the home recreates it automatically.
         let is_lost = request.position.is_some() && request.number & Request::OF_MARKED == 0;
         if !is_lost || self.site().is_none() || request.store != SiteName::HOME || !operation.permissions.is_home() {
             return;
@@ -56,7 +56,8 @@ impl CopiesView<'_> {
     /// Returns at most `max` gaps.
     pub(in crate::keeper::copies) fn survey_gaps(&self, max: usize, now: Time) -> Vec<Gap> {
         let name = |id: &StreamId| self.catalog.stream(*id).ok().map(|stream| stream.row.config.name.clone());
-        let offers = self.definitions.offers.iter().flat_map(|(id, offers)| offers.iter().map(move |one| (id, one)));
+        let offers =
+            self.definitions.offers.iter().flat_map(|(id, offers)| offers.iter().map(move |entry| (id, entry)));
         let not_taken = offers.filter_map(|(id, (site, offer))| {
             let (state, cause) = offer.fault.clone()?;
             Some(Gap::NotTaken { stream: name(id)?, site: site.clone(), state, cause })
@@ -70,8 +71,11 @@ impl CopiesView<'_> {
 
     fn is_orphaned(&self, id: StreamId, now: Time) -> bool {
         let is_in_contact = self.sites.own.is_some() && !self.sources.unreachable.contains(SiteName::HOME);
-        let Some(stream) = self.catalog.stream(id).ok().filter(|_| is_in_contact) else { return false };
-        // A mirror shows by itself that its origin is missing.
+        if !is_in_contact {
+            return false;
+        }
+        let Ok(stream) = self.catalog.stream(id) else { return false };
+        // A mirror reports a missing origin in its own state.
         if stream.row.config.mirror.is_some() {
             return false;
         }
@@ -88,7 +92,7 @@ impl CopiesView<'_> {
     }
 }
 
-/// Returns true if a copy that has asked at this time may still exist.
+/// Returns true if the sender of a replication request at `asked_at` may still exist.
 fn is_recent(asked_at: Time, now: Time) -> bool {
     now < asked_at.plus_millis(2 * METERED_REFUSAL_MS_MAX)
 }

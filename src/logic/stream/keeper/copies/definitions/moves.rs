@@ -1,13 +1,13 @@
-//! Moves subjects between the streams of a site, although each stream has a definition of its own.
+//! Moves subjects between the streams of a site atomically, although each stream has its own definition.
 //!
-//! A stream is *moving* from a change of its subjects until all sites have confirmed it. Its definition carries those
-//! of the other moving streams that the site lacks, its *companions*. The site takes them as one set of changes, so a
-//! subject is never without a stream there.
+//! A stream is *moving* from a change of its subjects until all sites have confirmed the change. Its definition
+//! includes the definitions of the other moving streams that the site has not confirmed, its *companions*. The site
+//! applies them as one set of changes, so a subject is never without a stream there.
 //!
-//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. So each
-//! moving stream first *yields*: it gets a definition with only the subjects that it has had all the time. After that,
-//! the whole definitions fit in any order. All of them leave together, so that they are neighbours in the site's queue.
-//! Later releases ignore a definition that yields.
+//! A site of release 0.8.0 ignores the companions, and refuses a subject that another of its streams still has. Each
+//! moving stream therefore first *yields*: it is sent a definition with only the subjects that it has had throughout
+//! the move. After that, the full definitions can be applied in any order. All definitions are sent together, so that
+//! they are adjacent in the site's queue. Later releases ignore a yielding definition.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::name::{RawFilter, SiteName};
@@ -23,7 +23,7 @@ use crate::protocol::Definition;
 use crate::rows::Defined;
 
 impl Copies<'_> {
-    /// At the home: notes that a marked stream has got other subjects. `old` is its configuration before.
+    /// At the home: records that the subjects of a marked stream have changed. `old` is its previous configuration.
     pub(super) fn note_move(&mut self, id: StreamId, old: Option<&StreamConfig>) -> Result<(), ApiError> {
         let stream = self.catalog().stream(id)?;
         if self.sites().all.is_empty() || stream.row.config.is_bucket() {
@@ -35,7 +35,7 @@ impl Copies<'_> {
                 let before = self.defined(id).and_then(|defined| defined.steady_subjects.as_deref());
                 common_subjects(before.unwrap_or(&old.subjects), stream.subjects())
             }
-            // A new stream can take only subjects that a moving one has given up.
+            // A new stream is part of a move only if it may take over subjects from a moving stream.
             None if self.catalog().marked.iter().any(|other| self.is_moving(*other)) => Vec::new(),
             None => return Ok(()),
         };
@@ -52,24 +52,25 @@ impl Copies<'_> {
         self.defined(id).is_some_and(|defined| defined.steady_subjects.is_some())
     }
 
-    /// Returns a stream, and if it is moving, the other moving streams that a site has not confirmed.
+    /// Returns the stream `id` and, if it is moving, the other moving streams that a site has not confirmed.
     pub(super) fn moving_with(&mut self, id: StreamId, site: &SiteName) -> Vec<StreamId> {
         if !self.is_moving(id) {
             return vec![id];
         }
         self.visit(self.catalog().marked.len());
-        let is_lacking = |other| self.defined(other).is_some_and(|one| !one.confirmed.contains(site.as_str()));
+        let is_lacking = |other| self.defined(other).is_some_and(|defined| !defined.confirmed.contains(site.as_str()));
         let others = self.catalog().marked.iter().copied().filter(|other| *other != id);
         let others = others.filter(|other| self.is_moving(*other) && is_lacking(*other));
         [id].into_iter().chain(others).take(MOVING_STREAMS_MAX).collect()
     }
 
-    /// Sends the definition with which a stream yields. It is older than the whole one, so its repetition changes
-    /// nothing.
+    /// Sends the yielding definition of a stream. It has an earlier time than the full definition, so a retransmission
+    /// changes nothing.
     pub(super) fn send_yielding(&mut self, id: StreamId, site: &SiteName) {
         let steady = self.defined(id).and_then(|defined| defined.steady_subjects.clone());
-        let Some((mut subjects, (stream, mut definition))) = steady.zip(self.definition_for(id, site)) else { return };
-        // A stream needs a subject.
+        let Some(mut subjects) = steady else { return };
+        let Some((stream, mut definition)) = self.definition_for(id, site) else { return };
+        // A stream needs at least one subject, so use a placeholder.
         if subjects.is_empty() {
             subjects.push(format!("_moving.{stream}"));
         }
@@ -77,14 +78,14 @@ impl Copies<'_> {
         let changed_ns = definition.changed_ns.saturating_sub(1);
         let payload = Definition { changed_ns, is_yielding: true, ..definition }.encode();
         self.charge(8 * payload.len() as u64);
-        // No offer has this number, so the answer is ignored.
+        // No offer has this number, so the response is ignored.
         let reply = format!("{}-0-{}", id.0, self.next_request_number());
         let target = Target::Store { site: Some(site.clone()), stream };
         self.send(Answer { reply, ..Answer::new(target, payload) });
     }
 
-    /// At a site: takes a definition together with its companions. It leaves out those that the site would refuse. Each
-    /// of them has a request of its own, whose answer tells the reason.
+    /// At a site: applies a definition together with its companions. Definitions that the site would refuse are
+    /// skipped, because each is also sent in its own request, whose response gives the reason.
     pub(super) fn take_together(
         &mut self,
         name: &str,
@@ -94,34 +95,39 @@ impl Copies<'_> {
         if definition.companions.is_empty() {
             return Ok(Progress::Done(()));
         }
-        let companions = definition.companions.iter().map(|(other, one)| (other.as_str(), one));
+        let companions = definition.companions.iter().map(|(other, companion)| (other.as_str(), companion));
         let all: Vec<_> = companions.filter(|(other, _)| *other != name).chain([(name, definition)]).collect();
         if self.job().find_state::<Box<ChangeSet>>().is_none() {
-            let changes = all.iter().filter_map(|(name, one)| self.change_for(name, one, operation)).collect();
+            let changes =
+                all.iter().filter_map(|(name, definition)| self.change_for(name, definition, operation)).collect();
             self.job().put_state(Box::new(ChangeSet::new(changes, Purpose::Define)));
             self.grant_claim();
         }
         let made: Vec<_> = done!(self.continue_changes()?).made_streams().map(str::to_owned).collect();
-        for (name, one) in all.iter().filter(|(name, _)| made.iter().any(|other| other == name)) {
-            self.note_taken(name, one.changed_ns)?;
+        for (name, definition) in all.iter().filter(|(name, _)| made.iter().any(|other| other == name)) {
+            self.note_taken(name, definition.changed_ns)?;
         }
         Ok(Progress::Done(()))
     }
 
-    /// Returns the request for a definition, unless the site has its settings, or does not take it.
+    /// Returns the change for a definition, or `None` if the site already has its settings or refuses it.
     fn change_for(&mut self, name: &str, definition: &Definition, operation: &Operation) -> Option<Change> {
-        let wanted = self.read_definition(name, definition).ok()?.ok().filter(|wanted| !wanted.is_same)?;
+        let wanted = self.read_definition(name, definition).ok()?.ok()?;
+        if wanted.is_same {
+            return None;
+        }
         let permissions = self.author_permissions(name, &definition.author, operation).ok()?;
         let kind = if wanted.exists { ChangeKind::Update } else { ChangeKind::Creation };
         Some(Change { stream: name.to_owned(), kind, operation: wanted.request(permissions, operation) })
     }
 
-    /// At a site: refuses a publish whose subject has left for a stream of the home while the message was on its way
-    /// here. Otherwise an MQTT client would get an acknowledgement for a message that no store has.
+    /// At a site: refuses a publish whose subject has moved to a stream of the home while the message was in flight.
+    /// Otherwise an MQTT client would get an acknowledgement for a message that no store has.
     pub(in crate::keeper) fn check_not_moved(&mut self, subject: &str) -> Result<(), ApiError> {
-        let Some(name) = literal(subject).filter(|_| self.site().is_some() && !is_of_bucket(subject)) else {
+        if self.site().is_none() || is_of_bucket(subject) {
             return Ok(());
-        };
+        }
+        let Some(name) = literal(subject) else { return Ok(()) };
         let of_home = self.subjects_of_home();
         self.visit(of_home.len());
         if of_home.iter().any(|filter| filter.matches(name)) {
@@ -130,7 +136,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// At a site: stores the time of a definition that a stream has got.
+    /// At a site: stores the time of the definition that was applied to a stream.
     pub(super) fn note_taken(&mut self, name: &str, changed_ns: u64) -> Result<(), ApiError> {
         let id = self.catalog().stream_id(name)?;
         if changed_ns > self.defined(id).map_or(0, |defined| defined.changed_ns) {
@@ -142,10 +148,10 @@ impl Copies<'_> {
     }
 }
 
-/// Returns the subjects of each list that the other one covers.
+/// Returns the subjects of each list that the other list covers.
 fn common_subjects(old: &[String], new: &[RawFilter]) -> Vec<String> {
     let old: Vec<_> = old.iter().filter_map(|text| RawFilter::parse(text.as_bytes()).ok()).collect();
-    let is_in = |list: &[RawFilter], subject: &RawFilter| list.iter().any(|one| one.covers(subject));
+    let is_in = |list: &[RawFilter], subject: &RawFilter| list.iter().any(|filter| filter.covers(subject));
     let kept = new.iter().filter(|subject| is_in(&old, subject));
     let widened = old.iter().filter(|subject| is_in(new, subject) && !new.contains(subject));
     kept.chain(widened).take(CONFIG_FILTERS_MAX).map(ToString::to_string).collect()

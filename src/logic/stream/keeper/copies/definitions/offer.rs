@@ -1,5 +1,5 @@
 //! Sends the definitions of the home's marked streams to the sites: after a change, on a new route, and when a site has
-//! lost its stream. A definition that a site has taken causes no further message.
+//! lost its stream. Once a site has applied a definition, no further message is sent.
 
 use std::collections::BTreeMap;
 
@@ -25,20 +25,20 @@ use crate::rows::Defined;
 /// State of a definition at one site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefinitionState {
-    /// The site had these settings at its last answer.
+    /// The site had these settings at its last response.
     Current,
-    /// The site has not confirmed them.
+    /// The site has not confirmed the settings.
     Waiting,
-    /// A stream of the site is in the way, or the site has a later definition.
+    /// A stream of the site conflicts with the definition, or the site has a later definition.
     Conflict,
-    /// The author lacks a right at the site, or a limit of the site refuses the stream.
+    /// The author lacks a permission at the site, or the stream exceeds a limit of the site.
     Refused,
-    /// The site's release knows no definitions.
+    /// The site's release does not support definitions.
     TooOld,
 }
 
 impl DefinitionState {
-    /// Returns the word for clients and operators.
+    /// Returns the name of the state in reports for clients and operators.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -51,20 +51,21 @@ impl DefinitionState {
     }
 }
 
+/// Progress of sending one stream's definition to one site.
 #[derive(Debug, Default)]
 pub(super) struct Offer {
-    /// Number of its requests. Answers to earlier offers do not count.
+    /// Number in the requests of this offer. Responses to earlier offers are ignored.
     number: u64,
     due: Option<Time>,
     tries: u32,
-    /// Last answer, unless the site has taken the definition.
+    /// State and cause from the last response, unless the site has applied the definition.
     pub(super) fault: Option<(DefinitionState, String)>,
-    /// Lowest time of a definition that this site takes. It is kept for each site, so a stolen one affects no other.
+    /// Earliest definition time that this site accepts. It is kept for each site, so a stolen site affects no other.
     floor_ns: u64,
 }
 
 impl Copies<'_> {
-    /// Follows a client's request that has created or updated a stream. `old` is the configuration before it.
+    /// Updates the definition after a client has created or updated a stream. `old` is the previous configuration.
     pub(in crate::keeper) fn define(
         &mut self,
         id: StreamId,
@@ -90,8 +91,8 @@ impl Copies<'_> {
         let is_news = !is_same || row.defined.is_none();
         let former = row.defined.as_ref().and_then(|defined| author.of_agent(&defined.author));
         let has_lapsed = former.is_some_and(|former| !may_request(&*former, "UPDATE", &row.config.name));
-        // Clients repeat their streams at every start. A short-lived one must not become the author of a definition
-        // that works.
+        // Clients send their stream configurations again at every start. A short-lived client must not become the
+        // author of a working definition.
         if is_repeated && !is_news && !has_faults && !has_lapsed {
             definitions.stated.insert(id);
             return Ok(());
@@ -112,7 +113,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Offers all definitions anew, after a start or a change of the sites.
+    /// Offers all definitions again, after a start or a change of the sites.
     pub(in crate::keeper) fn plan_definitions(&mut self) {
         for id in self.catalog().marked.clone() {
             self.plan_offers(id);
@@ -120,16 +121,21 @@ impl Copies<'_> {
         }
     }
 
-    /// Offers a stream's definition to each site, or ends its offers if it has none.
+    /// Offers a stream's definition to each site, or cancels its offers if it has no definition.
     pub(in crate::keeper) fn plan_offers(&mut self, id: StreamId) {
         let Parts { catalog, cache, definitions, sites, .. } = self.parts();
         let mut old = definitions.offers.remove(&id).unwrap_or_default();
         for (site, offer) in &old {
-            offer.due.map(|due| definitions.due.remove(&(due, id, site.clone())));
+            if let Some(due) = offer.due {
+                definitions.due.remove(&(due, id, site.clone()));
+            }
         }
         let is_at_home = sites.own.is_none();
-        let row = catalog.streams.get_mut(&id).map(|stream| &mut stream.row).filter(|row| !row.is_deleted);
-        let Some(defined) = row.and_then(|row| row.defined.as_mut()).filter(|_| is_at_home) else {
+        let defined = match catalog.streams.get_mut(&id) {
+            Some(stream) if is_at_home && !stream.row.is_deleted => stream.row.defined.as_mut(),
+            _ => None,
+        };
+        let Some(defined) = defined else {
             definitions.stated.remove(&id);
             return;
         };
@@ -139,24 +145,24 @@ impl Copies<'_> {
             cache.touch(id.key(Kind::Stream, 0, 0));
         }
 
-        let mut offer_to = |site: &SiteName| {
+        let offers = sites.all.iter().map(|site| {
             let floor_ns = old.remove(site).map_or(0, |offer| offer.floor_ns);
             (site.clone(), Offer { floor_ns, ..Offer::default() })
-        };
-        definitions.offers.insert(id, sites.all.iter().map(&mut offer_to).collect());
+        });
+        definitions.offers.insert(id, offers.collect());
         for site in sites.all.clone() {
             self.renew_offer(id, &site);
         }
     }
 
-    /// Offers all definitions to a site with a new route. It may be another machine, or have another release.
+    /// Offers all definitions to a site with a new route, because the site may now be a different machine or release.
     pub(in crate::keeper::copies) fn offer_all_to(&mut self, site: &SiteName) {
         for id in self.definitions().offers.keys().copied().collect::<Vec<_>>() {
             self.renew_offer(id, site);
         }
     }
 
-    /// Offers a definition again to a site that has taken it, and has lost its stream since.
+    /// Offers a definition again to a site that applied it, but has since lost its stream.
     pub(in crate::keeper::copies) fn note_lost_stream(&mut self, id: StreamId, site: &str) {
         let Ok(Some(site)) = SiteName::parse_store(site) else { return };
         if self.offer_mut(id, &site).is_some_and(|offer| offer.due.is_none() && offer.fault.is_none()) {
@@ -208,7 +214,7 @@ impl Copies<'_> {
             return Progress::Done(Some(due));
         }
         self.definitions_mut().due.pop_first();
-        // A new route begins the offer again.
+        // The offer restarts when the site has a route again.
         if self.sources().unreachable.contains(site.as_str()) {
             self.schedule_offer(id, &site, None);
             return Progress::More;
@@ -227,7 +233,7 @@ impl Copies<'_> {
         Progress::More
     }
 
-    /// Sends the request after the next commit. Returns the pause before its repetition, in milliseconds.
+    /// Sends the request after the next commit. Returns the delay before its retransmission, in milliseconds.
     fn send_offer(&mut self, id: StreamId, site: &SiteName, group: &[(String, Definition)]) -> Option<u64> {
         let longest_ms = if self.sources().is_metered(Some(site)) { METERED_REFUSAL_MS_MAX } else { COPY_IDLE_MS };
         let (stream, mut definition) = self.definition_for(id, site)?;
@@ -237,14 +243,15 @@ impl Copies<'_> {
         let payload = definition.encode();
         cache.cost += 8 * payload.len() as u64;
         let target = Target::Store { site: Some(site.clone()), stream };
-        // No copy has the number 0.
+        // No source or mirror has the number 0, so it identifies the response as one to an offer.
         let reply = format!("{}-0-{}", id.0, offer.number);
         answers.push(Answer { reply, ..Answer::new(target, payload) });
         offer.tries = offer.tries.saturating_add(1);
         Some(Backoff { first: COPY_PAUSE_MS_MIN, longest: longest_ms }.nth(offer.tries))
     }
 
-    /// Takes a site's answer to the offer with this number. A status of the mesh has no payload, and changes nothing.
+    /// Handles a site's response to the offer with this number. A status from the mesh has no payload, and changes
+    /// nothing.
     pub(in crate::keeper::copies) fn answer_offer(
         &mut self,
         id: StreamId,
@@ -253,7 +260,10 @@ impl Copies<'_> {
         payload: &[u8],
     ) {
         let is_stated = self.definitions().stated.contains(&id);
-        let Some(offer) = self.offer_mut(id, site).filter(|offer| offer.number == number) else { return };
+        let Some(offer) = self.offer_mut(id, site) else { return };
+        if offer.number != number {
+            return;
+        }
         let fault = match (serde_json::from_slice(payload), refusal(payload)) {
             (Ok(Verdict::Taken), _) => None,
             (Ok(Verdict::HasLater(changed_ns)), _) if is_stated => {
@@ -274,7 +284,7 @@ impl Copies<'_> {
         };
         let state = fault.as_ref().map_or(DefinitionState::Current, |(state, _)| *state);
         offer.fault = fault;
-        // Only a restart brings another release, and with it a new route.
+        // An old site is not retried. An upgrade requires a restart, whose new route restarts the offer.
         if matches!(state, DefinitionState::Current | DefinitionState::TooOld) {
             self.schedule_offer(id, site, None);
         }
@@ -286,9 +296,11 @@ impl Copies<'_> {
 
     fn set_confirmed(&mut self, id: StreamId, site: &SiteName, is_confirmed: bool) {
         let Parts { catalog, cache, sites, .. } = self.parts();
-        let Some(defined) = catalog.streams.get_mut(&id).and_then(|one| one.row.defined.as_mut()) else { return };
+        let Some(defined) = catalog.streams.get_mut(&id).and_then(|stream| stream.row.defined.as_mut()) else { return };
         let confirmed = &mut defined.confirmed;
-        if if is_confirmed { confirmed.insert(site.to_string()) } else { confirmed.remove(site.as_str()) } {
+        let has_changed =
+            if is_confirmed { confirmed.insert(site.to_string()) } else { confirmed.remove(site.as_str()) };
+        if has_changed {
             if confirmed.len() >= sites.all.len() {
                 defined.steady_subjects = None;
             }
@@ -298,27 +310,29 @@ impl Copies<'_> {
 }
 
 impl CopiesView<'_> {
-    /// Returns the memory for the offers that a configuration begins, in bytes. `old` is the stream that it updates.
+    /// Returns the memory for the offers that a configuration would add, in bytes. `old` is the stream that it updates.
     pub(in crate::keeper) fn added_offer_bytes(&self, config: &StreamConfig, old: Option<StreamId>) -> Option<u64> {
         let has_offers = old.is_some_and(|id| self.definitions.offers.contains_key(&id));
         let begins_offers = config.is_at_sites() && self.sites.own.is_none() && !has_offers;
-        begins_offers.then(|| self.sites.all.len() as u64 * OFFER_BYTES)
+        if begins_offers { Some(self.sites.all.len() as u64 * OFFER_BYTES) } else { None }
     }
 
     /// Returns the key `sites` for the information about a stream of the home with a definition.
     pub(in crate::keeper) fn definition_info(&self, id: StreamId) -> Value {
         let defined = self.catalog.stream(id).ok().and_then(|stream| stream.row.defined.as_ref());
         let Some((offers, defined)) = self.definitions.offers.get(&id).zip(defined) else { return Value::Null };
-        let info = |(site, offer): (&SiteName, &Offer)| {
-            let is_away = self.sources.unreachable.contains(site.as_str());
+        let mut sites = Vec::new();
+        for (site, offer) in offers {
+            let is_unreachable = self.sources.unreachable.contains(site.as_str());
             let (state, cause) = match &offer.fault {
                 Some((state, cause)) => (*state, Some(cause.as_str())),
                 None if defined.confirmed.contains(site.as_str()) => (DefinitionState::Current, None),
-                None => (DefinitionState::Waiting, is_away.then_some("it is out of reach")),
+                None if is_unreachable => (DefinitionState::Waiting, Some("it is out of reach")),
+                None => (DefinitionState::Waiting, None),
             };
-            merged(json!({ "site": site.as_str(), "state": state.code() }), json!({ "cause": cause }))
-        };
-        json!({ "sites": offers.iter().map(info).collect::<Value>() })
+            sites.push(merged(json!({ "site": site.as_str(), "state": state.code() }), json!({ "cause": cause })));
+        }
+        json!({ "sites": sites })
     }
 }
 

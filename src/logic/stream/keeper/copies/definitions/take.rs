@@ -1,5 +1,5 @@
-//! Makes or changes a site's stream by a definition of the home. The request passes the same checks as one of its
-//! author would.
+//! Creates or updates a site's stream from a definition of the home. The change passes the same checks as a request
+//! from the definition's author would.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::keeper::requests::streams::read_config;
 use crate::keeper::{Answer, Operation, Permissions, Progress, StepError, done};
 use crate::protocol::{Definition, Verdict};
 
-/// Configuration that a definition asks of a site's stream.
+/// Configuration that a definition requires for a site's stream.
 pub(super) struct DefinedConfig {
     body: Vec<u8>,
     pub(super) exists: bool,
@@ -38,7 +38,7 @@ impl Copies<'_> {
         if self.site().is_none() || !operation.permissions.is_home() {
             return Err(ApiError::not_permitted().into());
         }
-        // An import replaces all streams, and would delete the messages of a new one.
+        // A pending import replaces all streams, and would delete the messages of a newly created stream.
         if operation.permissions.store_awaits_import() {
             let reason = "it has lost its store, and waits for 'glocal stream confirm' or 'import' there";
             return Err(ApiError::new(ErrorKind::Unavailable, reason).into());
@@ -50,8 +50,11 @@ impl Copies<'_> {
         done!(self.take_together(name, &definition, operation)?);
         let verdict = done!(self.take_definition(name, &definition, operation)?);
         // The site's broker must know the new subjects before the home reports the site as current.
-        let answer = |to| Answer { awaits_interest: true, ..Answer::plain(to, json!(verdict).to_string()) };
-        self.send_all(operation.reply.clone().map(answer));
+        let answer = operation
+            .reply
+            .clone()
+            .map(|to| Answer { awaits_interest: true, ..Answer::plain(to, json!(verdict).to_string()) });
+        self.send_all(answer);
         Ok(Progress::Done(()))
     }
 
@@ -67,7 +70,7 @@ impl Copies<'_> {
         };
         let permissions = match self.author_permissions(name, &definition.author, operation) {
             Ok(permissions) => Some(permissions),
-            // A stream that works needs no rights.
+            // A stream that already has these settings needs no permission check.
             Err(_) if wanted.is_same => None,
             Err(error) => return Err(error.into()),
         };
@@ -81,12 +84,13 @@ impl Copies<'_> {
         Ok(Progress::Done(Verdict::Taken))
     }
 
-    /// Spares the question to the home. The subjects of a definition are those of the author's own stream there.
+    /// Skips the claim request to the home. It is unnecessary, because the subjects of a definition are those of the
+    /// author's own stream at the home.
     pub(super) fn grant_claim(&mut self) {
         self.job().claim = Claim::Decided(Ok(()));
     }
 
-    /// Returns the configuration for a definition, or the verdict of a site that keeps its own.
+    /// Returns the configuration for a definition, or the verdict if the site keeps its own configuration.
     pub(super) fn read_definition(
         &mut self,
         name: &str,
@@ -111,7 +115,7 @@ impl Copies<'_> {
         Ok(Ok(DefinedConfig { body, exists: old.is_some(), is_same }))
     }
 
-    /// Returns the present rights of an author that may create or update the stream at this site.
+    /// Returns the current permissions of an author, if it may create or update the stream at this site.
     pub(super) fn author_permissions(
         &self,
         name: &str,
@@ -120,27 +124,28 @@ impl Copies<'_> {
     ) -> Result<Arc<dyn Permissions>, ApiError> {
         let creation = self.sites().own_form(format!("$JS.API.STREAM.CREATE.{name}"));
         let update = self.sites().own_form(format!("$JS.API.STREAM.UPDATE.{name}"));
-        let may_define = |permissions: &Arc<dyn Permissions>| {
-            [&update, &creation]
-                .iter()
-                .any(|request| literal(request).is_some_and(|request| permissions.may_write(request)))
-        };
-        operation.permissions.of_agent(author).filter(may_define).ok_or_else(|| {
-            let author: String = author.chars().take(256).collect();
-            let reason =
-                format!("permission denied: '{author}' has last changed the stream, and may not write '{update}'");
-            ApiError::new(ErrorKind::NotPermitted, reason)
-        })
+        if let Some(permissions) = operation.permissions.of_agent(author) {
+            let mut requests = [&update, &creation].into_iter().filter_map(|request| literal(request));
+            if requests.any(|request| permissions.may_write(request)) {
+                return Ok(permissions);
+            }
+        }
+        /// Maximum length of the author's name in the error message, in characters.
+        const AUTHOR_CHARS_MAX: usize = 256;
+        let author: String = author.chars().take(AUTHOR_CHARS_MAX).collect();
+        let reason = format!("permission denied: '{author}' has last changed the stream, and may not write '{update}'");
+        Err(ApiError::new(ErrorKind::NotPermitted, reason))
     }
 }
 
-/// Returns the request for the site's stream. An `old` one keeps the limits that the site has given it.
+/// Returns the request body for the site's stream. An existing stream `old` keeps the limits that were set at the site.
 fn body_of(name: &str, old: Option<&StreamConfig>, definition: &Definition) -> Vec<u8> {
     let mut settings = match old {
         Some(old) => patched(old, &definition.settings),
         None => patched(&json!({ "name": name, "discard": "new" }), &definition.settings),
     };
     let [age_ns, window_ns] = ["max_age", "duplicate_window"].map(|key| settings.get(key).and_then(Value::as_u64));
+    // The duplicate window must not exceed the site's own maximum age.
     if age_ns > Some(0) && window_ns > age_ns {
         settings.insert("duplicate_window".to_owned(), age_ns.into());
     }

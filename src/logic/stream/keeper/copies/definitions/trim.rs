@@ -1,6 +1,6 @@
-//! Keeps a site from filling up. When it is half full, it deletes the oldest messages of its marked logs that the home
-//! has confirmed. The other half is for a cut. That holds for its quota, for its disk, and for each log with a limit of
-//! its own.
+//! Keeps a site from filling up. When the site is half full, it deletes the oldest messages of its marked logs that the
+//! home has confirmed. The other half is kept free for an outage. The rule applies to the site's quota, to its disk,
+//! and to each log that has its own limit.
 
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
@@ -13,7 +13,7 @@ use crate::keeper::{Owner, Progress, StepError, StreamId};
 use crate::protocol::Mode;
 
 impl Copies<'_> {
-    /// Notes that the home may have further messages of a stream, or that its limits may have changed.
+    /// Records that the home may have confirmed further messages of a stream, or that its limits may have changed.
     pub(in crate::keeper::copies) fn note_confirmed(&mut self, id: StreamId) {
         self.definitions_mut().may_trim = self.site().is_some() && !self.catalog().marked.is_empty();
         if self.site().is_some() && self.is_half_full(id) {
@@ -21,7 +21,7 @@ impl Copies<'_> {
         }
     }
 
-    /// Begins to delete if a step has made the site short of room.
+    /// Starts deleting if a step has left the site short of capacity.
     pub(in crate::keeper) fn watch_capacity(&mut self) {
         if self.definitions().may_trim && self.is_short_of_capacity() {
             self.wake(Owner::Definitions, self.now());
@@ -32,7 +32,7 @@ impl Copies<'_> {
         self.is_full() || self.used_bytes() > self.capacity_bytes() / 2
     }
 
-    /// Returns true if a marked log refuses messages at a limit of its own, and has used more than half of it.
+    /// Returns true if a marked log refuses messages at its own limit, and has used more than half of that limit.
     fn is_half_full(&self, id: StreamId) -> bool {
         let Ok(stream) = self.catalog().stream(id) else { return false };
         let config = &stream.row.config;
@@ -42,19 +42,25 @@ impl Copies<'_> {
         is_half_full && config.discard == Discard::New && self.catalog().marked.contains(&id)
     }
 
-    /// Deletes the oldest message that the home has.
+    /// Deletes the oldest message that the home has confirmed.
     pub(super) fn trim_copied(&mut self) -> Result<Progress<Option<Time>>, StepError> {
         self.visit(4 * self.catalog().marked.len());
         let is_short = self.is_short_of_capacity();
         let crowded = self.catalog().marked.iter().filter(|id| is_short || self.is_half_full(**id));
-        let candidates = crowded.filter_map(|id| {
-            let stream = self.catalog().stream(*id).ok().filter(|stream| stream.limited_messages() > 0)?;
-            let confirmed = self.catalog().collector_of(*id)?.position.looked;
-            (stream.state.first.max(stream.spared.end) <= confirmed).then_some((stream.state.first_ns, *id, confirmed))
-        });
-        let mut candidates: Vec<_> = candidates.collect();
+        let mut candidates = Vec::new();
+        for &id in crowded {
+            let Ok(stream) = self.catalog().stream(id) else { continue };
+            if stream.limited_messages() == 0 {
+                continue;
+            }
+            let Some(collector) = self.catalog().collector_of(id) else { continue };
+            let confirmed = collector.position.looked;
+            if stream.state.first.max(stream.spared.end) <= confirmed {
+                candidates.push((stream.state.first_ns, id, confirmed));
+            }
+        }
         candidates.sort_unstable();
-        // A damaged row must not keep this work awake.
+        // Clear the flag first, so that an error from a damaged row does not cause endless retries.
         self.definitions_mut().may_trim &= !is_short;
         for (_, id, confirmed) in candidates {
             if self.oldest_limited(id)?.seq <= confirmed {

@@ -1,13 +1,13 @@
 //! Advances the consumer that feeds a source or mirror (the *copy*) over acknowledged messages. It also counts the
 //! messages that the copy has *missed*, because they were deleted before they were sent.
 //!
-//! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. With the
-//! pending ones, that gives the number of all matching messages so far. A position says how many of them the copy has
-//! got or missed. Those that are neither in this number nor still to be sent were missed since. So the origin needs no
-//! list of what it has sent.
+//! The consumer counts each matching message that stops being pending, because it was confirmed or deleted. Together
+//! with the pending messages, that gives the total number of matching messages so far. A copy's position states how
+//! many of them the copy has received or missed. Any message that is neither in that number nor still to be sent has
+//! been missed since. The origin therefore needs no list of the messages that it has sent.
 //!
-//! A source gets no schedules. They are pending like other messages, but leave the count when they are passed or
-//! deleted.
+//! Schedules are not replicated to a source. They are pending like other messages, but are removed from the count when
+//! they are skipped or deleted.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Consumer {
         self.position.delivery + self.position.pending
     }
 
-    /// Returns true for the consumer of a source, and false for that of a mirror or client.
+    /// Returns true for the consumer of a source, and false for the consumer of a mirror or a client.
     pub(super) fn is_of_source(&self) -> bool {
         self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Source)
     }
@@ -38,7 +38,7 @@ impl Consumer {
         self.row.copy.as_ref().is_some_and(|row| row.mode == Mode::Bucket)
     }
 
-    /// Tells the run of a copy about a new pending message. Returns true if there is a run.
+    /// Adds a new pending message to the consumer's replication run. Returns true if there is a run.
     pub(in crate::keeper) fn note_stored(&mut self, seq: u64) -> bool {
         let Some(run) = &mut self.run else { return false };
         if let Some(cursor) = &mut run.cursor {
@@ -50,7 +50,7 @@ impl Consumer {
         true
     }
 
-    /// Notes the deletion of a matching message for a copy. Returns true if its run has work.
+    /// Records the deletion of a matching message for a copy. Returns true if its run has work.
     pub(in crate::keeper) fn note_deleted(&mut self, seq: u64, is_schedule: bool, cache: &mut Cache) -> bool {
         if self.row.copy.is_none() {
             return false;
@@ -62,13 +62,15 @@ impl Consumer {
                 self.position_mut(cache).delivery += 1;
             }
         }
-        if let Some(cursor) = self.cursor_mut().filter(|cursor| seq > cursor.through) {
+        if let Some(cursor) = self.cursor_mut()
+            && seq > cursor.through
+        {
             cursor.unsent = cache.lowered(cursor.unsent, 1);
         }
         self.note_deletion(seq..=seq, cache) && self.run.is_some()
     }
 
-    /// Notes the deletion of all messages for a copy. The consumer must still have its pending ones.
+    /// Records the deletion of all messages for a copy. Must be called before the consumer's pending count is reset.
     pub(in crate::keeper) fn note_cleared(&mut self, first: u64, last: u64, cache: &mut Cache) {
         if self.row.copy.is_none() {
             return;
@@ -83,7 +85,7 @@ impl Consumer {
         }
     }
 
-    /// Returns the last sequence that the run of a copy has looked at, and its count of the matching messages after it.
+    /// Returns the last sequence that the replication run has reached, and the number of matching messages after it.
     pub(in crate::keeper) fn unsent(&self) -> Option<(u64, u64)> {
         self.run.as_ref()?.cursor.map(|cursor| (cursor.through, cursor.unsent))
     }
@@ -92,9 +94,11 @@ impl Consumer {
         self.run.as_mut()?.cursor.as_mut()
     }
 
-    /// Tells the run of a source that a schedule is no longer pending.
+    /// Removes a schedule that is no longer pending from the count in a source's run.
     fn forget_schedule(&mut self, seq: u64, cache: &mut Cache) {
-        if let Some(cursor) = self.cursor_mut().filter(|cursor| seq <= cursor.through) {
+        if let Some(cursor) = self.cursor_mut()
+            && seq <= cursor.through
+        {
             cursor.schedules = cache.lowered(cursor.schedules, 1);
         }
     }
@@ -134,8 +138,8 @@ impl Copies<'_> {
         let has_schedules = self.state(id.stream)?.schedule_ns != 0 && self.may_skip_schedules(id)?;
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
-        let finished = consumer.matched().checked_sub(pending.messages).filter(|_| !has_schedules);
-        // Schedules, and messages from before the consumer's first one, were never counted. So the count begins again.
+        let finished = if has_schedules { None } else { consumer.matched().checked_sub(pending.messages) };
+        // Schedules, and messages from before the consumer's first message, were never counted, so the count restarts.
         if finished.is_none()
             && let Some(row) = &mut consumer.row.copy
         {
@@ -166,7 +170,7 @@ impl Copies<'_> {
         let before = self.cache().deadline;
         let cost_before = self.cache().cost;
         let progress = self.pass_confirmed(id, confirmed)?;
-        // The check looks at each consumer of the stream, so a backlog whose commit is awaited anyway skips it.
+        // `reports_finished` visits each consumer of the stream, so it is skipped if a commit is required anyway.
         if before < Deadline::BeforeAnswers && !self.reports_finished(id.stream)? {
             let cost = self.cache().cost - cost_before;
             self.cache_mut().defer(before, cost);
@@ -198,8 +202,9 @@ impl Copies<'_> {
         let mut next = consumer.next_match.max(consumer.position.looked + 1);
         let mut count = 0;
         let walk = Walk::new(spans, &consumer.filters, last);
-        let progress = if deletes || skips { walk } else { walk.counting() }.run(cache, &mut next, |met| {
-            count += match met {
+        let walk = if deletes || skips { walk } else { walk.counting() };
+        let progress = walk.run(cache, &mut next, |matched| {
+            count += match matched {
                 Matched::Message(entry) if deletes || (skips && entry.due_ns != 0) => return false,
                 Matched::Message(_) => 1,
                 Matched::Span(count) => count,

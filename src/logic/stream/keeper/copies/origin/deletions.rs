@@ -1,12 +1,12 @@
-//! Records the deletions in a key-value bucket or object store, and reports them to its mirror, which repeats them.
+//! Records the deletions in a key-value bucket or object store, and reports them to its mirror, which applies them.
 //!
-//! The consumer stores a few ranges that contain all deleted sequences, and may contain messages, too. A *report* takes
-//! these ranges, and names each gap that the index has in them. It can be sent any number of times. The next report
-//! begins when the mirror has confirmed this one.
+//! The consumer stores a few ranges that cover all deleted sequences, and may also cover existing messages. A *report*
+//! takes these ranges, and lists each gap that the index has in them. A report is idempotent, so it can be
+//! retransmitted. The next report begins when the mirror has confirmed the current one.
 //!
-//! A mirror never gets a message that was deleted before its batch. A restore can bring that message back without the
-//! loss of any other one, so the lives of the stream do not show it. The consumer therefore counts its deletions, anew
-//! after each start, and a position names the count.
+//! A mirror never receives a message that was deleted before its batch was sent. A restore can bring that message back
+//! without losing any other message, so the lives of the stream do not reveal the restore. The consumer therefore
+//! counts its deletions, with a new count after each start, and a mirror's position includes the count.
 
 use std::ops::RangeInclusive;
 
@@ -22,16 +22,15 @@ use crate::limits::{COPY_BATCH_ITEMS_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{Erased, Mode, Position, Report};
 use crate::rows::{Deletions, Entry};
 
-/// Number of ranges in which an origin notes the deletions that the mirror of a bucket lacks. Further ones widen a
-/// range.
+/// Maximum number of ranges in which an origin records the deletions that a bucket's mirror lacks. Further deletions
+/// widen a range.
 const COPY_DELETION_RANGES_MAX: usize = 32;
-/// Pause between two reports of deletions to one mirror, in microseconds for each message that the first one has
-/// passed.
+/// Pause after a report of deletions to a mirror, in microseconds for each message that the report has scanned.
 const COPY_DELETION_PAUSE_US: u64 = 10;
 
 impl Deletions {
-    /// Returns true if the deletions that a mirror at this position lacks are all among the stored ranges, and if none
-    /// that it has seen was undone.
+    /// Returns true if the stored ranges cover all deletions that a mirror at this position lacks, and no deletion that
+    /// the mirror has seen was undone.
     pub(super) fn knows(&self, position: &Position) -> bool {
         let Position { report, erased, .. } = position;
         let covers = |own: &Erased| own.since_ns == erased.since_ns && own.count >= erased.count;
@@ -40,13 +39,16 @@ impl Deletions {
         (is_open || is_confirmed) && (erased.count == 0 || self.erased.iter().any(covers))
     }
 
-    /// Counts a deletion. Each start has its own count, which `since_ns` names: the time at which the rows were read.
+    /// Counts a deletion. Each start has its own count, identified by `since_ns`, the time at which the rows were
+    /// loaded.
     fn count(&mut self, since_ns: u64) {
-        if let Some(last) = self.erased.last_mut().filter(|last| last.since_ns == since_ns) {
+        if let Some(last) = self.erased.last_mut()
+            && last.since_ns == since_ns
+        {
             last.count += 1;
             return;
         }
-        // Starts during a cut must not push out the count that the mirror has.
+        // Replace a count that was never sent, so that restarts during an outage do not evict the mirror's count.
         if !std::mem::take(&mut self.is_served) {
             self.erased.pop();
         }
@@ -54,7 +56,7 @@ impl Deletions {
         self.erased.drain(..self.erased.len().saturating_sub(RESUMPTIONS_MAX));
     }
 
-    /// Adds a range. If there are too many then, the two nearest ones become one.
+    /// Adds a range. If there are then too many ranges, the two nearest are merged.
     fn note(&mut self, range: RangeInclusive<u64>) {
         let (mut from, mut to) = range.into_inner();
         self.noted.retain(|&(other_from, other_to)| {
@@ -77,9 +79,12 @@ impl Deletions {
 }
 
 impl Consumer {
-    /// Notes deleted sequences, if the consumer belongs to the mirror of a bucket. Returns true if it does.
+    /// Records deleted sequences, if the consumer belongs to the mirror of a bucket. Returns true if it does.
     pub(super) fn note_deletion(&mut self, range: RangeInclusive<u64>, cache: &mut Cache) -> bool {
-        let Some(row) = self.row.copy.as_mut().filter(|row| row.mode == Mode::Bucket) else { return false };
+        let Some(row) = &mut self.row.copy else { return false };
+        if row.mode != Mode::Bucket {
+            return false;
+        }
         cache.visit(row.deletions.noted.len());
         row.deletions.note(range);
         row.deletions.count(self.loaded_ns);
@@ -88,7 +93,7 @@ impl Consumer {
     }
 
     /// Returns the latest count of deletions for a position, and marks it as sent. That mark is committed before the
-    /// batch leaves.
+    /// batch is sent.
     pub(super) fn serve_erased(&mut self, cache: &mut Cache) -> Erased {
         let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return Erased::default() };
         let Some(&erased) = deletions.erased.last() else { return Erased::default() };
@@ -98,7 +103,7 @@ impl Consumer {
         erased
     }
 
-    /// Closes the open report, if the mirror has all of it.
+    /// Closes the open report, if the mirror has received all of it.
     pub(super) fn confirm_report(&mut self, report: Report, cache: &mut Cache) {
         let Some(deletions) = self.row.copy.as_mut().map(|row| &mut row.deletions) else { return };
         if !deletions.reported.is_empty() && report == (Report { id: deletions.report, is_partial: false }) {
@@ -141,7 +146,7 @@ impl Copies<'_> {
             reporting.passed += passed as u64;
             self.visit(passed);
         } else {
-            // Ranges that were widened can cover the whole stream, again and again.
+            // Widened ranges can make every report scan the whole stream, so the pause is proportional to the work.
             reporting.rests_until = self.now().plus_micros(reporting.passed * COPY_DELETION_PAUSE_US);
         }
         let run = self.served_run(id)?;
@@ -164,13 +169,14 @@ impl Copies<'_> {
     }
 }
 
-/// Collects the gaps that a range has before and between `entries`, which are its next ones. Returns the first sequence
-/// that is left.
+/// Collects the gaps in `range` before and between `entries`, which are the next index entries from the start of the
+/// range. Returns the first sequence that has not been examined.
 fn find_gaps(entries: &[Entry], range: RangeInclusive<u64>, gaps: &mut Vec<RangeInclusive<u64>>) -> u64 {
     let (mut next, to) = range.into_inner();
     let end = to.saturating_add(1);
-    // Without entries, the stream has no later message.
-    for seq in entries.iter().map(|entry| entry.seq).chain(entries.is_empty().then_some(end)) {
+    // Without entries, the stream has no later message, so the rest of the range is one gap.
+    let sentinel = if entries.is_empty() { Some(end) } else { None };
+    for seq in entries.iter().map(|entry| entry.seq).chain(sentinel) {
         if next < seq.min(end) {
             gaps.push(next..=seq.min(end) - 1);
         }

@@ -1,15 +1,16 @@
 //! Finds the sequence at which a source or mirror continues, even if its origin was restored from a backup.
 //!
-//! A *life* is an epoch of a stream: a new one begins with the first message after its rows were read from the store.
+//! A *life* is an epoch of a stream. A new life begins with the first message after the stream's rows were loaded from
+//! the store.
 //!
-//! A life is never continued after a restart or a restore. So two histories with a common life are equal up to the
-//! lower of their two ends of it. For example, a backup has the life A up to 30, and the copy has A up to 50. The
-//! restored stream stores 31 to 90 in the life B. The copy continues after 30, although the stream has a message 50
-//! again.
+//! A life is never continued after a restart or a restore. Two histories with a common life are therefore equal up to
+//! the lower of their two ends of that life. For example, a backup has the life A up to 30, and the copy has A up to
+//! 50. The restored stream stores 31 to 90 in the life B. The copy continues after 30, although the stream has a
+//! message 50 again.
 //!
-//! A stream remembers [`LIVES_MAX`] lives besides those of a position, so a copy continues from a backup of that age.
-//! The consumer of a copy also keeps the last ones in which it has served, so no number of starts during a partition
-//! makes the copy repeat a message.
+//! A stream remembers [`LIVES_MAX`] lives in addition to those in a position, so a copy can continue from a backup of
+//! that age. The consumer of a copy also keeps the last lives in which it sent batches, so restarts during a partition
+//! never cause duplicates, however many there are.
 
 use glocal_core::jetstream::ApiError;
 
@@ -20,22 +21,22 @@ use crate::limits::{LIVES_MAX, RESUMPTIONS_MAX};
 use crate::protocol::{HistoryEpoch, Lives, Mode, Position, Request, Restart, Start};
 use crate::rows::{CopyRow, Resumption};
 
-/// Place at which a run begins.
+/// Position at which a run begins.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Continuation {
-    /// Last sequence that the copy needs no more.
+    /// Last sequence that the copy no longer needs.
     pub(super) after: u64,
     pub(super) restart: Option<Restart>,
-    /// True if the copy has nothing of this history, so that its start applies.
+    /// True if the copy has no message of this history, so that its configured start applies.
     pub(super) is_new: bool,
-    /// True if the copy has named its first sequence. It then misses each later one that was deleted.
+    /// True if the copy has specified its first sequence. Each later sequence that was deleted then counts as missed.
     pub(super) is_named: bool,
     /// Latest common life, with its end at the origin.
     pub(super) life: Option<HistoryEpoch>,
 }
 
 impl Copies<'_> {
-    /// Returns the place at which the copy of a request continues.
+    /// Returns the position at which the requesting copy continues.
     pub(super) fn continuation(
         &self,
         stream: StreamId,
@@ -53,20 +54,20 @@ impl Copies<'_> {
         let row = consumer.and_then(|id| self.catalog().consumer(id).ok()?.row.copy.as_deref());
         let Lives(mut own) = self.all_lives(stream)?;
         own.extend(row.iter().flat_map(|row| &row.lives));
-        let had = position.lives.last().map_or(0, |life| life.end);
+        let copy_end = position.lives.last().map_or(0, |life| life.end);
         let Some((common, life)) = common_life(position, &own) else {
             return Ok(Continuation { restart: Some(Restart::Restored), ..new });
         };
-        if common < had {
+        if common < copy_end {
             let restart = Some(Restart::Restored);
             return Ok(Continuation { after: common, restart, life: Some(life), ..Continuation::default() });
         }
         let is_unsure = request.mode == Mode::Bucket && !row.is_some_and(|row| row.deletions.knows(position));
-        let restart = is_unsure.then_some(Restart::Deletions);
+        let restart = if is_unsure { Some(Restart::Deletions) } else { None };
         Ok(Continuation { after: position.through, restart, life: Some(life), ..Continuation::default() })
     }
 
-    /// Returns the number that tells a stream from others of its name.
+    /// Returns a number that distinguishes a stream from earlier streams with the same name.
     pub(super) fn stream_mark(&self, stream: StreamId) -> Result<u64, ApiError> {
         self.life_id(stream, Resumption { seq: u64::MAX, ns: 0 })
     }
@@ -76,19 +77,19 @@ impl Copies<'_> {
         Ok(Lives([self.catalog().stream(id)?.row.earlier_lives.0.as_slice(), &self.lives(id)?].concat()))
     }
 
-    /// Returns the lives of a stream that a position names, oldest first. The last one is its present life.
+    /// Returns the lives of a stream that a position includes, oldest first. The last one is the current life.
     pub(super) fn lives(&self, id: StreamId) -> Result<Vec<HistoryEpoch>, ApiError> {
         let stream = self.catalog().stream(id)?;
         let resumed = &stream.row.resumed;
-        // A full list may have forgotten the end of the first life.
-        let creation = (resumed.len() < RESUMPTIONS_MAX).then_some(Resumption { seq: 0, ns: 0 });
+        // If the list is full, it may have lost the end of the first life, so that life is omitted.
+        let creation = if resumed.len() < RESUMPTIONS_MAX { Some(Resumption { seq: 0, ns: 0 }) } else { None };
         let beginnings: Vec<_> = creation.into_iter().chain(resumed.iter().copied()).collect();
         let ends = beginnings.iter().skip(1).map(|next| next.seq.saturating_sub(1)).chain([stream.state.last]);
-        beginnings
-            .iter()
-            .zip(ends)
-            .map(|(began, end)| Ok(HistoryEpoch { id: self.life_id(id, *began)?, end }))
-            .collect()
+        let mut lives = Vec::with_capacity(beginnings.len());
+        for (began, end) in beginnings.iter().zip(ends) {
+            lives.push(HistoryEpoch { id: self.life_id(id, *began)?, end });
+        }
+        Ok(lives)
     }
 
     fn life_id(&self, stream: StreamId, began: Resumption) -> Result<u64, ApiError> {
@@ -97,7 +98,8 @@ impl Copies<'_> {
         Ok(self.catalog().hash(numbers.as_flattened()).high)
     }
 
-    /// Records at the consumer that a batch names the present life. This record is committed before the batch leaves.
+    /// Records at the consumer that a batch includes the current life. This record is committed before the batch is
+    /// sent.
     pub(super) fn serve_life(&mut self, id: ConsumerId, life: u64) -> Result<(), ApiError> {
         let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.served != life {
@@ -110,8 +112,11 @@ impl Copies<'_> {
     /// Makes the consumer remember the life of the copy's position longer than any other. The copy needs it again if
     /// the next batches never arrive.
     pub(super) fn keep_life(&mut self, id: ConsumerId, from: Continuation) -> Result<(), ApiError> {
-        let present = self.lives(id.stream)?.last().map(|life| life.id);
-        let Some(life) = from.life.filter(|life| Some(life.id) != present) else { return Ok(()) };
+        let current = self.lives(id.stream)?.last().map(|life| life.id);
+        let Some(life) = from.life else { return Ok(()) };
+        if Some(life.id) == current {
+            return Ok(());
+        }
         let Some(row) = &mut self.catalog_mut().consumer_mut(id)?.row.copy else { return Ok(()) };
         if row.lives.last() != Some(&life) {
             row.keep(life);
@@ -120,8 +125,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Prepares the end of a stream's present life. The consumers that have sent batches in it remember its last
-    /// sequence. If the list of lives for positions is full, its oldest one moves to the stream's earlier lives.
+    /// Prepares the end of a stream's current life. The consumers that have sent batches in it remember its last
+    /// sequence. If the list of lives for positions is full, its oldest life moves to the stream's earlier lives.
     pub(in crate::keeper) fn end_life(&mut self, stream: StreamId) -> Result<(), ApiError> {
         let lives = self.lives(stream)?;
         let (Some(&oldest), Some(&life)) = (lives.first(), lives.last()) else { return Ok(()) };
@@ -133,7 +138,9 @@ impl Copies<'_> {
         let Parts { catalog, cache, .. } = self.parts();
         for consumer in catalog.consumers_of_mut(stream) {
             cache.visit(1);
-            if let Some(row) = consumer.row.copy.as_mut().filter(|row| row.served == life.id) {
+            if let Some(row) = &mut consumer.row.copy
+                && row.served == life.id
+            {
                 row.keep(life);
                 cache.touch(consumer.id.key(Kind::Consumer, 0));
             }

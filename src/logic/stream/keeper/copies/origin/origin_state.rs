@@ -1,9 +1,8 @@
-//! Adds the *origin's state* to a replication batch at the sending end. It has facts about the replicated stream (the
-//! *origin*): its clock, its epochs (*lives*), and the number of messages that a restore has left.
+//! Adds the *origin's state* to a replication batch at the sending end. The state describes the replicated stream (the
+//! *origin*): its clock, its epochs (*lives*), and the number of messages that have survived a restore.
 //!
-//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives that its position
-//! names. The origin counts its messages of these lives after the position. If there are fewer, a restore has lost the
-//! others.
+//! A copy knows how many messages it lacks, but not their sequences. All of them belong to the lives in its position.
+//! The origin counts its own messages of these lives after the position. If it has fewer, a restore has lost the rest.
 
 use glocal_core::jetstream::ApiError;
 
@@ -21,19 +20,22 @@ pub(super) struct Kept {
     sequences: u64,
     /// Number of matching messages after the position, without those of later lives before `next`.
     messages: u64,
-    /// First and last sequence of later lives that is yet to be searched.
+    /// First and last sequence of the part of later lives that has not been searched yet.
     next: u64,
     last: u64,
 }
 
 impl Copies<'_> {
-    /// Returns the origin's state for any batch of a run, or `None` if the copy cannot read one.
+    /// Returns the origin's state for any batch of a run, or `None` if the copy does not support it.
     pub(super) fn origin_state(&self, stream: StreamId, number: u64) -> Result<Option<OriginState>, ApiError> {
         let clock_ns = self.catalog().stream(stream)?.aging_ns(self.clock());
-        Ok((number & Request::TAKES_OUTLOOK != 0).then(|| OriginState { clock_ns, ..OriginState::default() }))
+        if number & Request::TAKES_OUTLOOK == 0 {
+            return Ok(None);
+        }
+        Ok(Some(OriginState { clock_ns, ..OriginState::default() }))
     }
 
-    /// Gives a batch the origin's state. `before` is the position that the batch follows.
+    /// Adds the origin's state to a batch. `before` is the position that the batch follows.
     pub(super) fn add_origin_state(
         &mut self,
         id: ConsumerId,
@@ -61,16 +63,24 @@ impl Copies<'_> {
     }
 
     /// Begins to compute `OriginState::kept`, once the consumer is at the beginning of its run. Returns `None` if the
-    /// copy has no use for it.
+    /// copy does not need it.
     pub(super) fn first_kept(&self, id: ConsumerId, from: Continuation) -> Result<Option<Kept>, ApiError> {
         let consumer = self.catalog().consumer(id)?;
-        let position = consumer.run.as_ref().and_then(|run| run.position.as_ref()).filter(|_| from.restart.is_none());
-        let row = consumer.row.copy.as_ref().filter(|row| row.mode != Mode::Bucket);
-        let (Some(position), Some(row), Some(life)) = (position, row, from.life) else { return Ok(None) };
+        let position = consumer.run.as_ref().and_then(|run| run.position.as_ref());
+        let (Some(position), Some(row), Some(life)) = (position, &consumer.row.copy, from.life) else {
+            return Ok(None);
+        };
+        if from.restart.is_some() || row.mode == Mode::Bucket {
+            return Ok(None);
+        }
         // A recount reports the loss of awaited messages itself, so they must not count a second time.
-        let (awaited, heard) = consumer.awaited(from).filter(|_| !consumer.has_count(from)).unwrap_or((0, from.after));
-        let sequences = awaited + life.end.saturating_sub(heard);
-        // Schedules leave the count, although they were part of the lag.
+        let (awaited, last_announced) = match consumer.awaited(from) {
+            Some(awaited) if !consumer.has_count(from) => awaited,
+            _ => (0, from.after),
+        };
+        let sequences = awaited + life.end.saturating_sub(last_announced);
+        // The count is unusable if it has restarted, or if schedules were part of the lag but are removed from the
+        // count.
         if row.count_id != position.match_count.id || self.may_skip_schedules(id)? {
             return Ok(Some(Kept { sequences, messages: sequences, next: 1, last: 0 }));
         }
@@ -79,15 +89,18 @@ impl Copies<'_> {
         Ok(Some(Kept { sequences, messages, next: life.end.saturating_add(1), last }))
     }
 
-    /// Takes the messages of later lives out of the count.
+    /// Subtracts the messages of later lives from the count.
     pub(super) fn count_kept(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let spans = self.spans(id.stream)?;
         let Parts { catalog, cache, .. } = self.parts();
         let consumer = catalog.consumer_mut(id)?;
-        let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut()).filter(|kept| kept.next <= kept.last);
+        let kept = consumer.run.as_mut().and_then(|run| run.kept.as_mut());
         let Some(Kept { messages, next, last, .. }) = kept else { return Ok(Progress::Done(())) };
-        done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next, |met| {
-            *messages = messages.saturating_sub(messages_of(&met));
+        if *next > *last {
+            return Ok(Progress::Done(()));
+        }
+        done!(Walk::new(spans, &consumer.filters, *last).counting().run(cache, next, |matched| {
+            *messages = messages.saturating_sub(messages_of(&matched));
             true
         })?);
         *last = 0;

@@ -1,10 +1,10 @@
 //! Estimates how many messages a source or mirror (the *copy*) has missed, when the replicated stream (the *origin*)
 //! has lost its own count. That happens after a restore, or after the deletion of the copy's consumer.
 //!
-//! Deleted messages have left no subject, so the origin sees only *gaps*: sequences after the copy's position without a
-//! message. Without filters, each gap is a missed message. With filters, the position's [`Horizon`] says how many
-//! messages matched up to the last sequence of which the copy has heard. Those that the origin no longer has are
-//! missed. A later gap may be a missed message or not, so it has a figure of its own.
+//! The subjects of deleted messages are unknown, so the origin sees only *gaps*: sequences after the copy's position
+//! without a message. Without filters, each gap is a missed message. With filters, the position's [`Horizon`] states
+//! how many messages matched up to the last sequence that was announced to the copy. Any of these that the origin no
+//! longer has are missed. A later gap may or may not be a missed message, so such gaps are reported separately.
 
 use glocal_core::jetstream::ApiError;
 
@@ -19,34 +19,38 @@ use crate::protocol::{Horizon, Position, Request};
 /// Search of the sequences after a filtered copy's horizon.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Recount {
-    /// Number of messages that the copy has heard of and has not got.
+    /// Number of messages that were announced to the copy, and that it has not received.
     awaited: u64,
-    /// Number of matching messages that the origin has after the position, without those that the search has found.
+    /// Number of matching messages that the origin has after the position, minus those that the search has found.
     kept: u64,
-    /// Number of the searched sequences, without those in which the search has found a message.
+    /// Number of sequences in the searched range, minus those in which the search has found a message.
     gaps: u64,
-    /// Next sequence of the search for matching messages, and of that for all messages.
+    /// Next sequence of the search for matching messages.
     next_matching: u64,
+    /// Next sequence of the search for all messages.
     next: u64,
     last: u64,
 }
 
 impl Consumer {
-    /// Returns true if the consumer's count continues that of the copy.
+    /// Returns true if the consumer's count continues the count in the copy's position.
     pub(super) fn has_count(&self, from: Continuation) -> bool {
         let Some(row) = &self.row.copy else { return false };
         match self.run.as_ref().and_then(|run| run.position.as_ref()) {
-            // A copy without a position has missed whatever its consumer has seen deleted.
+            // A copy without a position has missed every deleted message that its consumer has counted.
             None => !from.is_named && !row.is_count_late,
             Some(position) => from.restart.is_none() && row.count_id == position.match_count.id,
         }
     }
 
-    /// Returns the number of messages that the copy awaits by its horizon, and the last sequence that one of them can
-    /// have here.
+    /// Returns the number of messages that the copy awaits according to its horizon, and the highest sequence that any
+    /// of them can have at this origin.
     pub(super) fn awaited(&self, from: Continuation) -> Option<(u64, u64)> {
-        let position = self.run.as_ref()?.position.as_ref().filter(|_| from.restart.is_none())?;
-        let horizon = position.horizon().filter(|_| self.needs_horizon())?;
+        if from.restart.is_some() || !self.needs_horizon() {
+            return None;
+        }
+        let position = self.run.as_ref()?.position.as_ref()?;
+        let horizon = position.horizon()?;
         let last = horizon.last.min(from.life?.end).max(from.after);
         Some((horizon.matched.saturating_sub(position.match_count.messages), last))
     }
@@ -54,11 +58,19 @@ impl Consumer {
     /// Returns the horizon for the next position, if the copy needs one. It stays the same until another message
     /// matches, so an idle copy writes no row.
     pub(super) fn next_horizon(&self, last: u64) -> Option<Horizon> {
-        let run = self.run.as_ref().filter(|_| self.needs_horizon())?;
+        if !self.needs_horizon() {
+            return None;
+        }
+        let run = self.run.as_ref()?;
         let matched = self.matched().saturating_sub(run.cursor?.schedules);
-        let before = run.position.as_ref().filter(|_| run.from.is_none_or(|from| self.has_count(from)));
-        let same = before.and_then(Position::horizon).filter(|horizon| horizon.matched == matched);
-        same.or(Some(Horizon { last, matched }))
+        if let Some(position) = &run.position
+            && run.from.is_none_or(|from| self.has_count(from))
+            && let Some(horizon) = position.horizon()
+            && horizon.matched == matched
+        {
+            return Some(horizon);
+        }
+        Some(Horizon { last, matched })
     }
 
     fn needs_horizon(&self) -> bool {
@@ -67,7 +79,7 @@ impl Consumer {
 }
 
 impl Copies<'_> {
-    /// Returns the cursor of a run whose consumer stands at its beginning.
+    /// Returns the initial cursor of a run. The consumer must be at the beginning of the run.
     pub(super) fn first_cursor(&self, id: ConsumerId, from: Continuation) -> Result<Cursor, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         let unsent = consumer.position.pending;
@@ -79,20 +91,21 @@ impl Copies<'_> {
 
         let stream = self.catalog().stream(id.stream)?;
         let last = stream.state.last;
-        let had = from.after.max(stream.row.config.first_seq.saturating_sub(1));
+        let copied_through = from.after.max(stream.row.config.first_seq.saturating_sub(1));
         let cursor = Cursor { accounted: consumer.position.delivery, ..cursor };
         if consumer.filters.is_empty() {
-            return Ok(Cursor { uncounted: last.saturating_sub(had).saturating_sub(unsent), ..cursor });
+            return Ok(Cursor { uncounted: last.saturating_sub(copied_through).saturating_sub(unsent), ..cursor });
         }
-        let (awaited, heard) = consumer.awaited(from).unwrap_or_default();
-        let heard = heard.max(had);
-        let gaps = last.saturating_sub(heard);
-        let recount = Recount { awaited, kept: unsent, gaps, next_matching: heard + 1, next: heard + 1, last };
+        let (awaited, last_announced) = consumer.awaited(from).unwrap_or_default();
+        let last_announced = last_announced.max(copied_through);
+        let gaps = last.saturating_sub(last_announced);
+        let next = last_announced + 1;
+        let recount = Recount { awaited, kept: unsent, gaps, next_matching: next, next, last };
         Ok(Cursor { recount: Some(recount), ..cursor })
     }
 
-    /// Makes one step of the search. Limits delete the oldest messages, so it looks at the later ones, which stay
-    /// meanwhile.
+    /// Performs one step of the search for gaps. Limits delete the oldest messages, so the search examines the later
+    /// messages, which remain while it runs.
     pub(super) fn search_gaps(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let spans = self.spans(id.stream)?;
         let Parts { catalog, cache, .. } = self.parts();
@@ -114,7 +127,7 @@ impl Copies<'_> {
 
         cursor.uncounted = awaited.saturating_sub(*kept);
         if run.number & Request::TAKES_OUTLOOK == 0 {
-            // A copy of release 0.6.0 has one figure, which must hide no loss.
+            // A copy of release 0.6.0 reports only one figure, which must not understate the loss.
             cursor.uncounted += *gaps;
         } else {
             cursor.gaps = *gaps;

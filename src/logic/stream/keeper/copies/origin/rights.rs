@@ -1,5 +1,5 @@
-//! Checks the rights of the client on whose behalf a source or mirror replicates a stream. Rules are the same in all
-//! stores, so the sending end can check the rights for both ends.
+//! Checks the permissions of the client on whose behalf a source or mirror replicates a stream. Rules are the same in
+//! all stores, so the sending end can check the permissions for both ends.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use crate::protocol::Request;
 /// Estimated memory of a filter besides its text, in bytes.
 const FILTER_BYTES: usize = 48;
 
-/// Agent that a request names.
+/// Agent on whose behalf a replication request is made.
 pub(super) struct Creator {
     name: String,
     /// Subjects under which the copy stores the messages, if it renames them.
     renamed: Vec<RawFilter>,
-    /// Rights of the store that has sent the request.
+    /// Permissions of the store that has sent the request.
     sender: Arc<dyn Permissions>,
 }
 
@@ -37,9 +37,11 @@ impl Creator {
         self.name.len() + self.renamed.iter().map(|filter| filter.as_str().len() + FILTER_BYTES).sum::<usize>()
     }
 
-    /// Returns the refusal of a copy whose creator lacks a right.
+    /// Returns the refusal of a copy whose creator lacks a permission.
     pub(super) fn forbidden(&self, action: &str) -> ApiError {
-        let name: String = self.name.chars().take(256).collect();
+        /// Maximum length of the creator's name in the error message, in characters.
+        const NAME_CHARS_MAX: usize = 256;
+        let name: String = self.name.chars().take(NAME_CHARS_MAX).collect();
         let reason = format!(
             "permission denied: '{name}' has created this copy, and may not {action}; \
              grant that right, or let another client update the stream"
@@ -49,8 +51,8 @@ impl Creator {
 }
 
 impl Copies<'_> {
-    /// Returns the present rights of a copy's creator, if it may use the consumer `name`, read its messages and store
-    /// them.
+    /// Returns the current permissions of a copy's creator, if it may use the consumer `name`, read its messages and
+    /// store them.
     pub(super) fn creator_permissions(
         &mut self,
         stream: StreamId,
@@ -71,7 +73,7 @@ impl Copies<'_> {
         let permissions = creator.sender.of_agent(&creator.name).ok_or_else(|| creator.forbidden("use this tenant"))?;
         check_filters_in(stream, &*permissions, read)
             .map_err(|_| creator.forbidden("read all subjects that it copies"))?;
-        // In the form of a site, the name also meets the rules that keep an agent from this site.
+        // The subject is checked in its site form, so that rules that exclude an agent from this site also apply.
         let creation = sites.own_form(format!("$JS.API.CONSUMER.CREATE.{origin}.{name}"));
         let acknowledgement = format!("$JS.ACK.{origin}.{name}.1.1.1.1.0");
         for (action, subject) in [("create a consumer", creation), ("acknowledge messages", acknowledgement)] {
@@ -85,14 +87,16 @@ impl Copies<'_> {
         }
     }
 
-    /// Returns the present rights of a mirror's client, if it could purge the stream `origin` itself.
+    /// Returns the current permissions of a mirror's client, if it could purge the stream `origin` itself.
     pub(super) fn purger_permissions(&self, origin: &str, client: &Creator) -> Result<Arc<dyn Permissions>, ApiError> {
         let purge = self.sites().own_form(format!("$JS.API.STREAM.PURGE.{origin}"));
-        let may_purge =
-            |permissions: &Arc<dyn Permissions>| literal(&purge).is_some_and(|purge| permissions.may_write(purge));
-        client.sender.of_agent(&client.name).filter(may_purge).ok_or_else(|| {
-            let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");
-            ApiError::new(ErrorKind::NotPermitted, reason)
-        })
+        if let Some(permissions) = client.sender.of_agent(&client.name)
+            && let Some(subject) = literal(&purge)
+            && permissions.may_write(subject)
+        {
+            return Ok(permissions);
+        }
+        let reason = format!("permission denied: a purge through a mirror needs the right to write '{purge}'");
+        Err(ApiError::new(ErrorKind::NotPermitted, reason))
     }
 }

@@ -24,14 +24,14 @@ use crate::keeper::{Address, Answer, Permissions, Quota};
 use crate::limits::{COPY_IDLE_MS, COPY_LINGER_MS, COPY_PART_BYTES, COPY_WINDOW_BYTES_MIN};
 use crate::protocol::{CopyBatch, Message, Mode, Packer, Position, Request};
 
-/// Time for which a timely confirmation shows that a link is fast, in milliseconds. A mobile link can become thin at
-/// any moment.
+/// Time for which a timely confirmation counts as evidence that a link is fast, in milliseconds. A mobile link can slow
+/// down at any moment.
 const COPY_FAST_LINK_MS: u64 = 5_000;
 /// Time for the confirmation of a batch above which the window shrinks, in milliseconds. It keeps the queues of a slow
 /// link short.
 const COPY_CONFIRMATION_MS: u64 = 1000;
 
-/// Part of a window that a batch takes besides its contents, in bytes. It bounds the number of batches under way.
+/// Window space that a batch uses in addition to its contents, in bytes. It limits the number of batches in flight.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::keeper) struct Run {
@@ -40,43 +40,43 @@ pub(in crate::keeper) struct Run {
     pub(in crate::keeper) to: Address,
     /// Client on whose behalf the copy reads, as the latest request names it.
     pub(super) creator: Arc<Creator>,
-    /// Beginning of the run, until the first batch has left.
+    /// Starting position of the run, until the first batch has been sent.
     pub(super) from: Option<Continuation>,
     /// Position after the last batch, or that of the first request.
     pub(super) position: Option<Position>,
     /// Last sequence that the copy has confirmed. The consumer follows it in steps.
     pub(super) confirmed: u64,
-    /// Place of the next batch. It is unknown until the consumer stands at the beginning of the run.
+    /// Position of the next batch. It is `None` until the consumer has moved to the beginning of the run.
     pub(super) cursor: Option<Cursor>,
-    /// Count of the messages that the origin still has of those that the copy awaits. From it, the first batch shows
-    /// the copy how many a restore has lost.
+    /// Count of the awaited messages that the origin still has. The first batch reports it, so that the copy can
+    /// compute how many a restore has lost.
     pub(super) kept: Option<Kept>,
     pub(super) draft: Draft,
     pub(super) window: Window,
     pub(super) packer: Packer,
-    /// Deadline for the next batch, which leaves then even if it is empty. It is `None` if no batch is owed.
+    /// Deadline for the next batch, which is then sent even if it is empty. It is `None` if no batch is required.
     pub(super) answers_at: Option<Time>,
     /// Earliest time for a batch that is not full.
     pub(super) lingers_until: Time,
     pub(super) ends_at: Time,
     pub(super) reporting: Reporting,
-    /// True while deletions go before messages, because the mirror has no room.
+    /// True while deletions are sent before messages, because the mirror is full.
     pub(super) makes_room: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cursor {
-    /// Last sequence that was looked at.
+    /// Last sequence that the run has examined.
     pub(super) through: u64,
-    /// Number of matching messages after it.
+    /// Number of matching messages after `through`.
     pub(super) unsent: u64,
-    /// Number of schedules up to it that were left out, and that are still pending at the consumer.
+    /// Number of skipped schedules up to `through` that are still pending at the consumer.
     pub(super) schedules: u64,
-    /// Number of matching messages that earlier batches have carried or have called missed.
+    /// Number of matching messages that earlier batches have carried or reported as missed.
     pub(super) accounted: u64,
     /// Number of missed messages that the consumer has not counted.
     pub(super) uncounted: u64,
-    /// Number of deleted messages of which nobody knows if they have matched.
+    /// Number of deleted messages that may or may not have matched.
     pub(super) gaps: u64,
     /// Search that computes `uncounted` and `gaps`, while it runs.
     pub(super) recount: Option<Recount>,
@@ -85,7 +85,7 @@ pub(super) struct Cursor {
 /// Contents of the next batch.
 #[derive(Default)]
 pub(super) struct Draft {
-    /// Rights of the creator, as they were when the draft began.
+    /// Permissions of the creator at the time when the draft began.
     pub(super) permissions: Option<Arc<dyn Permissions>>,
     pub(super) messages: Vec<Message>,
     pub(super) bytes: usize,
@@ -102,13 +102,13 @@ pub(super) struct Reporting {
     pub(super) id: u64,
     /// First sequence that is not reported. It is `None` when the report is complete.
     pub(super) next: Option<u64>,
-    /// Number of messages that the report has passed.
+    /// Number of messages that the report has scanned.
     pub(super) passed: u64,
     /// Earliest time for the next report.
     pub(super) rests_until: Time,
 }
 
-/// Batches that are not confirmed.
+/// Congestion window over the unconfirmed batches.
 #[derive(Debug)]
 pub(super) struct Window {
     /// Mark of the confirmed position.
@@ -116,7 +116,7 @@ pub(super) struct Window {
     under_way: VecDeque<Sent>,
     used_bytes: usize,
     size_bytes: usize,
-    /// Limit that the copy has asked for.
+    /// Window limit that the copy has requested.
     asked_bytes: usize,
     /// Shortest time in which a batch was confirmed, in microseconds.
     least_rtt_micros: u64,
@@ -155,7 +155,7 @@ impl Run {
             draft: Draft::default(),
             window: Window::new(request),
             packer: Packer::default(),
-            // The first batch shows the copy its lag, and that the origin is there.
+            // The first batch is sent at once. It reports the lag, and shows that the origin is reachable.
             answers_at: Some(now),
             lingers_until: now,
             ends_at: now.plus_millis(COPY_RUN_MS),
@@ -164,7 +164,7 @@ impl Run {
         }
     }
 
-    /// Takes a further request. Returns false if its position is not one of this run.
+    /// Handles a further request. Returns false if its position does not belong to this run.
     pub(super) fn renew(&mut self, request: &Request, creator: &Arc<Creator>, now: Time) -> bool {
         let mark = Position::mark(request.position.as_ref());
         // The position of the first request may belong to a lost history, so it confirms nothing here.
@@ -177,7 +177,7 @@ impl Run {
         }
         self.window.asked_bytes = asked_bytes(request);
         self.creator = Arc::clone(creator);
-        // A copy repeats its request if it misses a batch.
+        // A copy retransmits its request if a batch is lost.
         let is_repeat = !has_progress && self.answers_at.is_some();
         if self.is_metered() && !is_repeat && self.window.under_way.is_empty() {
             self.answers_at = Some(next_multiple(now, METERED_REST_MS));
@@ -205,7 +205,7 @@ impl Run {
         self.number & Request::METERED != 0
     }
 
-    /// Returns true if the copy may be idle for so long that it must be told of the end of its run.
+    /// Returns true if the copy may be idle for so long that it must be notified when its run ends.
     pub(in crate::keeper) const fn may_rest(&self) -> bool {
         self.number & (Request::METERED | Request::CALM) != 0
     }
@@ -215,7 +215,7 @@ impl Run {
         size_of::<Self>() + self.creator.bytes()
     }
 
-    /// Returns a batch that follows no position, so that the copy asks again at once.
+    /// Returns a batch that follows no position, so that the copy sends a new request at once.
     pub(in crate::keeper) fn interruption(&self, payload_bytes: u32) -> impl Iterator<Item = Answer> + use<> {
         let batch = CopyBatch { number: self.number, previous: 1, ..CopyBatch::default() };
         answers(&self.to, batch.encode(payload_bytes as usize))
@@ -225,8 +225,11 @@ impl Run {
     pub(super) fn encode(&mut self, batch: &CopyBatch, quota: &Quota, now: Time) -> Vec<Bytes> {
         let packs = quota.compresses && self.number & Request::TAKES_PACKED != 0;
         let part_bytes = self.window.part_bytes(now).min(quota.payload_bytes as usize);
-        let parts = batch.encode_with(packs.then_some(&mut self.packer), part_bytes);
-        if let Some(sent) = self.window.under_way.back_mut().filter(|sent| sent.encoded_bytes == 0) {
+        let packer = if packs { Some(&mut self.packer) } else { None };
+        let parts = batch.encode_with(packer, part_bytes);
+        if let Some(sent) = self.window.under_way.back_mut()
+            && sent.encoded_bytes == 0
+        {
             sent.encoded_bytes = parts.iter().map(Bytes::len).sum();
         }
         parts
@@ -253,8 +256,8 @@ impl Window {
         }
     }
 
-    /// Returns true if a further batch may leave. The last one may exceed the window, as a message may be larger than
-    /// any window.
+    /// Returns true if another batch may be sent. The last batch may exceed the window, because a message may be larger
+    /// than any window.
     pub(super) fn has_capacity(&self) -> bool {
         self.used_bytes < self.size_bytes.min(self.asked_bytes)
     }
@@ -276,8 +279,8 @@ impl Window {
     /// Frees the batches up to a position. Returns false if no batch has this position.
     fn confirm(&mut self, mark: u64, now: Time) -> bool {
         let Some(last) = self.under_way.iter().position(|sent| sent.mark == mark) else { return false };
-        // A window that is hardly used says nothing about the link.
-        let is_tried = 2 * self.used_bytes >= self.size_bytes;
+        // The window grows only if it is in use, because a nearly empty window is no measure of the link.
+        let is_utilised = 2 * self.used_bytes >= self.size_bytes;
         for sent in self.under_way.drain(..=last) {
             self.used_bytes -= sent.bytes;
             let is_late = now > sent.at.plus_millis(COPY_CONFIRMATION_MS);
@@ -292,7 +295,7 @@ impl Window {
             let bytes_max = if is_queued { COPY_WINDOW_BYTES_MAX } else { RELIABLE_WINDOW_BYTES_MAX };
             if is_late || self.size_bytes > bytes_max {
                 self.size_bytes = self.size_bytes.saturating_sub(sent.bytes / 2).max(COPY_WINDOW_BYTES_MIN);
-            } else if is_tried {
+            } else if is_utilised {
                 self.size_bytes = (self.size_bytes + sent.bytes).min(bytes_max);
             }
         }
@@ -301,11 +304,13 @@ impl Window {
     }
 }
 
-/// All idle copies get their answers at the same moments, so that they share packets and wake each broker once.
+/// Rounds a time up to the next multiple of an interval. All idle copies thus get their responses at the same moments,
+/// which lets the responses share packets and wake each broker once.
 const fn next_multiple(now: Time, interval_ms: u64) -> Time {
     Time::from_millis((now.as_millis() / interval_ms + 1) * interval_ms)
 }
 
+/// Returns the window limit of a request, in which 0 means no limit.
 fn asked_bytes(request: &Request) -> usize {
     usize::try_from(request.window_bytes).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
 }

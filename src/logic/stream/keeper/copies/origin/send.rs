@@ -26,8 +26,8 @@ use crate::rows::{Entry, Stored};
 const BATCH_COST: u64 = 256;
 
 impl Copies<'_> {
-    /// Makes one step of the work for a copy. When all is done, returns the time of the next work. An error ends the
-    /// run.
+    /// Performs one step of the work for a copy. When all work is done, returns the time of the next work. An error
+    /// ends the run.
     pub(in crate::keeper) fn maintain_copy(&mut self, id: ConsumerId) -> Result<Progress<Option<Time>>, StepError> {
         let result = match self.serve_run(id) {
             Err(StepError::Refused(error)) => {
@@ -51,7 +51,9 @@ impl Copies<'_> {
         let is_congested = self.is_congested(run.to.origin);
         done!(self.follow_confirmation(id, confirmed)?);
         if ends_at <= now {
-            if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take().filter(|run| run.may_rest()) {
+            if let Some(run) = self.catalog_mut().consumer_mut(id)?.run.take()
+                && run.may_rest()
+            {
                 self.send_all(run.interruption(self.quota().payload_bytes));
             }
             return Ok(Progress::Done(None));
@@ -130,7 +132,7 @@ impl Copies<'_> {
         if draft.messages.is_empty() { self.add_deletions(id) } else { Ok(Progress::Done(None)) }
     }
 
-    /// Adds the next matching message to the draft, or finds that the draft has no room for it.
+    /// Adds the next matching message to the draft, or marks the draft as full if the message does not fit.
     fn add_message(&mut self, id: ConsumerId) -> Result<Progress, StepError> {
         let Some(entry) = done!(self.next_unsent(id)?) else { return Err(ApiError::damaged().into()) };
         let seq = entry.seq;
@@ -153,7 +155,8 @@ impl Copies<'_> {
             message.map(|Stored { subject, ns, headers, payload }| Message { seq, ns, subject, headers, payload });
         let run = self.served_run(id)?;
         let draft = &mut run.draft;
-        // A stream can hold subjects that its configuration does not name. The messages before such a one leave first.
+        // A stream can hold subjects outside its configuration, which the creator may be unable to read. The messages
+        // before such a message are sent first.
         let ends_draft = message.as_ref().is_none_or(|message| draft.bytes + message.bytes() > COPY_BATCH_BYTES);
         if ends_draft && !draft.messages.is_empty() {
             draft.is_full = true;
@@ -169,8 +172,8 @@ impl Copies<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Removes the origin from a message for a copy of release 0.8.0, if that is a source or could find the message too
-    /// large.
+    /// Removes the origin header from a message for a copy of release 0.8.0, if that copy is a source or might refuse
+    /// the message as too large.
     fn fitted_to_copy(&self, id: ConsumerId, message: Stored) -> Result<Stored, ApiError> {
         let consumer = self.catalog().consumer(id)?;
         if consumer.run.as_ref().is_some_and(|run| run.number & Request::TAKES_ORIGIN != 0) {
@@ -197,7 +200,8 @@ impl Copies<'_> {
         Ok(found)
     }
 
-    /// Leaves out a message that cannot be read, so that it counts as missed. Damage must not make a stream delete it.
+    /// Skips a damaged message, so that it counts as missed. If the stream deletes confirmed messages, replication
+    /// stops at the message instead, so that damage never causes its deletion.
     fn pass_damaged(&mut self, id: ConsumerId, seq: u64) -> Result<(), StepError> {
         let config = &self.catalog().stream(id.stream)?.row.config;
         if config.retention == Retention::Limits {
@@ -210,7 +214,7 @@ impl Copies<'_> {
         if draft.messages.is_empty() { Err(ApiError::new(ErrorKind::Damaged, reason).into()) } else { Ok(()) }
     }
 
-    /// Returns the rights of the creator. The first call for each batch checks them by the current rules.
+    /// Returns the permissions of the creator. The first call for each batch checks them against the current rules.
     fn draft_permissions(&mut self, id: ConsumerId) -> Result<Arc<dyn Permissions>, ApiError> {
         let run = self.served_run(id)?;
         if let Some(permissions) = &run.draft.permissions {
@@ -237,7 +241,7 @@ impl Copies<'_> {
         let now = self.now();
         let run = self.served_run(id)?;
         let Draft { messages, deleted, bytes, is_full, .. } = std::mem::take(&mut run.draft);
-        // Deletions that make room can lie beyond the position, where the mirror has nothing.
+        // Deletions that free space can lie beyond the position, where the mirror has no messages.
         let deleted = deleted.into_iter().map(|range| *range.start()..=position.through.min(*range.end()));
         let deleted: Vec<_> = deleted.filter(|range| !range.is_empty()).collect();
         let missed = position.match_count.messages.saturating_sub(accounted + messages.len() as u64) + uncounted;
@@ -301,7 +305,7 @@ impl Copies<'_> {
         Ok(lives.into_iter().map(|life| HistoryEpoch { end: life.end.min(through), ..life }).collect())
     }
 
-    /// Answers a request while the window is full, with a batch without contents.
+    /// Responds to a request with an empty batch, as a keep-alive while the window is full.
     fn send_sign_of_life(&mut self, id: ConsumerId) -> Result<(), StepError> {
         let unsent = self.cursor_mut(id)?.unsent;
         let now = self.now();
@@ -309,7 +313,7 @@ impl Copies<'_> {
         run.answers_at = None;
         let Some(before) = run.position.clone() else { return Ok(()) };
         let previous = Position::mark(Some(&before));
-        // The position must name each life whose messages the lag counts.
+        // The position must include each life whose messages the lag counts.
         let position = Position { lives: self.lives_through(id, before.through)?, ..before };
         let position = self.with_horizon(id, position)?;
         let mark = Position::mark(Some(&position));
@@ -343,7 +347,7 @@ impl Copies<'_> {
     }
 
     pub(super) fn answer_copy(&mut self, to: &Address, batch: &CopyBatch, parts: Vec<Bytes>) {
-        // The reads have paid for the messages.
+        // The cost of the messages was charged when they were read.
         self.charge(BATCH_COST);
         self.visit(batch.origin_state.as_ref().map_or(0, |origin_state| origin_state.lives.0.len()));
         self.send_all(answers(to, parts));

@@ -1,7 +1,8 @@
 //! Decides if a quarantined message may enter a stream now, and moves it there.
 //!
-//! The decision uses only the quarantine's row, the subject and the size. A thief can choose all headers, so unlike the
-//! redrive of a dead letter, a release takes neither the stream nor the subject from them.
+//! The decision uses only the quarantine's row, the subject and the size. An attacker who controls the site can choose
+//! all headers, so a release takes neither the stream nor the subject from them. The redrive of a dead letter, in
+//! contrast, does.
 
 use std::sync::Arc;
 
@@ -26,14 +27,14 @@ impl Copies<'_> {
     ) -> Result<Progress, StepError> {
         let message = self.message(from, seq, READ_AHEAD)?;
         let (stream, subject) = self.view().destination(from, &message)?;
-        // The limits of the stream must see the effects of the message before this one.
+        // The stream's limits must reflect the previously released message.
         done!(self.settle(stream)?);
         let admission = match self.admit_released(stream, subject, message, permissions) {
             Ok(admission) => admission,
             Err(Stop::Refused(error)) => return Err(error.into()),
             Err(Stop::Waits(until)) => return self.pause_until(until),
         };
-        // The message counts for the quota already.
+        // The message already counts against the quota.
         self.check_capacity_of_moved(stream, admission.message(), Allowance::credit(u64::MAX))?;
         self.prepare_removal(from, seq)?;
         self.append_expiring(&admission, Entry::default(), None)?;
@@ -43,8 +44,8 @@ impl Copies<'_> {
 }
 
 impl CopiesView<'_> {
-    /// Returns the stream and the subject that a message of the quarantine `from` would get, or the reason why it
-    /// stays.
+    /// Returns the stream and the subject under which a message of the quarantine `from` would be stored, or the reason
+    /// why it cannot be released.
     pub(super) fn destination(&self, from: StreamId, message: &Locked) -> Result<(StreamId, Arc<str>), ApiError> {
         let held = self.catalog.stream(from)?.row.quarantine.as_deref().ok_or_else(ApiError::stream_not_found)?;
         if !self.sites.has(&held.site) {
@@ -77,7 +78,10 @@ impl CopiesView<'_> {
             // The subject may have moved to another stream at every site.
             let stream = self.catalog.look_up(name).stream?;
             let config = &self.catalog.stream(stream).ok()?.row.config;
-            return (config.is_at_sites() && !config.is_bucket()).then(|| (stream, Arc::clone(subject)));
+            if !config.is_at_sites() || config.is_bucket() {
+                return None;
+            }
+            return Some((stream, Arc::clone(subject)));
         }
         let sources = self.sources.of(refusing).map(|(_, source)| source);
         let own =

@@ -1,8 +1,8 @@
 //! Serves `$JS.API.STREAM.QUARANTINE.<LIST, RELEASE or DISCARD>.<stream>`.
 //!
-//! All three walk through the quarantines of a stream, one message in each step. A request handles one page, so no
-//! client times out, and returns a cursor for the next one. The cursor also bounds the walk, so that it ends although
-//! a site keeps sending.
+//! All three requests scan the quarantines of a stream, one message in each step. A request handles one page, so that
+//! no client times out, and returns a cursor for the next page. The cursor also fixes the end of the scan, so the scan
+//! terminates even if a site keeps sending.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ use crate::keeper::state::catalog::matches;
 use crate::keeper::{Operation, Permissions, Progress, RemovalKind, StepError, StreamId, done};
 use crate::rows::Entry;
 
-/// Number of messages that one request looks at.
+/// Maximum number of messages that one request examines.
 const PAGE_MESSAGES_MAX: usize = 256;
-/// Size at which a page of a list ends. It crosses a slow link in a few seconds.
+/// Size at which a page of a list ends, in bytes. A page of this size crosses a slow link in a few seconds.
 const LIST_BYTES_MAX: usize = 32 * 1024;
 /// Time after which a release that waits for the tenant's rate ends its page, in nanoseconds.
 const PAGE_NS_MAX: u64 = 1_000_000_000;
@@ -47,16 +47,16 @@ struct Request {
     cursor: Option<Cursor>,
 }
 
-/// Position of a walk. Clients pass it on unread, and can only skip messages by changing it.
+/// Position of a scan. It is opaque to clients, and a client that modifies it can only skip messages.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Cursor {
     /// Number of the current quarantine.
     number: u32,
-    /// Highest number that existed when the walk began.
+    /// Highest stream number that existed when the scan began.
     last_number: u32,
     /// Next sequence.
     seq: u64,
-    /// Last sequence of the current quarantine when the walk reached it.
+    /// Last sequence of the current quarantine when the scan reached it.
     last_seq: u64,
 }
 
@@ -93,8 +93,9 @@ impl Copies<'_> {
 
         let next = done!(self.next_quarantined(stream, request.site.as_deref())?);
         let has_more = next.is_some();
-        let Some((quarantine, entry)) = next.filter(|_| !self.is_page_full()) else {
-            return Ok(Progress::Done(self.end_sweep(action, name, request.filter, has_more, permissions)));
+        let (quarantine, entry) = match next {
+            Some(next) if !self.is_page_full() => next,
+            _ => return Ok(Progress::Done(self.end_sweep(action, name, request.filter, has_more, permissions))),
         };
         if matches(&filters, &entry.subject) {
             done!(self.handle_quarantined(action, quarantine, entry.seq, permissions)?);
@@ -107,7 +108,8 @@ impl Copies<'_> {
 
     fn begin_sweep(&mut self, stream: StreamId, request: &Request) -> Result<(), ApiError> {
         // A misspelt site must not look like an empty quarantine. A removed site can still have messages.
-        if let Some(site) = request.site.as_deref().filter(|site| !self.sites().has(site))
+        if let Some(site) = request.site.as_deref()
+            && !self.sites().has(site)
             && self.catalog().quarantines_of(stream).all(|(_, held, _)| held.site != site)
         {
             return Err(ApiError::unknown_site(site));
@@ -120,7 +122,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Returns the message at the cursor with its quarantine, or `None` at the end of the walk.
+    /// Returns the message at the cursor with its quarantine, or `None` at the end of the scan.
     fn next_quarantined(
         &mut self,
         stream: StreamId,
@@ -138,7 +140,9 @@ impl Copies<'_> {
                 break;
             }
             let entries = self.entries(id, cursor.seq.min(state.last + 1))?;
-            if let Some(entry) = entries.first().filter(|entry| entry.seq <= cursor.last_seq) {
+            if let Some(entry) = entries.first()
+                && entry.seq <= cursor.last_seq
+            {
                 return Ok(Progress::Done(Some((id, entry.clone()))));
             }
         }
@@ -180,7 +184,8 @@ impl Copies<'_> {
         Ok(Progress::Done(()))
     }
 
-    /// Adds a message to the page. One that is damaged, or that the client may not read, must not hide the later ones.
+    /// Adds a message to the page. A damaged or unreadable message is listed with a reason, so that it does not hide
+    /// the later messages.
     fn list_quarantined(
         &mut self,
         quarantine: StreamId,
@@ -240,7 +245,8 @@ impl Copies<'_> {
             Action::Release => json!({ "redriven": removed, "kept": kept }),
             Action::Discard => json!({ "purged": removed }),
         };
-        merged(result, json!({ "cursor": has_more.then_some(cursor) }))
+        let cursor = if has_more { Some(cursor) } else { None };
+        merged(result, json!({ "cursor": cursor }))
     }
 
     fn sweep(&mut self) -> &mut Sweep {

@@ -1,7 +1,7 @@
 //! Buffers and decompresses the replication batches that have arrived for a source or mirror.
 //!
-//! Answers arrive between steps, outside the tenant's turn. So a packed batch only reserves its memory then, and a step
-//! of its own unpacks it. All later batches wait behind it.
+//! Responses arrive between steps, outside the tenant's turn. On arrival, a compressed (*packed*) batch therefore only
+//! reserves its memory, and a later step decompresses it. All later batches wait behind it.
 
 use super::{Run, batch_bytes};
 use crate::keeper::SourceId;
@@ -15,7 +15,7 @@ pub(in crate::keeper) enum Arrival {
 }
 
 impl Arrival {
-    /// Returns its part of [`Run::batch_bytes`].
+    /// Returns this arrival's contribution to [`Run::batch_bytes`].
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::Plain(batch) => batch_bytes(batch),
@@ -81,7 +81,7 @@ impl Copies<'_> {
             Some(batch) => run.queue(batch),
             None => run.drop_arrivals(),
         }
-        // The next step hears the origin's clock.
+        // This makes the next step process the origin's clock.
         run.has_news = true;
         sources.recount(id);
     }

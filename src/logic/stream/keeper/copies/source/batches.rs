@@ -1,8 +1,8 @@
 //! Stores the replication batches that a source or mirror has received: one message in each step, together with the
 //! position after it.
 //!
-//! A source ignores the ids, conditions and roll-ups of its messages. They have had their effect at the origin, and
-//! here they would let one site stop the copy or delete the messages of another.
+//! A source ignores the ids, conditions and roll-ups of its messages. They have already taken effect at the origin, and
+//! here they would let one site stop replication or delete another site's messages.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -31,17 +31,17 @@ use crate::rows::{Entry, SourceRow, Stored};
 #[derive(Debug)]
 pub(in crate::keeper) enum Outcome {
     Stored,
-    /// It has come from the copy's own stream, or another source gets it from its first stream.
+    /// The message came from the copy's own stream, or another source gets it directly from its first stream.
     Looped,
-    /// It has passed too many streams, or is no value that a stream of counters can add.
+    /// The message has passed too many streams, or is not a value that a stream of counters can add.
     Missed,
-    /// It is a schedule, which a mirror between the source and the schedule's stream holds as a plain message.
+    /// The message is a schedule, which an intermediate mirror holds as a plain message.
     Schedule,
-    /// The stream refuses it for good, and has set it aside.
+    /// The stream permanently refuses the message, and has quarantined it.
     Quarantined,
-    /// A limit refuses it.
+    /// The message exceeds a limit.
     Full(Shape, ApiError),
-    /// The tenant's rate allows it at this time.
+    /// The tenant's rate limit delays the message until this time.
     Waits(Time),
 }
 
@@ -56,7 +56,7 @@ impl Stop {
 }
 
 impl Source {
-    /// Returns the first batch, and the number of its items that are done.
+    /// Returns the first batch, and the number of its items that have been processed.
     pub(super) fn current(&self) -> Result<(&CopyBatch, usize), ApiError> {
         let run = self.run().ok_or_else(ApiError::bad_request)?;
         Ok((run.batches.front().ok_or_else(ApiError::bad_request)?, run.done))
@@ -77,8 +77,8 @@ impl Copies<'_> {
         let result = self.try_next(id);
         self.sources_mut().recount(id);
         if let Err(StepError::Refused(error)) = result {
-            // A lost right, a damaged row, or a batch that no origin should send. Nothing is skipped, so the copy goes
-            // on after a repair.
+            // The cause is a lost permission, a damaged row, or an invalid batch. No message is skipped, so the copy
+            // continues after a repair.
             let state = if error.is(ErrorKind::NotPermitted) { CopyState::Refused } else { CopyState::Failed };
             self.fail_source(id, Fault { state, error });
             return Ok(Progress::More);
@@ -103,7 +103,9 @@ impl Copies<'_> {
                 Outcome::Waits(until) => return Ok(Progress::Done(Some(until))),
                 outcome => self.pass_message(id, &outcome)?,
             }
-        } else if let Some(range) = range.filter(|_| plan.mode == Mode::Bucket) {
+        } else if plan.mode == Mode::Bucket
+            && let Some(range) = range
+        {
             done!(self.delete_range(id.stream, &range)?);
             self.sources_mut().source_mut(id)?.run_mut().ok_or_else(ApiError::bad_request)?.done += 1;
         } else {
@@ -154,7 +156,7 @@ impl Copies<'_> {
             }
             return Ok(true);
         };
-        // The origin has answered, so readers must wait for its messages instead of hearing that it is missing.
+        // The origin has responded, so readers must wait for its messages instead of seeing it as missing.
         source.fault = None;
         source.row.missed = source.row.missed.saturating_add(lost);
         source.row.lag = lag;
@@ -170,7 +172,7 @@ impl Copies<'_> {
         let (batch, _) = source.current()?;
         let kept = batch.origin_state.as_ref().and_then(|origin_state| origin_state.kept);
         Ok(match (batch.restart, kept) {
-            // The mirror itself has asked for a reset.
+            // The mirror itself has requested the reset.
             _ if source.row.position.as_ref().is_some_and(Position::is_void) => 0,
             (Some(Restart::Restored | Restart::Replaced), _) => source.lag,
             (None, Some(kept)) if self.knows_lives(id)? => source.lag.saturating_sub(kept),
@@ -178,8 +180,8 @@ impl Copies<'_> {
         })
     }
 
-    /// Moves the position to the beginning of the first batch, if that has news of lives, of its horizon or of missed
-    /// messages. So they count once, even if the stream has no room for the first message.
+    /// Moves the position to the beginning of the first batch, if that batch has new lives, a new horizon or missed
+    /// messages. These are then counted only once, even if the stream has no capacity for the first message.
     fn enter_batch(&mut self, id: SourceId, lost: u64) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
         let (batch, _) = source.current()?;
@@ -199,7 +201,9 @@ impl Copies<'_> {
         // Each attempt to store the first message checks the batch again.
         batch.previous = Position::mark(position.as_ref());
         let missed = std::mem::take(&mut batch.missed).saturating_add(lost);
-        batch.origin_state.iter_mut().for_each(|origin_state| origin_state.gaps = 0);
+        if let Some(origin_state) = &mut batch.origin_state {
+            origin_state.gaps = 0;
+        }
         source.row.position = position;
         source.row.missed = source.row.missed.saturating_add(missed);
         source.row.lag = source.lag;
@@ -211,16 +215,17 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Moves a source to the position at which its origin goes on after a restart, and asks from there. So the restart
-    /// counts once.
+    /// Moves a source to the position at which its origin continues after a restart, and requests messages from there,
+    /// so that the restart is counted only once.
     fn enter_history(&mut self, id: SourceId) -> Result<SourceId, ApiError> {
         self.enter_batch(id, 0)?;
         self.pause_source(id, self.now());
         Ok(id)
     }
 
-    /// Gives a new copy the position and the counts of one whose site has left, if its first batch shows the same
-    /// stream. So a site that is renamed repeats nothing. Returns true if the copy asks again from there.
+    /// Transfers to a new copy the position and counts of a copy whose site has left, if its first batch identifies the
+    /// same stream. Renaming a site therefore causes no duplicates. Returns true if the copy sends a new request from
+    /// that position.
     fn succeed_renamed(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let source = self.sources().source(id)?;
         if source.row.position.is_some() {
@@ -232,9 +237,8 @@ impl Copies<'_> {
             has_stream && other.plan.is_none() && other.row.origin.selection == source.row.origin.selection
         };
         let former = self.sources().of(id.stream).find(|(_, other)| is_former(other)).map(|(former, _)| former);
-        let Some((former_id, former)) = former.and_then(|id| Some((id, self.sources_mut().remove(id)?))) else {
-            return Ok(false);
-        };
+        let Some(former_id) = former else { return Ok(false) };
+        let Some(former) = self.sources_mut().remove(former_id) else { return Ok(false) };
         self.touch(former_id.key());
         self.agenda_mut().set(Owner::Source(former_id), None);
         self.inherit_entries(former_id, id)?;
@@ -287,7 +291,7 @@ impl Copies<'_> {
         Ok(Progress::Done(Outcome::Stored))
     }
 
-    /// Sets a refused message aside, unless the source would have skipped it anyway.
+    /// Quarantines a refused message, unless the source would have skipped it anyway.
     fn store_refused(&mut self, id: SourceId, plan: &Plan, message: &Message) -> Result<Progress<Outcome>, StepError> {
         if Directives::parse(&message.headers).raw(Header::Schedule).is_some() {
             return Ok(Progress::Done(Outcome::Schedule));
@@ -303,8 +307,8 @@ impl Copies<'_> {
         self.set_aside(id, stored).map(Progress::Done)
     }
 
-    /// Lets a copy wait for room. It keeps its batches for a while, because the workers of a full queue make room all
-    /// the time.
+    /// Makes a copy wait for capacity. It keeps its batches for a while, because the workers of a full queue free space
+    /// continuously.
     fn block(&mut self, id: SourceId, shape: Shape, error: &ApiError) -> Result<Progress<Option<Time>>, StepError> {
         let Parts { cache, sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
@@ -319,8 +323,8 @@ impl Copies<'_> {
         cache.visit(run.batches.len());
         let lag = run.lag();
         if was_full || run.blocked_since.get_or_insert(now).plus_millis(COPY_IDLE_MS) <= now {
-            // A request keeps the lag true, and finds out if the origin has deleted the message. It brings the batches
-            // again, so large ones make it rare.
+            // A periodic request keeps the lag accurate, and detects whether the origin has deleted the message. It
+            // also transfers the batches again, so the interval grows with their size.
             let pause_ms = if run.is_metered() {
                 (METERED_FULL_MS_PER_BYTE * run.batch_bytes).clamp(METERED_REST_MS, METERED_FULL_MS_MAX)
             } else {
@@ -355,7 +359,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Notes progress. The step that moves the position into a batch also counts its missed messages, once.
+    /// Records progress. The step that moves the position into a batch also counts the batch's missed messages, once.
     fn open_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
         let source = self.sources_mut().source_mut(id)?;
         source.fault = None;
@@ -373,7 +377,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Takes the position after the first batch, and confirms it. An idle copy changes no row.
+    /// Advances to the position after the first batch, and confirms it. An idle copy changes no row.
     fn finish_batch(&mut self, id: SourceId) -> Result<(), ApiError> {
         let now = self.now();
         self.open_batch(id)?;
@@ -383,7 +387,7 @@ impl Copies<'_> {
         let batch = run.batches.pop_front().ok_or_else(ApiError::bad_request)?;
         run.batch_bytes -= batch_bytes(&batch);
         run.done = 0;
-        // The origin may have waited for this confirmation, so its silence until now says nothing.
+        // The origin may have been waiting for this confirmation, so the timeout for its response starts now.
         run.answered_at = Some(now);
         let rest_ms = if run.is_metered() && batch.lag == 0 { METERED_REST_MS } else { 0 };
         run.repeats_at = now.plus_millis(rest_ms + 2 * COPY_IDLE_MS);
@@ -402,7 +406,7 @@ impl Copies<'_> {
         if rests { Ok(()) } else { self.send_request(id, RequestPurpose::Messages) }
     }
 
-    /// Counts a restart, and tells the tenant.
+    /// Counts a restart, and publishes an advisory to the tenant.
     fn count_restart(&mut self, id: SourceId, restart: Restart) -> Result<(), ApiError> {
         let row = self.source_row_mut(id)?;
         row.restarts = row.restarts.saturating_add(1);
@@ -424,8 +428,8 @@ impl Copies<'_> {
     }
 }
 
-/// Returns the rule for a subject of the origin, and the subject in the copy. The origin is not trusted to have
-/// filtered.
+/// Returns the transform for a message of the origin, and its subject in the copy. The origin is not trusted to have
+/// applied the filter.
 fn select<'p>(plan: &'p Plan, message: &Message) -> Result<(&'p Transform, Arc<str>), ApiError> {
     let failure = |problem: &str| {
         let kind = if plan.mode == Mode::Source { ErrorKind::SourceSetupFailed } else { ErrorKind::MirrorSetupFailed };

@@ -1,8 +1,8 @@
-//! Epochs (*lives*) of an origin stream that its source or mirror remembers, besides the few in its position.
+//! Remembers the epochs (*lives*) of an origin stream at its source or mirror, beyond the few lives in the position.
 //!
-//! An origin that is restored from an old backup has never had the lives of the position, and would send all its
-//! messages again. Its answer lists the lives that it has. The copy finds the latest one that it remembers, too, and
-//! asks again with that one.
+//! An origin that is restored from an old backup has none of the lives in the position, and would send all its messages
+//! again. Its response lists the lives that it has. The copy finds the latest life that both sides have, and repeats
+//! its request with that life.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,8 @@ impl Copies<'_> {
         let all = batch.origin_state.as_ref().map_or(&[][..], |origin_state| &origin_state.lives.0);
         let (earlier, _) = all.split_at(all.len().saturating_sub(batch.position.lives.len()));
         let copies: BTreeSet<_> = self.sources().of(id.stream).map(|(id, _)| id.number).collect();
-        // A life that is left out makes a restore repeat only the messages since the one before it.
+        // The lives are thinned out to stay within the limit. If a life is omitted, a restore duplicates only the
+        // messages since the previous life.
         let step = (earlier.len() * copies.len()).div_ceil(ORIGIN_LIVES_MAX).max(1);
         let lives = Lives(earlier.iter().step_by(step).copied().collect());
         self.visit(copies.len() + all.len());
@@ -60,13 +61,13 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Puts a common life into the position, if the first batch shows an origin that has none of it. Returns true if
-    /// the copy asks again.
+    /// Adds a common life to the position, if the first batch shows that the origin has none of the position's lives.
+    /// Returns true if the copy sends a new request.
     pub(super) fn recall_life(&mut self, id: SourceId) -> Result<bool, ApiError> {
         let Parts { catalog, cache, sources, .. } = self.parts();
         let source = sources.source(id)?;
         let (batch, _) = source.current()?;
-        let origin_state = batch.origin_state.as_ref().filter(|_| batch.restart == Some(Restart::Restored));
+        let origin_state = if batch.restart == Some(Restart::Restored) { batch.origin_state.as_ref() } else { None };
         let remembered = catalog.stream(id.stream)?.row.origin_lives.get(&id.number);
         let (Some(origin_state), Some(Lives(remembered)), Some(position)) =
             (origin_state, remembered, &source.row.position)
@@ -74,10 +75,12 @@ impl Copies<'_> {
             return Ok(false);
         };
         cache.visit(4 * (origin_state.lives.0.len() + remembered.len()));
-        let own: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
-        let is_common = |life: &&HistoryEpoch| own.contains(&life.id);
-        let latest = position.lives.last().filter(|_| !position.lives.iter().any(|life| is_common(&life)));
-        let (Some(latest), Some(common)) = (latest, remembered.iter().rfind(is_common)) else { return Ok(false) };
+        let origin_ids: BTreeSet<_> = origin_state.lives.0.iter().map(|life| life.id).collect();
+        if position.lives.iter().any(|life| origin_ids.contains(&life.id)) {
+            return Ok(false);
+        }
+        let common = remembered.iter().rfind(|life| origin_ids.contains(&life.id));
+        let (Some(latest), Some(common)) = (position.lives.last(), common) else { return Ok(false) };
 
         let common = HistoryEpoch { end: common.end.min(latest.end), ..*common };
         if let Some(position) = &mut self.source_row_mut(id)?.position {

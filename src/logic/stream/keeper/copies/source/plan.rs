@@ -27,7 +27,7 @@ struct ConfiguredSource {
 }
 
 impl Copies<'_> {
-    /// Plans the work after a change of the sites. The sources for all sites follow in later steps.
+    /// Schedules the work that follows a change of the sites. The sources for all sites are updated in later steps.
     pub(in crate::keeper::copies) fn follow_sites(&mut self, before: &Sites) {
         if self.sites().confinement.is_some() {
             self.end_unwarranted_runs(before);
@@ -39,8 +39,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Drops the unstored batches of brokers that were just revoked. A quarantine would take them for their
-    /// successors'.
+    /// Drops the unstored batches of brokers that were just revoked. A quarantine would otherwise attribute them to the
+    /// brokers' successors.
     fn drop_batches_of_revoked(&mut self, before: &Sites) {
         let has_changed =
             |site: &str| before.brokers.get(site).is_some_and(|old| Some(old) != self.sites().brokers.get(site));
@@ -50,8 +50,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Checks the origins in a request against the tenant's stores and streams, and against the rights of the sender.
-    /// `old` is the stream that the request updates.
+    /// Checks the origins in a request against the tenant's stores and streams, and against the permissions of the
+    /// sender. `old` is the stream that the request updates.
     pub(in crate::keeper) fn check_origins(
         &mut self,
         draft: &Draft,
@@ -67,14 +67,17 @@ impl Copies<'_> {
         let mut keys = BTreeSet::new();
         for origin in config.origins() {
             let is_new = !known.contains(&self.key_of(origin, origin.store()));
-            if let Some(store) =
-                origin.store().filter(|store| is_new && *store != ALL_SITES && !self.sites().has(store))
-            {
-                return Err(ApiError::unknown_site(store));
-            }
             if is_new {
+                if let Some(store) = origin.store()
+                    && store != ALL_SITES
+                    && !self.sites().has(store)
+                {
+                    return Err(ApiError::unknown_site(store));
+                }
                 self.check_creator(config, origin, permissions)?;
-                origin.store().map_or(Ok(()), |store| self.sites().check_served(config, store, permissions))?;
+                if let Some(store) = origin.store() {
+                    self.sites().check_served(config, store, permissions)?;
+                }
             }
             if !self.keys_of(config, origin).into_iter().all(|key| keys.insert(key)) {
                 return Err(ApiError::duplicate_source());
@@ -84,7 +87,8 @@ impl Copies<'_> {
             let reason = format!("a stream has at most {STREAM_SOURCES_MAX} origins, and each site of '*' is one");
             return Err(ApiError::stream_config(reason));
         }
-        if let added_bytes @ 1.. = self.added_source_bytes(config, old) {
+        let added_bytes = self.added_source_bytes(config, old);
+        if added_bytes > 0 {
             self.check_memory(added_bytes)?;
         }
         self.visit(8 * keys.len());
@@ -98,10 +102,13 @@ impl Copies<'_> {
         wanted.saturating_sub(old.map_or(0, |id| self.sources().of(id).count())) as u64 * SOURCE_BYTES
     }
 
-    /// Refuses a new entry that would store messages a second time: beside another entry, or after one that it
+    /// Refuses a new entry that would store duplicates of the messages of another entry, or of an entry that it
     /// replaces.
     fn check_repeats(&mut self, config: &StreamConfig, old: Option<StreamId>) -> Result<(), ApiError> {
-        let before = old.map(|id| self.plans(id)).transpose()?.unwrap_or_default();
+        let before = match old {
+            Some(id) => self.plans(id)?,
+            None => Vec::new(),
+        };
         let has_copied = |earlier: &&ConfiguredSource| {
             let mut sources = old.into_iter().flat_map(|id| self.sources().of(id)).map(|(_, source)| source);
             sources.any(|source| {
@@ -119,7 +126,8 @@ impl Copies<'_> {
                 continue;
             }
             let repeats = |other: &Origin, others: &[Transform]| {
-                origin.shares_stream(other, own) && rules.iter().any(|rule| others.iter().any(|one| one.repeats(rule)))
+                origin.shares_stream(other, own)
+                    && rules.iter().any(|rule| others.iter().any(|other_rule| other_rule.repeats(rule)))
             };
             let mut beside = entries.iter().enumerate().filter(|(other, _)| *other != index);
             if beside.any(|(_, (other, others))| repeats(other, others)) {
@@ -141,7 +149,7 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Checks that an agent could copy the messages itself. The origin checks that again for as long as the copy
+    /// Checks that an agent could replicate the messages itself. The origin repeats this check for as long as the copy
     /// exists.
     fn check_creator(
         &self,
@@ -165,7 +173,7 @@ impl Copies<'_> {
         let consumer = consumer_name(self.sites().own_name(), &config.name, origin.selection());
         let creation = format!("$JS.API.CONSUMER.CREATE.{}.{consumer}", origin.name);
         let acknowledgement = format!("{ACK_PREFIX}{}.{consumer}.1.1.1.1.0", origin.name);
-        // A rule can keep an agent from one site. With all sites, only this site refuses its copy.
+        // A rule can exclude an agent from one site. For a source with all sites, that site alone refuses replication.
         let store = origin.store().or_else(|| self.site()).filter(|store| *store != ALL_SITES);
         let at_store = store.map(|store| site_form(store, &creation));
         for subject in [creation, acknowledgement].into_iter().chain(at_store) {
@@ -176,8 +184,8 @@ impl Copies<'_> {
         Ok(())
     }
 
-    /// Refuses a stream that copies itself, or that would close a circle of unfiltered copies within this store. No
-    /// store sees the configurations of another one, so other circles show in their messages, see `path`.
+    /// Refuses a stream that replicates itself, or that would close a cycle of unfiltered copies within this store. A
+    /// store cannot see the configurations of other stores, so other cycles are detected in the messages, see `path`.
     fn check_loop(&mut self, draft: &Draft, config: &StreamConfig) -> Result<(), ApiError> {
         let Parts { catalog, cache, sites, .. } = self.parts();
         let own = sites.own_name();
@@ -196,8 +204,8 @@ impl Copies<'_> {
                     let reason = format!("detected cycle: '{}' already copies '{}'", copy.name, config.name);
                     return Err(ApiError::new(ErrorKind::CopyLoop, reason));
                 }
-                if let Some(stream) =
-                    draft.open_stream(catalog, &origin.name).ok().filter(|_| seen.insert(&origin.name))
+                if let Ok(stream) = draft.open_stream(catalog, &origin.name)
+                    && seen.insert(&origin.name)
                 {
                     open.push(&stream.row.config);
                 }
@@ -211,8 +219,8 @@ impl Copies<'_> {
         OriginKey { stream: origin.name.clone(), selection: origin.selection(), store: store.to_owned() }
     }
 
-    /// Returns the keys of the rows for one entry. With all sites, the template is first, and the stream itself is left
-    /// out.
+    /// Returns the keys of the rows for one entry. For a source with all sites, the template comes first, and the
+    /// stream itself is omitted.
     fn keys_of(&self, config: &StreamConfig, origin: &Origin) -> Vec<OriginKey> {
         let mut keys = vec![self.key_of(origin, origin.store())];
         if origin.is_of_all_sites() {
@@ -222,24 +230,26 @@ impl Copies<'_> {
         keys
     }
 
-    /// Gives a stream the copies that its configuration asks for, and ends all others. `creator` is the sender of the
-    /// request that has changed the configuration.
+    /// Creates the copies that a stream's configuration requires, and removes all others. `creator` is the sender of
+    /// the request that has changed the configuration.
     pub(in crate::keeper) fn plan_sources(
         &mut self,
         stream: StreamId,
         creator: Option<&dyn Permissions>,
     ) -> Result<(), ApiError> {
-        let mut old: BTreeMap<_, _> = self.sources().of(stream).map(|(id, one)| (one.row.origin.clone(), id)).collect();
+        let mut old: BTreeMap<_, _> =
+            self.sources().of(stream).map(|(id, source)| (source.row.origin.clone(), id)).collect();
         let mut placed = BTreeSet::new();
-        // Streams and filters for which a site that has left may come back, also under a new name.
+        // Streams and filters for which a site that has left may return, possibly under a new name.
         let mut awaited = BTreeSet::new();
         for ConfiguredSource { plan, keys } in self.plans(stream)? {
             self.visit(8 * keys.len());
             let first = keys.first().and_then(|key| old.get(key)).and_then(|id| self.sources().all.get(id));
             // If the row of an entry is missing, the origin refuses the copy until an update gives it a creator.
-            let creator = first
-                .map(|first| first.row.creator.clone())
-                .or_else(|| creator.map(|permissions| name_of(permissions).to_owned()));
+            let creator = match first {
+                Some(first) => Some(first.row.creator.clone()),
+                None => creator.map(|permissions| name_of(permissions).to_owned()),
+            };
             let mut template = None;
             for key in keys.into_iter().filter(|key| placed.insert(key.clone())) {
                 let id = match old.remove(&key) {
@@ -274,19 +284,23 @@ impl Copies<'_> {
     /// Returns the entries of a stream. A deleted stream has none.
     fn plans(&self, stream: StreamId) -> Result<Vec<ConfiguredSource>, ApiError> {
         let row = &self.catalog().stream(stream)?.row;
-        let plan = |(index, origin): (usize, &Origin)| {
+        if row.is_deleted {
+            return Ok(Vec::new());
+        }
+        let mut entries = Vec::new();
+        for (index, origin) in row.config.origins().enumerate() {
             let mode = match row.config.mirror {
                 None => Mode::Source,
                 Some(_) if origin.bucket_subjects().is_some() => Mode::Bucket,
                 Some(_) => Mode::Mirror,
             };
             let plan = Plan { index, origin: origin.clone(), transforms: origin.transforms()?, mode };
-            Ok(ConfiguredSource { plan: Arc::new(plan), keys: self.keys_of(&row.config, origin) })
-        };
-        row.config.origins().filter(|_| !row.is_deleted).enumerate().map(plan).collect()
+            entries.push(ConfiguredSource { plan: Arc::new(plan), keys: self.keys_of(&row.config, origin) });
+        }
+        Ok(entries)
     }
 
-    /// Returns true if a stream can copy from one more site. Otherwise the template of its entry shows the reason.
+    /// Returns true if a stream can replicate from one more site. Otherwise records the reason in its entry's template.
     fn has_capacity_for_site(&mut self, stream: StreamId, template: Option<SourceId>) -> bool {
         let count = self.sources().of(stream).filter(|(_, source)| !source.is_template()).count();
         self.visit(count / 8);
@@ -313,10 +327,10 @@ impl Copies<'_> {
         Ok(id)
     }
 
-    /// Deletes a copy, and asks its origin once to delete the consumer.
+    /// Deletes a copy, and sends its origin a single request to delete the consumer.
     fn end_source(&mut self, id: SourceId) {
         if self.sources().source(id).is_ok_and(|source| !source.is_template()) {
-            // A site that has left the bundle cannot be told.
+            // The error is ignored, because a site that has left the bundle cannot be notified.
             let _ = self.send_request(id, RequestPurpose::End);
         }
         self.sources_mut().remove(id);
@@ -324,17 +338,20 @@ impl Copies<'_> {
         self.agenda_mut().set(Owner::Source(id), None);
     }
 
-    /// Makes the sender of an update the creator of the refused copies of a stream, as far as it has the rights. Other
-    /// copies keep their creator, so that an update by a short-lived agent does not end them later.
+    /// Makes the sender of an update the creator of a stream's refused copies, where it has the necessary permissions.
+    /// Other copies keep their creator, so that an update by a short-lived agent does not stop them later.
     pub(in crate::keeper) fn adopt_refused(
         &mut self,
         stream: StreamId,
         permissions: &dyn Permissions,
     ) -> Result<(), ApiError> {
         let config = &self.catalog().stream(stream)?.row.config;
-        // The origins of a stream at every site may not have noticed yet that its creator has lost the rights.
+        // The origins of a stream at every site may not have noticed yet that its creator has lost its permissions.
         let is_lapsed = |source: &Source| {
-            let Some(plan) = source.plan.as_ref().filter(|_| config.is_at_sites()) else { return false };
+            if !config.is_at_sites() {
+                return false;
+            }
+            let Some(plan) = &source.plan else { return false };
             let creator = permissions.of_agent(&source.row.creator);
             creator.is_some_and(|creator| self.check_creator(config, &plan.origin, &*creator).is_err())
         };

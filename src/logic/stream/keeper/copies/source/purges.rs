@@ -1,10 +1,10 @@
 //! Handles the purges that clients send to the mirror of a key-value bucket or object store. It forwards them to the
 //! replicated stream (the *origin*), or refuses them.
 //!
-//! The mirror would never get purged messages again, so it deletes nothing for a client. NATS clients purge one subject
-//! where they read: the chunks of an object that they have deleted or replaced, or a deleted key. The mirror passes
-//! such a purge on to its origin, and later repeats the deletion like any other. It refuses all other purges and
-//! deletions.
+//! The mirror would never receive purged messages again, so it deletes nothing at a client's request. NATS clients
+//! purge single subjects at the store from which they read: the chunks of a deleted or replaced object, or a deleted
+//! key. The mirror forwards such a purge to its origin, and later applies the deletion like any other. It refuses all
+//! other purges and deletions.
 
 use std::collections::VecDeque;
 
@@ -41,7 +41,7 @@ struct Waiting {
     client: Address,
 }
 
-/// Answer of an origin that has purged.
+/// Response of an origin to a successful purge.
 #[derive(Deserialize)]
 struct Purged {
     purged: u64,
@@ -54,11 +54,15 @@ impl Purges {
 }
 
 impl Copies<'_> {
-    /// Sends a purge to the origin, if the stream `name` mirrors a bucket and that is safe. Returns true if it has.
+    /// Forwards a purge to the origin, if the stream `name` mirrors a bucket and forwarding is safe. Returns true if
+    /// the purge was forwarded.
     pub(in crate::keeper) fn pass_purge_on(&mut self, name: &str, operation: &Operation) -> Result<bool, ApiError> {
         let Ok(stream) = self.catalog().stream_id(name) else { return Ok(false) };
         let Some((id, source)) = self.sources().of(stream).next() else { return Ok(false) };
-        let Some(plan) = source.plan.as_deref().filter(|plan| plan.mode == Mode::Bucket) else { return Ok(false) };
+        let Some(plan) = source.plan.as_deref() else { return Ok(false) };
+        if plan.mode != Mode::Bucket {
+            return Ok(false);
+        }
         check_body(&["STREAM", "PURGE", name], &operation.payload)?;
         let Deletion { filter, seq, keep } = read_json(&operation.payload)?;
         let store = source.store(self.sites()).to_owned();
@@ -83,7 +87,7 @@ impl Copies<'_> {
         Ok(true)
     }
 
-    /// Refuses a purge while the origin cannot be asked, or the mirror has nothing of it.
+    /// Refuses a purge while the origin is unreachable, or before the mirror has received its first batch.
     fn check_contact(&self, source: &Source) -> Result<(), ApiError> {
         let is_silent = source.fault.as_ref().is_some_and(|fault| fault.state == CopyState::Unreachable);
         if !is_silent
@@ -97,7 +101,7 @@ impl Copies<'_> {
         Err(ApiError::new(ErrorKind::Unavailable, reason))
     }
 
-    /// Gives a client the answer of the store `from`. Returns false if no purge waits for it.
+    /// Forwards the response of the store `from` to the client. Returns false if no purge waits for that response.
     pub(super) fn answer_purge(&mut self, from: &str, key: (SourceId, u64), payload: &[u8]) -> bool {
         let Parts { cache, sources, .. } = self.parts();
         let purges = &mut sources.purges.0;
@@ -115,7 +119,7 @@ impl Copies<'_> {
         true
     }
 
-    /// Ends the wait of the purges for a store that is out of reach.
+    /// Fails the waiting purges for a store that is unreachable.
     pub(super) fn give_up_purges(&mut self, store: &str) {
         for waiting in std::mem::take(&mut self.sources_mut().purges.0) {
             if waiting.store == store {
@@ -133,7 +137,7 @@ impl Copies<'_> {
 
     fn end_purge(&mut self, waiting: Waiting, content: Value) {
         self.send(Answer::typed(waiting.client, "STREAM.PURGE", content));
-        // Only a step makes the home send answers.
+        // The home sends responses only after a step, so schedule one.
         self.wake(Owner::Source(waiting.key.0), self.now());
     }
 }
@@ -142,9 +146,10 @@ impl CopiesView<'_> {
     /// Refuses a deletion in the mirror of a bucket or object store.
     pub(in crate::keeper) fn check_not_bucket_mirror(&self, stream: StreamId) -> Result<(), ApiError> {
         let config = &self.catalog.stream(stream)?.row.config;
-        let Some(origin) = config.mirror.as_ref().filter(|origin| origin.bucket_subjects().is_some()) else {
+        let Some(origin) = &config.mirror else { return Ok(()) };
+        if origin.bucket_subjects().is_none() {
             return Ok(());
-        };
+        }
         let store = origin.store().unwrap_or(self.sites.own_name());
         let reason = format!(
             "'{}' is a mirror, and would lack these messages for good: delete them in its origin '{}@{store}'",
@@ -156,8 +161,8 @@ impl CopiesView<'_> {
 
 /// Returns true if a purge with this filter means the same at the origin, which is in `store`.
 fn may_pass_on(plan: &Plan, store: &str, filter: &str) -> bool {
-    // NATS clients cannot write the description of an object to another site, and purge its chunks even if that has
-    // failed.
+    // NATS clients cannot write the description of an object to another site, and purge the object's chunks even if
+    // that write has failed.
     let reaches_origin = store == SiteName::HOME || !filter.starts_with("$O.");
     let is_copied =
         literal(filter).is_some_and(|subject| plan.transforms.iter().any(|rule| rule.from.matches(subject)));

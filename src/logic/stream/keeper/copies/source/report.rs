@@ -21,21 +21,21 @@ use crate::protocol::{Mode, consumer_name};
 /// State of a source or mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CopyState {
-    /// It had all messages of its origin at the last contact.
+    /// The copy had all messages of its origin at the last contact.
     Current,
-    /// The same, but that contact is some time ago, because its edge is metered. A cut may not be known yet.
+    /// Like `Current`, but the last contact is some time ago, because the edge is metered. An outage may be undetected.
     Quiet,
-    /// It is catching up.
+    /// The copy is catching up.
     Copying,
-    /// It waits for the first answer.
+    /// The copy waits for its first response.
     Connecting,
-    /// No route leads to the origin's store, or that store does not answer.
+    /// There is no route to the origin's store, or that store does not respond.
     Unreachable,
     /// The origin or its site does not exist.
     Missing,
     /// A limit of its stream, the tenant's quota or the disk refuses the next message.
     Full,
-    /// The origin or the copy's own store refuses it, mostly because its creator has lost a right.
+    /// The origin or the copy's own store refuses replication, usually because the creator has lost a permission.
     Refused,
     /// The origin is a mirror of the copy's own stream.
     Loop,
@@ -58,7 +58,7 @@ impl CopyState {
         Self::Failed,
     ];
 
-    /// Returns the word for clients and operators.
+    /// Returns the name of the state in reports for clients and operators.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -75,7 +75,7 @@ impl CopyState {
         }
     }
 
-    /// Returns true if nothing holds the copy up.
+    /// Returns true if no fault blocks replication.
     #[must_use]
     pub const fn is_healthy(self) -> bool {
         matches!(self, Self::Current | Self::Quiet | Self::Copying | Self::Connecting)
@@ -85,7 +85,7 @@ impl CopyState {
 /// State of one source or mirror.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyReport {
-    /// Name of the stream that copies.
+    /// Name of the replicating stream.
     pub stream: String,
     /// Name of the origin.
     pub origin: String,
@@ -103,9 +103,9 @@ pub struct CopyReport {
     pub lag: u64,
     /// Time since the last contact in milliseconds, or `None` if there was none since the tenant was opened.
     pub silent_ms: Option<u64>,
-    /// Messages that the copy never gets.
+    /// Messages that the copy will never receive.
     pub missed: u64,
-    /// Further deleted messages of which the origin could not tell if they have matched the filters.
+    /// Further deleted messages for which the origin could not determine whether they matched the filters.
     pub maybe_missed: u64,
     /// Number of times that the origin was restored or replaced.
     pub restarts: u64,
@@ -130,17 +130,17 @@ pub struct CopySums {
     pub by_state: [u64; CopyState::ALL.len()],
     /// Sum of the lags.
     pub lag: u64,
-    /// Longest time without contact in milliseconds. It begins again when the tenant is opened.
+    /// Longest time without contact in milliseconds. It restarts when the tenant is opened.
     pub silent_ms: u64,
-    /// Messages that were ever copied.
+    /// Total number of replicated messages.
     pub copied: u64,
-    /// Messages that were ever missed.
+    /// Total number of missed messages.
     pub missed: u64,
     /// Further messages that may have been missed.
     pub maybe_missed: u64,
     /// Messages that are in a quarantine now.
     pub quarantined: u64,
-    /// Restarts ever.
+    /// Total number of restarts.
     pub restarts: u64,
 }
 
@@ -152,7 +152,7 @@ impl CopySums {
             *count += 1;
         }
         self.silent_ms = self.silent_ms.max(now.micros_since(source.heard_at.unwrap_or(source.since)) / 1000);
-        // An origin chooses some of these numbers.
+        // The sums saturate, because an origin controls some of these numbers.
         self.lag = self.lag.saturating_add(source.lag);
         self.copied = self.copied.saturating_add(source.row.copied);
         self.missed = self.missed.saturating_add(source.row.missed);
@@ -190,13 +190,16 @@ impl CopiesView<'_> {
         let (origin, store) = (&plan.origin, source.store(self.sites));
         let (state, fault) = self.copy_state(source, self.now);
         let ns_since = |time| i64::try_from(self.now.micros_since(time).saturating_mul(1000)).unwrap_or(i64::MAX);
-        // An idle copy writes nothing, so the time of its last contact ends with the process.
+        // An idle copy writes no row, so the time of its last contact is lost in a restart.
         let has_earlier_contact =
             source.heard_at.is_none() && (source.row.position.is_some() || source.row.restarts > 0);
-        let consumer =
-            self.catalog.stream(id.stream).ok().filter(|_| !source.is_template()).map(|stream| {
-                consumer_name(self.sites.own_name(), &stream.row.config.name, source.row.origin.selection)
-            });
+        let consumer = match self.catalog.stream(id.stream) {
+            Ok(stream) if !source.is_template() => {
+                Some(consumer_name(self.sites.own_name(), &stream.row.config.name, source.row.origin.selection))
+            }
+            _ => None,
+        };
+        let active_before = if has_earlier_contact { Some(ns_since(source.since)) } else { None };
         let has_position = source.row.position.as_ref().is_some_and(|position| !position.is_void());
         let always = json!({
             "name": origin.name,
@@ -212,7 +215,7 @@ impl CopiesView<'_> {
             "restarts": source.row.restarts,
         });
         let more = json!({
-            "active_before": has_earlier_contact.then(|| ns_since(source.since)),
+            "active_before": active_before,
             "consumer": consumer,
             "external": origin.external.clone().map(|external| External { api: api_prefix(store), ..external }),
             "filter_subject": Some(&origin.filter_subject).filter(|filter| !filter.is_empty()),
@@ -240,13 +243,13 @@ impl CopiesView<'_> {
         }
     }
 
-    /// Returns the sums of all copies, and the `max` most urgent ones.
+    /// Returns the totals of all copies, and the `max` most urgent copies.
     pub(in crate::keeper::copies) fn survey_copies(&self, max: usize, now: Time) -> CopySurvey {
         let mut survey = CopySurvey::default();
         let mut found = Vec::new();
         for (id, source) in &self.sources.all {
             let Some((source, plan)) = shown(source) else { continue };
-            // A template shows only that some sites are left out. It counts for the store that has this problem.
+            // A template only reports that some sites are omitted. That is this store's problem, so it counts here.
             let site = SiteName::parse_store(source.store(self.sites)).unwrap_or_else(|_| self.sites.own.clone());
             let (state, _) = self.copy_state(source, now);
             let maybe_missed = self.maybe_missed(*id);
@@ -287,6 +290,8 @@ impl CopiesView<'_> {
 
 /// Returns a copy with its plan, unless its site has left or it is a template without a problem.
 fn shown(source: &Source) -> Option<(&Source, &Plan)> {
-    let plan = source.plan.as_deref().filter(|_| !source.is_template() || source.fault.is_some())?;
-    Some((source, plan))
+    if source.is_template() && source.fault.is_none() {
+        return None;
+    }
+    Some((source, source.plan.as_deref()?))
 }

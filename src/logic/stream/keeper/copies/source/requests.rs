@@ -1,7 +1,7 @@
 //! Sends the replication requests of a source or mirror (the *copy*), and buffers the responses until they are stored.
 //!
-//! Responses do not wait in the queue of operations, and nothing slows their sender but its window. So a response that
-//! does not fit into the buffer is dropped, and the copy asks for it again.
+//! Responses bypass the queue of operations, and only the window limits their sender. A response that does not fit into
+//! the buffer is therefore dropped, and the copy requests it again.
 
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
@@ -22,20 +22,21 @@ use crate::keeper::{Answer, CopyState, Owner, Progress, SourceId, StepError, Str
 use crate::limits::{COPY_BATCH_BYTES, COPY_IDLE_MS, COPY_PAUSE_MS_MIN, COPY_WAIT_MS, STREAM_RETRY_MS};
 use crate::protocol::{Assembly, Reply, Request, RequestPurpose, Start};
 
-/// Memory of one tenant for batches that its copies have not stored yet, in bytes. Beyond it, a copy asks for them
-/// again.
+/// Memory limit of one tenant for batches that its copies have not stored yet, in bytes. Batches beyond the limit are
+/// dropped and requested again.
 const COPY_HELD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// Time without a message after which an origin counts as unreachable, in milliseconds.
 pub(super) const SILENCE_MS: u64 = 2 * COPY_IDLE_MS;
-/// The same while a backlog or the rest of a batch is expected, in milliseconds: one part at 3 kbit/s.
+/// Replaces [`SILENCE_MS`] while a backlog or the rest of a batch is expected, in milliseconds. It allows for one part
+/// at 3 kbit/s.
 const BUSY_SILENCE_MS: u64 = 45_000;
-/// Number of fruitless runs in a row at which a copy counts as failed. A bad link causes a few; an origin that cannot
-/// commit, any number.
+/// Number of consecutive runs without a usable batch at which a copy counts as failed. A bad link causes a few such
+/// runs, while an origin that cannot commit causes them indefinitely.
 const FRUITLESS_RUNS_TOLERATED: u32 = 8;
 
 impl Copies<'_> {
-    /// Notes if a route leads to a store. With a new route, its copies ask at once.
+    /// Records whether a store is reachable. With a new route, the copies from that store send a request at once.
     pub(in crate::keeper::copies) fn set_reachable(&mut self, site: Option<&SiteName>, is_reachable: bool) {
         let store = SiteName::store_name(site);
         if !is_reachable {
@@ -58,7 +59,7 @@ impl Copies<'_> {
         }
     }
 
-    /// Notes the pace of the first edge on the route to a store. It has effect on the next run.
+    /// Records the pace of the first edge on the route to a store. It takes effect with the next run.
     pub(in crate::keeper::copies) fn set_pace(&mut self, site: Option<&SiteName>, pace: Pace) {
         let store = SiteName::store_name(site);
         if pace == Pace::Fast {
@@ -68,7 +69,8 @@ impl Copies<'_> {
         }
     }
 
-    /// Takes a message that the store `from` has sent to the reply key of a request. Only the latest request counts.
+    /// Handles a message that the store `from` has sent to the reply key of a request. Responses to any but the latest
+    /// request are ignored.
     pub(in crate::keeper::copies) fn take_reply(
         &mut self,
         from: Option<&SiteName>,
@@ -77,7 +79,9 @@ impl Copies<'_> {
         payload: Bytes,
     ) {
         let Some((id, number)) = parse_key(key) else { return };
-        if let Some(site) = from.filter(|_| id == SourceId::planner(id.stream)) {
+        if id == SourceId::planner(id.stream)
+            && let Some(site) = from
+        {
             return self.answer_offer(id.stream, site, number, &payload);
         }
         if self.answer_purge(SiteName::store_name(from), (id, number), &payload) {
@@ -88,9 +92,10 @@ impl Copies<'_> {
         let Ok(source) = sources.source_mut(id) else { return };
         let is_only_holder = source.held_bytes() == held_bytes;
         let is_origin = source.store(sites) == SiteName::store_name(from);
-        let Some(run) = source.run_mut().filter(|run| is_origin && run.number == number && !run.has_hole) else {
+        let Some(run) = source.run_mut() else { return };
+        if !is_origin || run.number != number || run.has_hole {
             return;
-        };
+        }
         cache.cost += payload.len() as u64 / READ_BYTES_PER_COST;
         run.has_news = true;
 
@@ -122,18 +127,20 @@ impl Copies<'_> {
                 run.refusal = Some(error);
             }
         }
-        // On a thin link, the end of the batch may be minutes away.
-        source.fault.take_if(|fault| is_part && fault.state == CopyState::Unreachable);
+        if is_part {
+            // A part proves that the origin is reachable. On a slow link, the end of the batch may be minutes away.
+            source.fault.take_if(|fault| fault.state == CopyState::Unreachable);
+        }
         sources.recount(id);
         agenda.wake(Owner::Source(id), now);
     }
 
-    /// Returns the memory for the answers of all origins, in bytes.
+    /// Returns the memory limit for the buffered responses of all origins, in bytes.
     pub(super) fn held_bytes_max(&self) -> u64 {
         (self.memory_bytes_max() / 4).min(COPY_HELD_BYTES_MAX)
     }
 
-    /// Ends a run after its last batch, because of a refusal or a lost answer.
+    /// Ends a run after its last batch, because of a refusal or a lost response.
     fn end_run(&mut self, id: SourceId) {
         let Parts { sources, sites, .. } = self.parts();
         let Ok(source) = sources.source_mut(id) else { return };
@@ -141,7 +148,7 @@ impl Copies<'_> {
         let (name, store) = (source.row.origin.stream.clone(), source.store(sites).to_owned());
         let Some(run) = source.run_mut() else { return };
         let Some(error) = run.refusal.take() else {
-            // An origin whose answers never fit must not keep both ends busy.
+            // The pause keeps an origin whose responses never fit from causing a busy loop.
             let until = run.began.plus_millis(COPY_PAUSE_MS_MIN);
             let is_fruitless = !run.has_followed && !run.has_overflowed;
             source.fruitless_runs = source.fruitless_runs.saturating_add(is_fruitless.into());
@@ -164,7 +171,7 @@ impl Copies<'_> {
         }
     }
 
-    /// Lets the copy of a stream ask at once that has not found its namesake at a site.
+    /// Resumes a stream's copies that did not find the stream of the same name at a site.
     pub(in crate::keeper::copies) fn resume_missing(&mut self, stream: StreamId, site: &str) {
         let Ok(name) = self.catalog().stream(stream).map(|stream| &stream.row.config.name) else { return };
         let is_waiting = |source: &Source| {
@@ -177,7 +184,7 @@ impl Copies<'_> {
             if let Ok(source) = self.sources_mut().source_mut(id) {
                 source.fault = None;
             }
-            // A site that confirms a stream and then lacks it must not keep both ends busy.
+            // The pause keeps a site that confirms a stream but then lacks it from causing a busy loop.
             self.pause_source(id, self.now().plus_millis(COPY_PAUSE_MS_MIN));
         }
     }
@@ -187,10 +194,10 @@ impl Copies<'_> {
         self.site().is_none() && self.catalog().marked.contains(&id.stream)
     }
 
-    /// Ends the run of a copy with a fault. The pauses before its next requests grow.
+    /// Ends the run of a copy with a fault. The next requests are sent with exponential backoff.
     pub(super) fn fail_source(&mut self, id: SourceId, fault: Fault) {
         let Ok(source) = self.sources_mut().source_mut(id) else { return };
-        // A store that is opening or being taken over is back in a moment.
+        // A store that is opening or being taken over recovers quickly, so its backoff is short.
         let longest_ms = match fault.state {
             CopyState::Unreachable => STREAM_RETRY_MS,
             _ if source.run().is_some_and(Run::is_metered) => METERED_REFUSAL_MS_MAX,
@@ -203,7 +210,7 @@ impl Copies<'_> {
         self.pause_source(id, self.now().plus_millis(pause_ms));
     }
 
-    /// Drops the run of a copy with all its batches. The copy asks again at this time.
+    /// Drops the run of a copy with all its batches. The copy sends its next request at `until`.
     pub(in crate::keeper::copies) fn pause_source(&mut self, id: SourceId, until: Time) {
         if let Ok(source) = self.sources_mut().source_mut(id) {
             source.activity = Activity::Paused(until);
@@ -212,14 +219,16 @@ impl Copies<'_> {
         self.wake(Owner::Source(id), until);
     }
 
-    /// Makes one step of a copy. When it must wait, returns the time of its next work.
+    /// Performs one step of a copy. If the copy must wait, returns the time of its next work.
     pub(in crate::keeper) fn maintain_source(&mut self, id: SourceId) -> Result<Progress<Option<Time>>, StepError> {
         if id == SourceId::planner(id.stream) && self.catalog().streams.contains_key(&id.stream) {
             self.plan_sources(id.stream, None)?;
         }
         self.note_news(id);
-        let source = self.sources().source(id).ok().filter(|source| source.plan.is_some() && !source.is_template());
-        let Some(source) = source else { return Ok(Progress::Done(None)) };
+        let Ok(source) = self.sources().source(id) else { return Ok(Progress::Done(None)) };
+        if source.plan.is_none() || source.is_template() {
+            return Ok(Progress::Done(None));
+        }
         let store = source.store(self.sites());
         let may_ask = self.sites().has(store) && self.sites().check_reached(store).is_ok();
         match &source.activity {
@@ -245,16 +254,20 @@ impl Copies<'_> {
         Ok(Progress::More)
     }
 
-    /// Dates the answers since the last step. They arrive between steps, when the keeper does not know the time.
+    /// Timestamps the responses since the last step. They arrive between steps, when the keeper has no current time.
     fn note_news(&mut self, id: SourceId) {
         let now = self.now();
         let Ok(source) = self.sources_mut().source_mut(id) else { return };
-        let Some(run) = source.run_mut().filter(|run| run.has_news) else { return };
+        let Some(run) = source.run_mut() else { return };
+        if !run.has_news {
+            return;
+        }
         run.has_news = false;
         run.answered_at = Some(now);
         run.repeats_at = now.plus_millis(SILENCE_MS);
         if run.assembly.bytes() > 0 {
-            // The origin ends a run without requests, and would send the later batches again.
+            // Keep sending requests during a long batch. Otherwise the origin would expire the run, and send the later
+            // batches again.
             run.repeats_at = run.repeats_at.min(run.asked_at.plus_millis(COPY_RUN_MS / 3));
         }
         let clock_ns = run.clock_ns.take();
@@ -262,12 +275,12 @@ impl Copies<'_> {
             source.heard_at = Some(now);
         }
         if let Some(ns) = clock_ns {
-            // Only a stream that is gone can fail this.
+            // This fails only if the stream no longer exists.
             let _ = self.hear_clock(id, ns);
         }
     }
 
-    /// Asks for the messages after the position, with a number that no earlier request had.
+    /// Requests the messages after the position, with a new request number.
     fn begin_run(&mut self, id: SourceId, is_full: bool) -> Result<(), ApiError> {
         let source = self.sources().source(id)?;
         if !self.sites().has(source.store(self.sites())) {
@@ -296,13 +309,13 @@ impl Copies<'_> {
     }
 
     pub(in crate::keeper) fn next_request_number(&mut self) -> u64 {
-        // The clock keeps the numbers growing over restarts.
+        // Using the clock keeps the numbers increasing across restarts.
         self.sources_mut().last_run = (self.sources().last_run + 1).max(self.clock().ns / 1000);
         self.sources().last_run
     }
 
-    /// Repeats a request that may have been lost. The first repetitions come soon, because a new route may still lack
-    /// its way back.
+    /// Retransmits a request that may have been lost. The first retransmissions follow quickly, because a new route may
+    /// not have a return path yet.
     fn repeat_request(&mut self, id: SourceId) -> Result<(), ApiError> {
         let Parts { sources, sites, now, .. } = self.parts();
         let source = sources.source_mut(id)?;
@@ -310,7 +323,7 @@ impl Copies<'_> {
         let has_backlog = source.lag > 0;
         let Some(run) = source.run_mut() else { return Ok(()) };
         if std::mem::take(&mut run.is_resting) {
-            // The origin has owed no answer until now.
+            // No response was expected until now, so the timeout starts here.
             run.answered_at = Some(now);
             run.repeats_at = now.plus_millis(SILENCE_MS);
             return self.send_request(id, RequestPurpose::Messages);
@@ -320,7 +333,7 @@ impl Copies<'_> {
         let pause_ms = if is_busy { SILENCE_MS } else { silent_ms.clamp(COPY_PAUSE_MS_MIN, SILENCE_MS) };
         run.repeats_at = now.plus_millis(pause_ms);
         if silent_ms >= TRANSIT_WAIT_MS_MAX {
-            // The mesh has given up the remaining parts by now.
+            // The mesh has dropped the remaining parts by now.
             run.assembly = Assembly::default();
         }
         let silent_ms_max = if is_busy { BUSY_SILENCE_MS } else { SILENCE_MS };
@@ -342,7 +355,7 @@ impl Copies<'_> {
         self.ask_origin(id, &request)
     }
 
-    /// Returns the request of a copy at its present position.
+    /// Returns the request of a copy at its current position.
     pub(super) fn request_of(&self, id: SourceId, want: RequestPurpose) -> Result<Request, ApiError> {
         let source = self.sources().source(id)?;
         let row = &self.catalog().stream(id.stream)?.row;
@@ -371,7 +384,7 @@ impl Copies<'_> {
             }
             request.mode = plan.mode;
             request.start = match plan.origin.start() {
-                // A mirror asks without a position after a restart, but this sequence was one of the lost history.
+                // After a restart, a mirror has no position, but the configured sequence belongs to the lost history.
                 Start::Sequence(_) if source.row.restarts > 0 => Start::First,
                 start => start,
             };
@@ -383,8 +396,10 @@ impl Copies<'_> {
         let Parts { cache, sources, answers, sites, .. } = self.parts();
         let source = sources.source(id)?;
         let store = source.store(sites);
-        let site = SiteName::parse_store(store).ok().filter(|_| sites.has(store));
-        let site = site.ok_or_else(|| ApiError::unknown_site(store))?;
+        let site = match SiteName::parse_store(store) {
+            Ok(site) if sites.has(store) => site,
+            _ => return Err(ApiError::unknown_site(store)),
+        };
         let payload = request.encode();
         cache.cost += payload.len() as u64;
         let reply = format!("{}-{}-{}", id.stream.0, id.number, request.number);

@@ -16,7 +16,7 @@ use crate::keeper::{Sites, SourceId};
 use crate::protocol::{Message, Start};
 
 impl CopiesView<'_> {
-    /// Returns the name of a source's origin as the headers of NATS have it.
+    /// Returns the name of a source's origin in the form that NATS headers use.
     pub(super) fn name_in_headers(&self, id: SourceId, plan: &Plan) -> Result<String, ApiError> {
         Ok(match &plan.origin.external {
             Some(_) => format!("{}:{}", plan.origin.name, self.sources.source(id)?.store(self.sites)),
@@ -39,9 +39,11 @@ impl CopiesView<'_> {
             PathVerdict::Loop => return Ok(ControlFlow::Break(Outcome::Looped)),
             PathVerdict::TooLong => return Ok(ControlFlow::Break(Outcome::Missed)),
         }
-        let filter = transform.map_or(">", |transform| transform.from.as_str());
-        let destination =
-            transform.filter(|transform| transform.renames()).map_or(">", |transform| transform.to.as_str());
+        let (filter, destination) = match transform {
+            Some(transform) if transform.renames() => (transform.from.as_str(), transform.to.as_str()),
+            Some(transform) => (transform.from.as_str(), ">"),
+            None => (">", ">"),
+        };
         let place = format!("{name} {} {filter} {destination} {}", message.seq, message.subject);
         let origin = Stamp::of(&message.headers).or_else(|| first_stamp(message, &path, source, self.sites));
         let origin = origin.ok_or_else(ApiError::bad_request)?;
@@ -62,7 +64,7 @@ impl CopiesView<'_> {
     ) -> Result<bool, ApiError> {
         let is_direct =
             |source: &Source| source.row.origin.stream == origin.stream && source.store(self.sites) == origin.store;
-        // The message of a counter carries the total of its last stream, so it repeats no other message.
+        // The message of a counter carries the total of its last stream, so it never duplicates another message.
         if is_direct(self.sources.source(id)?) || self.catalog.stream(id.stream)?.row.config.allow_msg_counter {
             return Ok(false);
         }
@@ -92,9 +94,9 @@ impl Plan {
 
 /// Returns the stamp for the first copy of a message. `path` ends with the source's origin.
 fn first_stamp<'a>(message: &'a Message, path: &'a Path, source: &Source, sites: &Sites) -> Option<Stamp<'a>> {
-    // Mirrors keep the sequences and times of the stream at their beginning.
+    // Mirrors keep the sequences and times of the stream at the start of their chain.
     let (stream, _) = path.beginning(source.upstream.len() + 1, sites)?;
-    // A source of release 0.8.0 has kept neither, but its path still names the first site.
+    // A source of release 0.8.0 kept neither, but its path still names the first site.
     let (_, store) = path.beginning(usize::MAX, sites)?;
     Some(Stamp { ns: message.ns, seq: message.seq, stream, store, subject: &message.subject })
 }
